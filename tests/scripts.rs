@@ -122,7 +122,6 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
         "backend/k3s/guard.sh",
         // Advice for k3s and for adoption, which need systemd. `membership` is pure, and can't use `host`.
         "core/membership/k3s.rs",
-        "core/membership/k3s/needs.rs",
         "core/membership/member/refusal.rs",
     ];
     let marks = [

@@ -65,18 +65,23 @@ fn part(value: &Value, field: Field<String>, part: Part) -> Option<Diagnostic> {
     Some(Diagnostic::error("Invalid S3 configuration", detail))
 }
 
+fn settings(s3: &Value) -> Settings {
+    let text = |name: Field<String>| s3.known(name).map(str::to_owned);
+    // Credentials come from files, and none has white space.
+    let credential = |name: Field<String>| text(name).map(|text| text.trim_start_matches('\u{feff}').trim().to_owned());
+    Settings {
+        endpoint: text(S3.endpoint()),
+        region: text(S3.region()),
+        access_key: credential(S3.access_key()),
+        secret_key: credential(S3.secret_key()).map(Secret::from),
+        session_token: credential(S3.session_token()).map(Secret::from),
+        ca_certificate: text(S3.ca_certificate()),
+    }
+}
+
 /// The stores of snapshots, by the provider's configuration and the environment.
 pub fn stores(config: &Value, stop: CancellationToken) -> Stores {
     let (s3, identity) = (config.get(PROVIDER.s3()), config.get(PROVIDER.age_identity()));
-    let text = |name: Field<String>| s3.known(name).map(str::to_owned);
-    let settings = Settings {
-        endpoint: text(S3.endpoint()),
-        region: text(S3.region()),
-        access_key: text(S3.access_key()),
-        secret_key: text(S3.secret_key()).map(Secret::from),
-        session_token: text(S3.session_token()).map(Secret::from),
-        ca_certificate: text(S3.ca_certificate()),
-    };
     let inherited = || {
         std::env::var("ETCD_AGE_IDENTITY")
             .ok()
@@ -84,9 +89,20 @@ pub fn stores(config: &Value, stop: CancellationToken) -> Stores {
             .map(Secret::from)
     };
     Stores::new(
-        (s3.is_wholly_known() && !identity.is_unknown()).then_some(settings),
+        (s3.is_wholly_known() && !identity.is_unknown()).then(|| settings(s3)),
         identity.as_str().map(Secret::from).or_else(inherited),
         !identity.is_unknown(),
         stop,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_key_from_a_file_reads_like_a_clean_one() {
+        let settings = settings(&Value::object([("secret_key", "\u{feff}key\r\n".into())]));
+        assert_eq!(settings.secret_key.as_ref().map(Secret::expose), Some("key"));
+    }
 }

@@ -125,7 +125,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                      and the new cluster would be empty. Nothing was changed.\n\n{renamed}If only the Terraform addresses of the resources changed, \
                      write a `moved` block for each {cluster}, {member} and etcd_server that the plan destroys and creates. Use the addresses that \
                      the plan shows:\n\nmoved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\nmoved {{\n  from = {member}.<old>\n  to   \
-                     = {member}.<new>\n}}\n\nFor a module: `from = module.<old>`, `to = module.<new>`. If you passed `-replace`, leave it out: it \
+                     = {member}.<new>\n}}\nmoved {{\n  from = etcd_server.<old>\n  to   = etcd_server.<new>\n}}\n\nFor a module: `from = module.<old>`, `to = module.<new>`. If you passed `-replace`, leave it out: it \
                      would bootstrap an empty cluster. If you do want to discard the data, remove the old cluster in one apply, and add the new \
                      cluster in the next."
                 );

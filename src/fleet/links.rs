@@ -246,7 +246,6 @@ impl Linking<'_> {
             key: output.values("key").filter_map(public_key).take(2).collect(),
             host_key: output.values("host_key").filter_map(public_key).take(2).collect(),
             known,
-            selinux: output.value("selinux") == Some("Enforcing"),
             port_holder: ports::read(&output).pop().map(|(_, process)| process),
             lacks: output.value("lacks").map(said::name),
         })

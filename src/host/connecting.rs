@@ -35,17 +35,9 @@ const SETTLING: Duration = Duration::from_secs(30);
 /// From one address of a name to the next when the first doesn't answer (RFC 8305 suggests 250 ms).
 const NEXT_ADDRESS: Duration = Duration::from_millis(300);
 
-/// The error of the machine that it is about, which may be a bastion.
-fn innermost(error: &ConnectError) -> &ConnectError {
-    match error {
-        ConnectError::Bastion { source, .. } => innermost(source),
-        other => other,
-    }
-}
-
 /// Until when an error is hoped to pass. A name that was only just made may not be known everywhere yet; one that is misspelt never is.
 fn waits_until(error: &ConnectError, started: Instant, deadline: Instant) -> Instant {
-    match innermost(error) {
+    match error.innermost() {
         ConnectError::Resolve { .. } | ConnectError::BastionProhibits { .. } => deadline.min(started + SETTLING),
         _ => deadline,
     }
@@ -81,10 +73,10 @@ where
             return Err(error);
         }
         let deadline = waits_until(&error, started, deadline);
-        let kind = std::mem::discriminant(innermost(&error));
+        let kind = std::mem::discriminant(error.innermost());
         if before
             .as_ref()
-            .is_none_or(|before| std::mem::discriminant(innermost(before)) != kind)
+            .is_none_or(|before| std::mem::discriminant(before.innermost()) != kind)
         {
             let up_to = deadline.saturating_duration_since(Instant::now()).as_secs();
             tracing::info!(server, %error, up_to_seconds = up_to, "waiting for the server, as for a machine that is being created");

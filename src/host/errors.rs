@@ -205,6 +205,14 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// The error of the machine that it is about, which may be a bastion, in the attempt that says most.
+    pub fn innermost(&self) -> &Self {
+        match self {
+            Self::Bastion { source: inner, .. } | Self::GaveUp { reason: inner, .. } => inner.innermost(),
+            other => other,
+        }
+    }
+
     /// Whether the machine, or its bastion, answered and refused us, or is one that we must refuse: that is not for want of an answer.
     pub fn is_refusal(&self) -> bool {
         match self {

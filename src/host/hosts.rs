@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::authentication::{Shown, fits_pin};
+use super::backoff::Backoff;
 use super::carried;
 use super::clock::ClockOffset;
 use super::connecting::{compare_methods, dial, log_in, with_patience};
@@ -72,6 +73,7 @@ pub struct Host {
 #[derive(Default)]
 struct Slot {
     connection: tokio::sync::Mutex<Option<Connection>>,
+    backoff: Mutex<Backoff>,
     /// The first host key that the machine showed. It must not change within one run.
     shown: OnceLock<Shown>,
     /// The first script reads it, so that it costs no round trip.
@@ -183,7 +185,11 @@ impl Hosts {
         }
         *cached = None;
         let fate = Arc::new(Fate::default());
-        let wire = self.wire(target, &fate, until).await?;
+        let backoff = || slot.backoff.lock().unwrap_or_else(PoisonError::into_inner);
+        backoff().check(Instant::now())?;
+        let wire = self.wire(target, &fate, until).await;
+        backoff().note(Instant::now(), wire.as_ref().err());
+        let wire = wire?;
         // A bastion's first channel is a tunnel: one to run commands would only delay it.
         let spare_channel = role == Role::Destination;
         let seen_before = slot.shown.get().map(|shown| shown.key.clone());

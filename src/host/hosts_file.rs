@@ -123,6 +123,9 @@ fn copy(cluster: &ClusterName) -> String {
     format!("/etc/etcd/{cluster}/hosts")
 }
 
+/// Another cluster's run may be writing the file, which is empty for a moment then.
+const CHECK_ALONE: &str = r#"(alone_on hosts 30; names_hold /etc/hosts "$block" 9>&-)"#;
+
 /// Writes a server's view, and checks that the names resolve. `make_folder` creates the cluster's folder, which gets the copy.
 /// `kept` are further lines of the block.
 pub fn write(
@@ -147,7 +150,7 @@ pub fn write(
         .line("edit_hosts /etc/hosts \"$begin_mark\" \"$end_mark\" \"$block\"")
         .line("edit_templates \"$begin_mark\" \"$end_mark\" \"$block\"")
         .line(CHECK)
-        .line("names_hold /etc/hosts \"$block\"");
+        .line(CHECK_ALONE);
     match looks_up {
         true => look_up::begin(script, topology),
         false => script.line(look_up::FORGET).line(format!("forget_look_up {cluster}")),

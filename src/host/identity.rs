@@ -33,7 +33,7 @@ impl Identity {
     }
 
     /// Whether a private key in any form needs a passphrase.
-    pub(super) fn is_encrypted(text: &str) -> bool {
+    pub fn is_encrypted(text: &str) -> bool {
         let cipher = |block: pem::Pem| Some(take(&mut block.contents().strip_prefix(MAGIC)?)? != b"none");
         pem::parse(text)
             .ok()

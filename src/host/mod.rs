@@ -18,6 +18,7 @@
 
 mod answers;
 mod authentication;
+mod backoff;
 mod carried;
 mod clock;
 mod connecting;
@@ -37,6 +38,7 @@ pub mod methods;
 pub mod missing_mount;
 mod mounts;
 mod output;
+mod packing;
 pub mod platform;
 mod privilege;
 mod proxy;

@@ -12,7 +12,7 @@ use super::hosts::Host;
 use super::root_shell::{Open, rand_nonce};
 use super::script::Script;
 use super::shell::quote;
-use super::{DISK, answers};
+use super::{DISK, answers, packing};
 use crate::host::ssh::Ssh;
 
 /// Bytes that are read and sent at once.
@@ -30,7 +30,7 @@ pub struct Upload {
     pub mode: u32,
     /// The expected SHA-256 of the file on the server, in lower-case hex.
     pub sha256: String,
-    /// Whether to look first if the machine has it already: a round trip. A caller who knows says `false`.
+    /// Whether to look first if the machine has it already: a round trip. That also tells whether it can unpack the file.
     pub look_first: bool,
 }
 
@@ -49,7 +49,11 @@ impl Host {
     /// # Errors
     /// [`UploadError`]; nothing is in place then.
     pub async fn upload(&self, upload: &Upload) -> Result<UploadOutcome, UploadError> {
-        if upload.look_first && self.has(upload).await? {
+        let (has_it, unpacks) = match upload.look_first {
+            true => self.look(upload).await?,
+            false => (false, false),
+        };
+        if has_it {
             return Ok(UploadOutcome::AlreadyThere);
         }
         let local = |source| UploadError::Local {
@@ -57,7 +61,7 @@ impl Host {
             source,
         };
         let file = tokio::fs::File::open(&upload.from).await.map_err(local)?;
-        self.upload_from(file, upload).await
+        self.send(file, upload, unpacks).await
     }
 
     /// As [`Self::upload`], from any reader; `upload.from` only appears in messages, and nothing is looked for first.
@@ -66,8 +70,17 @@ impl Host {
     /// [`UploadError`]; nothing is in place then.
     pub async fn upload_from(
         &self,
+        reader: impl AsyncRead + Unpin,
+        upload: &Upload,
+    ) -> Result<UploadOutcome, UploadError> {
+        self.send(reader, upload, false).await
+    }
+
+    async fn send(
+        &self,
         mut reader: impl AsyncRead + Unpin,
         upload: &Upload,
+        packs: bool,
     ) -> Result<UploadOutcome, UploadError> {
         let local = |source| UploadError::Local {
             path: upload.from.display().to_string(),
@@ -92,32 +105,36 @@ impl Host {
         }
         let stall = STALL.max(self.remaining());
         let stalled = || broken(format!("the server accepted no data for {} s", stall.as_secs()));
-        let script = receiving_script(upload);
+        let script = receiving_script(upload, packs);
         let shell = tokio::time::timeout(stall, shell.feed(&frame, &script)).await;
         let mut shell = shell
             .map_err(|_| stalled())?
             .map_err(|error| broken(ssh.fate().reason().map_or_else(|| error.to_string(), str::to_owned)))?;
         let mut piece = vec![0; PIECE];
-        let mut bytes = 0;
+        let (mut bytes, mut waited) = (0, Duration::ZERO);
         let mut digest = Sha256::new();
         loop {
             let count = tokio::select! {
                 count = reader.read(&mut piece) => count.map_err(local)?,
                 () = self.cancelled() => return Err(broken("stopped on request".to_owned())),
             };
-            if count == 0 {
-                break;
-            }
             digest.update(&piece[..count]);
-            let taking = tokio::time::timeout(stall, shell.input().write_all(&piece[..count]));
+            // The empty piece at the end is packed too, since gzip refuses an empty input.
+            let packed = packs.then(|| packing::pack(&piece[..count], packing::level(bytes, waited)));
+            let (packed, offered) = (packed.transpose().map_err(local)?, std::time::Instant::now());
+            let taking = tokio::time::timeout(
+                stall,
+                shell.input().write_all(packed.as_deref().unwrap_or(&piece[..count])),
+            );
             let sent = tokio::select! {
                 sent = taking => sent.map_err(|_| stalled())?,
                 () = self.cancelled() => return Err(broken("stopped on request".to_owned())),
             };
-            if sent.is_err() {
-                // The shell ended: `finish` finds out why.
+            // If the shell has ended, `finish` finds out why.
+            if count == 0 || sent.is_err() {
                 break;
             }
+            waited += offered.elapsed();
             bytes += count as u64;
         }
         // Only a whole file carries its checksum, so a cut one is never taken for it.
@@ -144,27 +161,30 @@ impl Host {
         }
     }
 
-    async fn has(&self, upload: &Upload) -> Result<bool, UploadError> {
+    /// Whether the machine has the file, and whether it has gzip.
+    async fn look(&self, upload: &Upload) -> Result<(bool, bool), UploadError> {
         let script = Script::new("looking for a file").set("path", &upload.to).line(format!(
             r#"if [ -f "$path" ] && [ "$(stat -c %a "$path")" = {:o} ]; then sum=$(sha256sum <"$path"); tell sha256 "${{sum%% *}}"; fi"#,
             upload.mode
         ));
+        let script = script.line("if command -v gzip >/dev/null 2>&1; then tell gzip yes; fi");
         let output = self.run(&script).await?;
-        Ok(output
+        let has_it = output
             .value("sha256")
-            .is_some_and(|seen| seen.eq_ignore_ascii_case(&upload.sha256)))
+            .is_some_and(|seen| seen.eq_ignore_ascii_case(&upload.sha256));
+        Ok((has_it, output.value("gzip").is_some()))
     }
 }
 
 /// Reads the file from standard input. Exit code 3: another checksum.
-fn receiving_script(upload: &Upload) -> String {
+fn receiving_script(upload: &Upload, is_packed: bool) -> String {
     format!(
         r#"set -eu
 {answers}{DISK}path={path}
 expected={expected}
 temporary=$(mktemp "$path.XXXXXX")
 trap 'rm -f "$temporary"' EXIT
-cat >"$temporary"
+{read} >"$temporary"
 sum=$(sha256sum <"$temporary")
 sum=${{sum%% *}}
 tell sha256 "$sum"
@@ -173,6 +193,7 @@ chmod {mode:o} "$temporary"
 replace_file "$temporary" "$path"
 trap - EXIT"#,
         answers = answers::FUNCTIONS,
+        read = if is_packed { "gzip -dc" } else { "cat" },
         path = quote(&upload.to),
         expected = quote(&upload.sha256.to_ascii_lowercase()),
         mode = upload.mode,

@@ -15,6 +15,19 @@ output "cluster" {
   depends_on  = [etcd_member.this]
 }
 
+output "cluster_without_keys" {
+  description = "The `cluster` argument for keys, users and roles in another state. It has no private key."
+  value = merge(
+    { for name in ["name", "servers", "tls", "token", "domain", "founded_empty_at", "adopted_from", "restored"] : name => etcd_cluster.this[name] },
+    {
+      certificate_authorities = nonsensitive(etcd_cluster.this.certificate_authorities == null) ? null : {
+        for name, ca in etcd_cluster.this.certificate_authorities : name => { certificate = ca.certificate, trusted = ca.trusted }
+      }
+    },
+  )
+  depends_on = [etcd_member.this]
+}
+
 output "endpoints" {
   description = "Where clients connect: `public` from outside, and `by_network` from inside a network."
   value       = etcd_cluster.this.endpoints

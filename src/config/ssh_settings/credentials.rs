@@ -87,6 +87,8 @@ impl SshConfig {
         let mut agents = false;
         let (of_ssh, unread) = said.map(identity_files).unwrap_or_default();
         let mut certificates = Vec::new();
+        // Whether only an agent can sign with a key, and whether each such key can be told from the agent's others.
+        let (mut locked, mut all_named) = (false, true);
         for key in self.keys()?.into_iter().chain(of_ssh) {
             certificates.extend(key.certificates.iter().filter_map(|text| Identity::of_public(text)));
             if let Some(public) = Identity::of_public(&key.text) {
@@ -94,7 +96,13 @@ impl SshConfig {
                 agents = true;
                 continue;
             }
-            named.extend(Identity::of_private(&key.text).or(key.public_beside));
+            let identity = Identity::of_private(&key.text).or(key.public_beside);
+            if identity.as_ref().is_some_and(Identity::is_of_security_key)
+                || (self.private_key_passphrase.is_none() && Identity::is_encrypted(&key.text))
+            {
+                (locked, all_named) = (true, all_named && identity.is_some());
+            }
+            named.extend(identity);
             credentials.push(Credential::PrivateKey {
                 key: Secret::new(key.text),
                 passphrase: self.private_key_passphrase.clone().map(Secret::new),
@@ -106,12 +114,13 @@ impl SshConfig {
             value: value.to_string(),
             problem,
         };
-        let nothing_else = credentials.is_empty() && self.password.is_none();
+        // Refusals of the agent's other keys must not use up the tries that a password needs.
+        let needs_agent = (locked && all_named) || ((locked || credentials.is_empty()) && self.password.is_none());
         let (socket, there) = match said.map(|said| &said.agent) {
             Some(Agent::None) => (None, false),
             Some(Agent::At(socket)) => (Some(socket.clone()), true),
             Some(Agent::OfSession) => (None, has_agent()),
-            None => (None, nothing_else && has_agent()),
+            None => (None, needs_agent && has_agent()),
         };
         let agent = self.agent.unwrap_or(agents || there);
         if agents && !agent {
@@ -121,7 +130,9 @@ impl SshConfig {
         }
         if agent {
             let only = self.identities_only.or(said.map(|said| said.identities_only));
-            let only = only.unwrap_or(agents).then(|| named.clone());
+            let only = only
+                .unwrap_or(agents || (locked && all_named && self.agent.is_none()))
+                .then(|| named.clone());
             match only {
                 // ssh's configuration may allow named keys alone, and this machine have none of them.
                 Some(none) if none.is_empty() && said.is_some() && self.identities_only.is_none() => {}

@@ -25,10 +25,10 @@ attributes! {
         /// The user's password. Environment: `ETCD_SSH_PASSWORD`.
         pub(super) password: Option<String> [sensitive],
         /// Whether to ask the ssh-agent at `SSH_AUTH_SOCK`. Default: true if there is an agent and no key or password is given. Also true if the
-        /// given key is a public one. Environment: `ETCD_SSH_AGENT`.
+        /// given key is a public one, or needs a passphrase that is not set. Environment: `ETCD_SSH_AGENT`.
         pub(super) agent: Option<bool>,
-        /// Whether the agent may offer only the key that `private_key` or `private_key_file` names. Default: true if that key is a public key, false
-        /// otherwise. Environment: `ETCD_SSH_IDENTITIES_ONLY`.
+        /// Whether the agent may offer only the key that `private_key` or `private_key_file` names. Default: true if that key is a public key, or is the
+        /// reason why the agent is used. Environment: `ETCD_SSH_IDENTITIES_ONLY`.
         pub(super) identities_only: Option<bool>,
         /// The file with the known host keys. Default: `~/.ssh/known_hosts` and `/etc/ssh/ssh_known_hosts`. Environment: `ETCD_SSH_KNOWN_HOSTS_FILE`.
         pub(super) known_hosts_file: Option<String>,

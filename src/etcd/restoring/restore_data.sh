@@ -15,7 +15,7 @@ restore_data() {
   as_user "$user" 300 rm -rf "$work"
   if [ -n "$bump" ]; then
     if ! as_user "$user" 20 env ETCDCTL_API=3 "$tool" snapshot restore --help 2>&1 | grep -q -e --bump-revision; then
-      echo "$tool can't raise revisions: take bump_revision away, or use etcd 3.6 or later, or the latest 3.5" >&2
+      echo "$tool can't raise revisions: take bump_revision away, or use etcd 3.4.27, 3.5.10 or later" >&2
       exit 4
     fi
     set -- "$@" --bump-revision "$bump" --mark-compacted

@@ -93,13 +93,6 @@ impl Linking<'_> {
                 "no link: {}",
                 why.unwrap_or_else(|| "it did not come up within 10 s".to_owned())
             );
-            if matches!(keys.get(&one.relay), Some(Ok(Keys { selinux: true, .. }))) {
-                let _ = write!(
-                    one.why,
-                    ". SELinux on {} may forbid the port. Run on that server: semanage port -a -t ssh_port_t -p tcp {}",
-                    one.relay, one.at.port
-                );
-            }
         }
         [missing, without_ssh].concat()
     }

@@ -17,7 +17,6 @@ pub(super) struct Keys {
     /// The one in use, and the next one while it is replaced.
     pub key: Vec<String>,
     pub host_key: Vec<String>,
-    pub selinux: bool,
     /// By the names of servers: whose keys it lets in, and which host keys it believes.
     pub known: BTreeMap<(Kind, String), Vec<String>>,
     pub lacks: Option<String>,

@@ -46,7 +46,6 @@ for kind in key host_key; do
 done
 write_text "$links/generation" "$generation"
 if ! service_runs "etcd-links@$cluster.service"; then report_ports "$link_port" 0; fi
-tell selinux "$(getenforce 2>/dev/null)"
 # The init system may listen for sshd, at another port than sshd_config has. The port of the links stays as long as it listens: this connection may use it.
 before=$(cat "$links/ssh-port" 2>/dev/null) || before=
 sockets=$(for socket in ssh.socket sshd.socket; do

@@ -32,6 +32,20 @@ reach() {
     done
   }
 }
+# follow_updates: the listener starts the installed sshd for each connection, and a newer one may not understand it. SIGHUP has it start again with
+# that program, and keeps the links that it has.
+follow_updates() {
+  program=$(command -v sshd)
+  running=$(stat -Lc '%i %Z' "$program")
+  while sleep 5 && kill -0 $$; do
+    installed=$(stat -Lc '%i %Z' "$program") || continue
+    # An update may be half unpacked.
+    if [ "$installed" != "$running" ] && "$program" -t -f "$here/sshd_config"; then
+      running=$installed
+      kill -HUP $$
+    fi
+  done
+}
 case $1 in
   serve)
     # OpenSSH 9.8 blocks an address after failed logins. Behind carrier-grade NAT, a stranger shares the address of a member.
@@ -43,6 +57,7 @@ case $1 in
     each='-oPerSourceMaxStartups=20 -oPerSourceNetBlockSize=32:64'
     # shellcheck disable=SC2086 # two options
     if sshd -t $each "$@" 2>/dev/null; then set -- $each "$@"; fi
+    follow_updates >/dev/null 2>&1 &
     exec "$(command -v sshd)" -D -e "$@"
     ;;
   keep)

@@ -287,6 +287,25 @@ fn the_cause_of_a_wrong_address_is_named() {
     assert!(!root || (!held && said.contains("has the mode 600")), "{said}");
 }
 
+#[test]
+fn the_check_waits_for_a_run_that_writes_the_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let script = format!(
+        r#"{}
+        locks=$1 block=; cd "$1"; mkfifo begun
+        names_hold() {{ cat hosts; }}
+        (alone_on hosts 30; : >hosts; echo >begun; sleep 0.3; echo whole >hosts) &
+        read -r _ <begun
+        {CHECK_ALONE}"#,
+        PRIVILEGE.text()
+    );
+    let ran = Command::new("sh")
+        .args(["-euc", &script, "sh"])
+        .arg(folder.path())
+        .output();
+    assert_eq!(String::from_utf8_lossy(&ran.unwrap().stdout), "whole\n");
+}
+
 /// Runs one of the functions that look names up, where `getent` answers with these addresses.
 fn look_up(shell: &[&str], answers: &str, call: &str, arguments: &[&str]) -> (bool, String, String) {
     let bin = tempfile::tempdir().unwrap();

@@ -358,3 +358,28 @@ fn in_old_form(private: &str) -> Result<Option<String>> {
     let object = own["object"].as_str();
     Ok(object.map(|object| STANDARD.encode(format!("{remembered}object={object}"))))
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_slow_upload_does_not_use_up_the_members_time() -> Result<()> {
+    let lab = Builder::standard(&prefix("slow-upload")).only(&["a1"]).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let folder = etcd_lab::cache_folder().join("etcd/3.6.16");
+    let configuration = Configuration::new(&lab, &["a1"], "3.6.16")?
+        .member("binary", format!("{{ upload = {folder:?} }}"))
+        .member("timeouts", "{ create = \"30s\" }");
+    terraform.converge(&configuration.clone().members_on(&[]).render())?;
+    let interface = terraform
+        .shell("ip -o route get 203.0.113.11 | sed 's/.* dev \\([^ ]*\\).*/\\1/'")?
+        .ok()?;
+    terraform
+        .shell(&format!(
+            "tc qdisc replace dev {interface} root tbf rate 4mbit burst 16k latency 200ms"
+        ))?
+        .ok()?;
+    terraform.converge(&configuration.render())?;
+    // Uncompressed, the three programs have more than 60 MB.
+    let received = crate::harness::outside::on(&lab, "a1", "cat /sys/class/net/eth0/statistics/rx_bytes")?;
+    ensure!(received.parse::<u64>()? < 35_000_000, "{received} bytes");
+    Ok(())
+}

@@ -71,8 +71,21 @@ impl User {
     /// Terraform, to be run in the folder for the configuration.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(arguments).current_dir(self.work());
+        command.args(arguments);
+        self.at_home(command)
+    }
+
+    /// Lines of a shell in that folder, in which `terraform` is this user's.
+    pub(crate) fn shell(&self, lines: &str) -> Result<Command> {
+        let folder = self.program.parent().context("Terraform is in no folder")?.display();
+        let mut command = Command::new("sh");
+        command.args(["-euc", &format!("PATH={folder}:$PATH\n{lines}")]);
+        Ok(self.at_home(command))
+    }
+
+    fn at_home(&self, mut command: Command) -> Command {
         command
+            .current_dir(self.work())
             .env("HOME", self.home.path())
             .env("TF_CLI_CONFIG_FILE", self.home.path().join(".terraformrc"))
             .env("CHECKPOINT_DISABLE", "1");

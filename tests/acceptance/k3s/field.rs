@@ -3,7 +3,7 @@
 use etcd_lab::{Site, Trait};
 
 use super::*;
-use crate::harness::outside::{nothing_left, on, with_stand_in};
+use crate::harness::outside::{nothing_left, on};
 use crate::networks::outbound::home;
 use crate::usage::kubernetes::{self, CURL, FLAGS, MAPS};
 
@@ -40,9 +40,7 @@ fn k3s_servers_at_two_homes() -> Result<()> {
     // The home founds, so the others join through its link.
     terraform.configure(&of(&THREE)?.running(&["b1"]).render())?;
     lab.close_port("b1", "a1", 2383)?;
-    with_stand_in(&lab, "a1", "getenforce", "Enforcing", || {
-        terraform.refuses(&["Allow TCP from b1 to a1 port 2383", "ssh_port_t -p tcp 2383"])
-    })?;
+    terraform.refuses(&["Allow TCP from b1 to a1 port 2383"])?;
     nothing_left(&lab)?;
     lab.open_ports("a1")?;
     terraform.apply()?;

@@ -58,3 +58,24 @@ fn the_interface_of_flannel_is_the_users_choice_if_there_is_one() -> Result<()> 
     ensure!(named()? == "flannel-iface: \"eth1\"");
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_server_whose_private_link_is_down_is_named() -> Result<()> {
+    let hosts = ["a1", "a2", "b1"];
+    let lab = lab_with("k3s-link-down", &hosts, &hosts)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let k3s = K3s::new(&lab, &hosts)?;
+    terraform.converge(&k3s.render())?;
+    on(&lab, "a2", "ip link set eth0 down")?;
+    let restarted = k3s.server("restart_triggers", "each.key == \"a1\" ? { a = 1 } : null");
+    let hasty = restarted.clone().server("timeouts", r#"{ update = "60s" }"#);
+    terraform.write("main.tf", &hasty.render())?;
+    let applied = terraform.coded("apply", &[])?;
+    applied.refused(
+        "member-step-failed",
+        &["private network is down on a2", "ip -brief address"],
+    )?;
+    on(&lab, "a2", "ip link set eth0 up")?;
+    terraform.converge(&restarted.render()).map(drop)
+}

@@ -84,6 +84,33 @@ fn a_member_that_nobody_reaches_is_cut_off_changed_and_replaced() -> Result<()> 
     outbound_only("outbound-whole", Extent::Full)
 }
 
+/// The new sshd refuses the call of the old listener, as that of OpenSSH 9.8 and later does.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_link_returns_after_an_update_of_openssh_on_its_relay() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = Builder::standard(&prefix("outbound-update"))
+        .only(&["a1"])
+        .host(home("b1", "B", 11))
+        .up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.converge(&cluster(&lab, &hosts, &["b1"])?.render())?;
+    let update = r#"set -e; cd /usr/sbin; cp sshd sshd-next
+        printf '#!/bin/sh\ncase " $* " in *" -R "*) exit 255 ;; esac\nexec /usr/sbin/sshd-next "$@"\n' >sshd.new
+        chmod 755 sshd.new; mv sshd.new sshd; systemctl restart ssh"#;
+    on(&lab, "a1", update)?;
+    on(&lab, "b1", "systemctl kill --signal=KILL etcd-link-a1@main")?;
+    eventually("the relay runs the new sshd, and has the link again", || {
+        let listener = on(
+            &lab,
+            "a1",
+            "readlink /proc/$(systemctl show -p MainPID --value etcd-links@main)/exe",
+        )?;
+        Ok(listener.ends_with("sshd-next") && is_linked(&lab, "a1", 2390)?)
+    })?;
+    eventually("one cluster", || one_cluster(&lab, &hosts).map(|_| true))
+}
+
 /// The leader restarts last. Until then the others have its new address, and its previous port.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]

@@ -10,4 +10,5 @@ mod mocks;
 mod modules;
 pub(crate) mod patroni;
 mod production;
+mod teams;
 mod test_runs;

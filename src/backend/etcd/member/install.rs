@@ -1,7 +1,7 @@
 //! A member's desired files, and the script that installs them.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::binary::{self, BinaryError};
 use super::bring_up::BringUp;
@@ -193,6 +193,21 @@ impl BringUp<'_> {
         }
         host.run_checked(&script).await?;
         Ok(self.observe(host).await?)
+    }
+
+    /// Uploads the programs to a server of this cluster, before the member takes any turn. Returns the time for that, which is not the member's: on a
+    /// slow line it takes longer than `timeouts` allows.
+    pub(super) async fn upload_ahead(&self, host: &Host) -> Result<Duration, BringUpError> {
+        if self.member.binary.as_ref().is_none_or(|binary| binary.upload.is_none()) {
+            return Ok(Duration::ZERO);
+        }
+        let (began, seen) = (Instant::now(), self.observe(host).await?);
+        if seen.token.as_deref() == Some(self.member.cluster.token())
+            && self.program.is_to_be_brought(self.version, &seen)
+        {
+            binary::provide(host, self.member, self.version, &seen, &self.program, self.remaining()).await?;
+        }
+        Ok(began.elapsed())
     }
 
     /// Brings etcd's programs if they are not there, and returns what is there then.

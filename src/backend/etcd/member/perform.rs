@@ -58,10 +58,12 @@ impl BringUp<'_> {
     ///
     /// # Errors
     /// [`BringUpError`]; whatever it is, the next try goes on from there.
-    pub(crate) async fn run(&self) -> Result<Up, BringUpError> {
+    pub(crate) async fn run(&mut self) -> Result<Up, BringUpError> {
         let model = self.member.cluster.server(&self.member.server)?;
         tracing::debug!(server = self.member.server, "bringing the member up");
         let host = self.connections.connect(model, self.remaining(), false).await?;
+        self.deadline += Box::pin(self.upload_ahead(&host)).await?;
+        let host = host.until(self.deadline);
         self.borrow_certificate(&host).await?;
         let backend = Reached {
             member: self,

@@ -12,7 +12,7 @@ use tokio::sync::OnceCell;
 use super::bring_up::{BringUp, Up};
 use super::errors::BringUpError;
 use super::install::{self, Installed, Permit};
-use super::program::{Program, provide};
+use super::program::{Program, provide, upload_ahead};
 use crate::backend::k3s::{directory, etcd_client};
 use crate::config::kind::Kind;
 use crate::core::membership::consistency::Disagreement;
@@ -63,11 +63,15 @@ impl BringUp<'_> {
     ///
     /// # Errors
     /// If that failed, or is not allowed.
-    pub(crate) async fn run(&self) -> Result<Up, BringUpError> {
+    pub(crate) async fn run(&mut self) -> Result<Up, BringUpError> {
         let session = self.session();
         session.departures.announce_coming(&self.server.server);
         let fetching = session.restarts.begin_fetching(&self.server.server);
         let host = self.own_host().await?;
+        self.deadline += upload_ahead(&host, self.server)
+            .await
+            .inspect_err(|_| fetching.end(true))?;
+        let host = host.until(self.deadline);
         let backend = Reached {
             fetching,
             up: self,
@@ -408,6 +412,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn not_connected_error(&self, _: Duration, missing: Vec<String>) -> BringUpError {
-        BringUpError::Pairs(missing)
+        let unplugged = self.up.unplugged().await;
+        BringUpError::Pairs { missing, unplugged }
     }
 }

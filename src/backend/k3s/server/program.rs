@@ -1,6 +1,6 @@
 //! Brings the program of k3s onto a server.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::errors::BringUpError;
 use super::install::{Installed, PLACE_OF, look, version_text};
@@ -128,6 +128,18 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
         ))),
         (Some(version), _) => Ok(Program { path, version, sum }),
     }
+}
+
+/// Uploads a program that the server does not have. Returns the time for that, which does not count against `timeouts`.
+pub(super) async fn upload_ahead(host: &Host, server: &K3sServerModel) -> Result<Duration, BringUpError> {
+    let began = Instant::now();
+    if server.install.as_ref().is_some_and(|install| install.upload.is_some())
+        && let Some((path, _)) = wanted(server)
+        && look(host, server, &path).await?.sum.is_none()
+    {
+        provide(host, server, Duration::ZERO).await?;
+    }
+    Ok(began.elapsed())
 }
 
 /// Makes the folder for a program, and returns the program's path on this server.

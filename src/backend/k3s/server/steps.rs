@@ -12,9 +12,9 @@ use crate::etcd::api::{ApiError, Member, TlsMaterial};
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::list_changes::{Unlisted, until_listed};
-use crate::fleet::members::survey::Survey;
+use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::servers::connections::ConnectionError;
-use crate::fleet::servers::each::{root_file, stamp};
+use crate::fleet::servers::each::{on_each, root_file, stamp};
 use crate::host::{Host, PRIVILEGE, Script, Secret, ServiceState};
 
 const AGAIN: Duration = Duration::from_secs(1);
@@ -133,6 +133,22 @@ impl<'a> BringUp<'a> {
 
     pub(super) async fn end_stale_connections(&self, names: &BTreeMap<u64, String>) {
         etcd_client::end_stale_connections(self.connections, &self.server.cluster, self.translation, names).await;
+    }
+
+    /// The servers whose private address is on no interface that is up and has a carrier.
+    pub(super) async fn unplugged(&self) -> Vec<String> {
+        let servers = &self.server.cluster.servers;
+        let asked = on_each(self.connections, servers, QUESTION, false, |name, host| async move {
+            let script = Script::new("looking at the private interface")
+                .set(
+                    "private",
+                    servers.get(name).map_or("", |server| server.private_address.as_str()),
+                )
+                .line(r#"if ! ip address show to "$private" | grep -q LOWER_UP; then tell unplugged yes; fi"#);
+            Ok(host.run_checked(&script).await?.value("unplugged").is_some())
+        });
+        let unplugged = asked.await.into_iter().filter(|(_, told)| matches!(told, Ok(true)));
+        unplugged.map(|(name, _)| name).collect()
     }
 
     /// Keeps the data of a server aside that was taken out of the cluster.

@@ -68,7 +68,7 @@ mod tests {
             port: 2380,
             linked: false,
             may_be_apart: false,
-            expected_sources: vec!["203.0.113.11".parse().unwrap()],
+            expected_sources: vec!["203.0.113.11".parse().unwrap(), "10.0.0.11".parse().unwrap()],
             outcome: Outcome::Closed("no answer within 5 s".to_owned()),
         };
         let ahead = Server {

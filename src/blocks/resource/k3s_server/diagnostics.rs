@@ -21,12 +21,16 @@ pub(super) fn not_up(server: &K3sServerModel, error: &BringUpError) -> Diagnosti
         }
         _ => K3S_SERVER.server().to_path(),
     };
-    let outcome = if matches!(error, BringUpError::Lacks { .. }) {
-        "was not changed"
-    } else {
-        "is not up"
+    let name = &server.server;
+    let summary = match error {
+        BringUpError::Pairs { unplugged, .. } if !unplugged.is_empty() => {
+            format!("The private network is down on server {}", unplugged.join(", "))
+        }
+        BringUpError::Pairs { .. } => "The etcd members of k3s are not all connected".to_owned(),
+        BringUpError::Lacks { .. } | BringUpError::Turn { .. } => format!("k3s on server {name} was not changed"),
+        _ => format!("k3s on server {name} is not up"),
     };
-    Diagnostic::error(format!("k3s on server {} {outcome}", server.server), error.to_string())
+    Diagnostic::error(summary, error.to_string())
         .at(at)
         .coded(Some(error.code()))
 }

@@ -124,7 +124,7 @@ impl K3sServerResource {
         }
         let agent_token = config.known(K3S_SERVER.cluster().agent_token()).map(Secret::from);
         let sum = { [&prior, &planned].into_iter() }.find_map(|block| block.known(K3S_SERVER.binary_sha256()));
-        let bring_up = BringUp {
+        let mut bring_up = BringUp {
             connections: &self.connections,
             server: &decoded.server,
             topology: &decoded.topology,

@@ -117,7 +117,7 @@ impl MemberResource {
         let had_quorum = private.has(Note::HadQuorum)
             && prior.get(MEMBER.cluster().token()) == request.planned.get(MEMBER.cluster().token());
         let private_after = |answered| claim.private_state().with_if(had_quorum || answered, Note::HadQuorum);
-        let bring_up = BringUp {
+        let mut bring_up = BringUp {
             connections: &self.connections,
             member: &decoded.member,
             topology: &decoded.topology,

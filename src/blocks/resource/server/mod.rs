@@ -322,7 +322,12 @@ fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
             | ConnectError::HostKeyRevoked { .. }
             | ConnectError::NotCertified { .. },
         ) => format!("The SSH host key of server {name} is not trusted"),
-        ConnectionError::Connect(ConnectError::Authentication { .. } | ConnectError::Unusable { .. }) => {
+        ConnectionError::Connect(error)
+            if matches!(
+                error.innermost(),
+                ConnectError::Authentication { .. } | ConnectError::Unusable { .. }
+            ) =>
+        {
             format!("The SSH login to server {name} failed")
         }
         _ => format!("Server {name} can't be reached"),

@@ -1,4 +1,4 @@
-//! Which servers get their member address anew. The address belongs to the member, so a new machine does not inherit it.
+//! Which servers get a new member address. The address belongs to the member, so a new machine does not inherit it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -24,7 +24,7 @@ impl Occupancy {
     }
 }
 
-/// The addresses that stay, of those that a state has `stored`. The other servers get theirs anew. `moved` have another private address than in that state.
+/// The addresses that stay, of those that a state has `stored`. The other servers get new ones. `moved` have another private address than in that state.
 pub fn staying(
     stored: &BTreeMap<String, Ipv4Addr>,
     moved: &BTreeSet<String>,
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_reached_machine_without_data_gets_its_address_anew() {
+    fn only_a_reached_machine_without_data_gets_a_new_address() {
         let member = |last| Occupancy::Member(Some(address(last)));
         assert_eq!(of_moved(member(11), Some(Occupancy::Empty)), None);
         for kept in [None, Some(Occupancy::Member(None)), Some(member(12)), Some(member(11))] {

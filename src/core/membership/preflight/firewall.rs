@@ -1,7 +1,7 @@
 //! The firewall on a server that others can't reach, and the commands that open it.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::{Answers, Findings, Outcome, Pair};
 
@@ -74,7 +74,7 @@ impl Pair {
     /// The connection that a firewall may have stopped: from which server, to which server, and the port.
     pub fn stopped(&self) -> Option<(&str, &str, u16)> {
         match &self.outcome {
-            Outcome::Closed(_) if !self.linked => Some((&self.from, &self.to, self.port)),
+            Outcome::Closed(_) if !self.linked && !self.lacks_family() => Some((&self.from, &self.to, self.port)),
             Outcome::Unlinked {
                 keeper, relay, port, ..
             } => Some((keeper, relay, *port)),
@@ -83,11 +83,25 @@ impl Pair {
     }
 
     /// A single source is the private address of a server in another network. Its public address is unknown, or changes.
-    fn source(&self) -> Option<IpAddr> {
+    pub(super) fn source(&self) -> Option<IpAddr> {
         match self.expected_sources.as_slice() {
             [first, _, ..] => Some(*first),
             _ => None,
         }
+    }
+
+    /// Whether no address of the server that dials has the family of the address that it dials.
+    pub(super) fn lacks_family(&self) -> bool {
+        let dialled = self
+            .address
+            .parse::<SocketAddr>()
+            .ok()
+            .filter(|_| !self.linked && !self.expected_sources.is_empty());
+        dialled.is_some_and(|dialled| {
+            self.expected_sources
+                .iter()
+                .all(|own| own.is_ipv4() != dialled.is_ipv4())
+        })
     }
 }
 

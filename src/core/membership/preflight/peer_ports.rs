@@ -16,7 +16,14 @@ fn judge(pair: &Pair, verdict: &mut Verdict) {
     if let Some(note) = note(pair) {
         verdict.note(note);
     }
-    if pair.may_be_apart && matches!(pair.outcome, Outcome::Closed(_) | Outcome::Stranger | Outcome::Other(_)) {
+    if pair.lacks_family() && matches!(pair.outcome, Outcome::Closed(_)) {
+        let text = format!(
+            "{}: its addresses in the configuration are of another family than {}. Give both servers a public_address of the same family. If the \
+             server does have both families, set its `egress_addresses`, and open that port for them",
+            pair.from, pair.address
+        );
+        verdict.note(Note::new("no-common-address-family", Severity::Error, text));
+    } else if pair.may_be_apart && matches!(pair.outcome, Outcome::Closed(_) | Outcome::Stranger | Outcome::Other(_)) {
         let (one, other) = ((&pair.from).min(&pair.to), (&pair.from).max(&pair.to));
         let text = format!(
             "{one} has the same `network` as {other}, so they connect by private address. If they are at two sites, give each site a \
@@ -34,8 +41,13 @@ fn note(pair: &Pair) -> Option<Note> {
         Row::of(pair, format!("{answering} answers there"), remedy)
     };
     Some(match &pair.outcome {
+        Outcome::Closed(why) if pair.lacks_family() => {
+            let (one, other) = (from.min(to), from.max(to));
+            let remedy = format!("{one} and {other} share no address family: one has only IPv4, the other only IPv6");
+            Note::row("no-common-address-family", Row::of(pair, why.clone(), remedy))
+        }
         Outcome::Closed(why) => {
-            let source = pair.expected_sources.first().map(|source| format!(" ({source})"));
+            let source = pair.source().map(|source| format!(" ({source})"));
             let source = source.unwrap_or_default();
             let remedy = format!("TCP from {from}{source} to {to} port {}", pair.port);
             Note::row("peer-port-closed", Row::of(pair, why.clone(), remedy))

@@ -23,7 +23,7 @@ fn pair(from: &str, to: &str, outcome: Outcome) -> Pair {
         port: 2380,
         linked: false,
         may_be_apart: false,
-        expected_sources: vec!["203.0.113.11".parse().unwrap()],
+        expected_sources: vec!["203.0.113.11".parse().unwrap(), "10.0.0.11".parse().unwrap()],
         outcome,
     }
 }
@@ -271,4 +271,27 @@ fn two_sites_in_one_network_are_told_to_use_two() {
         .codes(Severity::Error)
     };
     assert!(codes(true).contains("network-may-be-two") && !codes(false).contains("network-may-be-two"));
+}
+
+/// The verdict on a closed pair whose first server has only this address.
+fn closed_from(source: &str) -> Verdict {
+    judge(&findings(vec![Pair {
+        expected_sources: vec![source.parse().unwrap()],
+        ..pair("a1", "b1", Outcome::Closed("no route".to_owned()))
+    }]))
+}
+
+#[test]
+fn servers_without_a_common_family_are_not_told_to_open_a_port() {
+    let verdict = closed_from("2001:db8::1");
+    assert_eq!(
+        verdict.codes(Severity::Error),
+        BTreeSet::from(["no-common-address-family"])
+    );
+    assert!(!table(&verdict).contains("TCP"));
+}
+
+#[test]
+fn the_private_address_of_a_home_is_not_named_as_a_source() {
+    assert!(table(&closed_from("192.168.1.5")).contains("TCP from a1 to b1 port 2380"));
 }

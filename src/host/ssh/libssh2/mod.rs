@@ -142,7 +142,7 @@ fn with_key(
     }
     if Identity::of_private(key.expose()).is_some_and(|identity| identity.is_of_security_key()) {
         return Attempt::Unusable(
-            "private key: the key needs its hardware security key. Run `ssh-add` for the key, and set `agent = true`"
+            "private key: the key needs its hardware security key. Run `ssh-add` for the key, with `agent` not set to false"
                 .to_owned(),
         );
     }
@@ -151,7 +151,7 @@ fn with_key(
     }
     if passphrase.is_none() && Identity::is_encrypted(key.expose()) {
         return Attempt::Unusable(
-            "private key: the key needs a passphrase. Set `private_key_passphrase`, or add the key to an agent"
+            "private key: the key needs a passphrase. Set `private_key_passphrase`, or run `ssh-add` for the key, with `agent` not set to false"
                 .to_owned(),
         );
     }

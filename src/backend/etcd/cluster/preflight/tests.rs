@@ -79,7 +79,10 @@ fn disks_are_measured_in_every_shell_and_nothing_is_left() {
 
 /// Answers one connection as a server does, or as a stranger; the port.
 fn answered_by(text: impl Fn(u16) -> String) -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    answered_at(TcpListener::bind("127.0.0.1:0").expect("a port"), text)
+}
+
+fn answered_at(listener: TcpListener, text: impl Fn(u16) -> String) -> u16 {
     let port = listener.local_addr().expect("an address").port();
     let text = text(port);
     std::thread::spawn(move || {
@@ -167,6 +170,27 @@ fn probes_and_answers_understand_each_other() {
         matches!(outcome("f1"), Outcome::Closed(why) if why == "connection refused"),
         "{said}"
     );
+}
+
+#[test]
+fn a_probe_reads_only_its_own_socket() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let older = std::net::TcpStream::connect(listener.local_addr().expect("an address"));
+    let _older = (older.expect("a connection"), listener.accept().expect("its other end"));
+    let port = answered_at(listener, answer("b1"));
+    let text = format!(
+        "LC_ALL=C; probes='b1 127.0.0.1 {port}' seconds=5 nonce=n1\n{ANSWERS}{}\nwait",
+        network::PROBE
+    );
+    let ran = Command::new("sh")
+        .arg("-euc")
+        .arg(text)
+        .output()
+        .expect("the shell runs");
+    let said = String::from_utf8_lossy(&ran.stdout);
+    let sockets = said.lines().filter(|line| line.contains("b1 kernel"));
+    let sockets: Vec<usize> = sockets.map(|line| line.matches(" rto:").count()).collect();
+    assert!(!sockets.is_empty() && sockets.iter().all(|count| *count == 1), "{said}");
 }
 
 #[test]

@@ -34,7 +34,9 @@ exchange() {
   fi
   if [ -n "$sender" ]; then kill $sender 2>/dev/null; fi
   case $address in *:*) at="[$address]:$port" ;; *) at=$address:$port ;; esac
-  kernel=$(ss -Htin dst "$at" 2>/dev/null)
+  # Only this socket: a member may still have sockets to a dead machine at the same address.
+  own=$(readlink /proc/self/fd/3) own=${own//[!0-9]/}
+  kernel=$(ss -Htine dst "$at" 2>/dev/null | grep -A 1 " ino:$own ")
   if [ -n "$kernel" ]; then echo "$name kernel" $kernel; fi
   return 0
 }

@@ -1,0 +1,81 @@
+//! Fewer dials to a machine that keeps rejecting them. `ufw limit` rejects the sixth connection within 30 s and counts rejected ones too, so a caller
+//! that waits for a machine would keep itself blocked.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::errors::ConnectError;
+
+/// How long a machine is dialled as often as callers ask.
+const EAGER: Duration = Duration::from_secs(30);
+/// The time between two dials after that.
+const PAUSE: Duration = Duration::from_secs(15);
+
+/// The dials that a machine has rejected in a row.
+#[derive(Default)]
+pub(super) struct Backoff(Option<Rejected>);
+
+struct Rejected {
+    first: Instant,
+    last: Instant,
+    error: ConnectError,
+}
+
+impl Backoff {
+    /// The last error, if it is too early for another dial.
+    pub(super) fn check(&self, now: Instant) -> Result<(), ConnectError> {
+        match &self.0 {
+            Some(rejected) if now - rejected.first >= EAGER && now - rejected.last < PAUSE => {
+                Err(rejected.error.clone())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn note(&mut self, now: Instant, failure: Option<&ConnectError>) {
+        let is_rejection = |error: &&ConnectError| {
+            matches!(
+                error,
+                ConnectError::Unreachable { .. } | ConnectError::BastionRefused { .. }
+            )
+        };
+        let earlier = self.0.take().filter(|rejected| now - rejected.last < EAGER);
+        self.0 = failure.filter(is_rejection).map(|error| Rejected {
+            first: earlier.map_or(now, |rejected| rejected.first),
+            last: now,
+            error: error.clone(),
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The second at which a caller that asks each second gets past `ufw limit`, to a machine whose sshd listens from `up` on.
+    fn gets_in(up: u64) -> Option<u64> {
+        let (began, mut backoff, mut dials) = (Instant::now(), Backoff::default(), Vec::new());
+        let rejected = ConnectError::Unreachable {
+            server: "a1".to_owned(),
+            detail: "connection refused".to_owned(),
+        };
+        (0..600).find(|second| {
+            let now = began + Duration::from_secs(*second);
+            if backoff.check(now).is_err() {
+                return false;
+            }
+            dials.push(*second);
+            let is_open = *second >= up && dials.iter().filter(|dial| second - **dial <= 30).count() < 6;
+            backoff.note(now, (!is_open).then_some(&rejected));
+            is_open
+        })
+    }
+
+    #[test]
+    fn a_caller_that_waits_does_not_keep_itself_blocked() {
+        assert_eq!(gets_in(3), Some(3));
+        assert_eq!(gets_in(10), Some(59));
+        assert_eq!(gets_in(200), Some(209));
+    }
+}
