@@ -1,6 +1,7 @@
 //! The links that are not up, and why.
 
 use super::*;
+use crate::host::by_hand;
 
 impl Linking<'_> {
     /// Each link that is not up, with the reason.
@@ -93,6 +94,14 @@ impl Linking<'_> {
                 "no link: {}",
                 why.unwrap_or_else(|| "it did not come up within 10 s".to_owned())
             );
+            if may_be_blocked {
+                let restart = by_hand::restart(&format!("etcd-links@{}", self.name()));
+                let _ = write!(
+                    one.why,
+                    ". If no firewall is in the way, run `{restart}` on {}",
+                    one.relay
+                );
+            }
         }
         [missing, without_ssh].concat()
     }

@@ -37,7 +37,9 @@ reach() {
 follow_updates() {
   program=$(command -v sshd)
   running=$(stat -Lc '%i %Z' "$program")
-  while sleep 5 && kill -0 $$; do
+  while kill -0 $$; do
+    # No program starts while the C library is being replaced.
+    sleep 5 || continue
     installed=$(stat -Lc '%i %Z' "$program") || continue
     # An update may be half unpacked.
     if [ "$installed" != "$running" ] && "$program" -t -f "$here/sshd_config"; then

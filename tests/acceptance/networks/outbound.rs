@@ -98,6 +98,9 @@ fn a_link_returns_after_an_update_of_openssh_on_its_relay() -> Result<()> {
     let update = r#"set -e; cd /usr/sbin; cp sshd sshd-next
         printf '#!/bin/sh\ncase " $* " in *" -R "*) exit 255 ;; esac\nexec /usr/sbin/sshd-next "$@"\n' >sshd.new
         chmod 755 sshd.new; mv sshd.new sshd; systemctl restart ssh"#;
+    // The same update may replace the C library, and no program starts meanwhile.
+    let interrupt = "pkill -KILL -u etcd-link -x sleep";
+    eventually("the relay's watch sleeps", || Ok(on(&lab, "a1", interrupt).is_ok()))?;
     on(&lab, "a1", update)?;
     on(&lab, "b1", "systemctl kill --signal=KILL etcd-link-a1@main")?;
     eventually("the relay runs the new sshd, and has the link again", || {

@@ -204,8 +204,8 @@ impl From<Warning<'_>> for Diagnostic {
                 let command = layout.map(|layout| put_away::command(&layout)).unwrap_or_default();
                 let detail = format!(
                     "The server could not be reached, so the cluster's block in its /etc/hosts, /etc/etcd/{cluster} and any SSH links remain there: \
-                     {why}\nIf the machine comes back, run the command from the warning about its member there, as root. If there is no such \
-                     warning, run:\n\n  {command}"
+                     {why}\nA new machine at its address needs nothing. If the old machine comes back, run the command from the warning about its \
+                     member there, as root. If there is no such warning, run:\n\n  {command}"
                 );
                 Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
             }

@@ -110,7 +110,7 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::ServerNotCleared { name, command, why } => {
                 let detail = format!(
                     "The server could not be reached. If the machine ever comes back, run there as root:\n\n  {command}\n\nThen reboot the machine. \
-                     {why}"
+                     Never run that command on a new machine at its address. {why}"
                 );
                 Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
             }

@@ -223,7 +223,8 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::ServerLeftBehind { server, command, error } => {
                 let detail = format!(
                     "The server's member was removed from the cluster, but k3s is still installed there. If the machine ever comes back, run there as \
-                     root:\n\n  {command}\n\nThen reboot the machine. The data of k3s stays in {DATA}. The server could not be reached: {error}"
+                     root:\n\n  {command}\n\nThen reboot the machine. Never run that command on a new machine at its address. The data of k3s \
+                     stays in {DATA}. The server could not be reached: {error}"
                 );
                 Diagnostic::warning(code, format!("Server {server} was left as it is"), detail).at(K3S_SERVER.server())
             }

@@ -393,8 +393,8 @@ impl From<Warning<'_>> for Diagnostic {
                     None => String::new(),
                 };
                 let detail = format!(
-                    "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {command}\n\nThe member's data stays in {data}. The \
-                     server could not be reached: {error}"
+                    "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {command}\n\nNever run that on a new machine at its \
+                     address. The member's data stays in {data}. The server could not be reached: {error}"
                 );
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail).at(MEMBER.server())
             }
