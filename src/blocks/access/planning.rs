@@ -51,7 +51,7 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     let mut diagnostics = Diagnostics::new();
     note_object(private.object.as_ref(), if stays { Event::Comes } else { Event::Goes });
     if stays || (prior.is_null() && !private.has(Note::Planned)) {
-        diagnostics.append(declare(connections, (kind, &now), &planned).into_iter().collect());
+        diagnostics.extend(declare(connections, (kind, &now), &planned));
     }
     if stays && name_of(&planned).is_unknown() && !command::is_told_to_destroy() {
         let thing = before.to_string();

@@ -117,7 +117,7 @@ impl Action for Compact {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = invocation::validate(config);
         if !config.get(COMPACT.revision()).is_unknown() && !config.get(COMPACT.keep()).is_unknown() {
-            diagnostics.append(history_of(config).err().into_iter().collect());
+            diagnostics.extend(history_of(config).err());
         }
         diagnostics
     }

@@ -114,7 +114,7 @@ impl DataSource for Snapshots {
             Ok(listed) => {
                 let newest = listed.iter().rfind(|one| one.name.revision > EMPTY).or(listed.last());
                 state.set(SNAPSHOTS.newest(), newest.map(value));
-                diagnostics.append(dropped(&listed).into_iter().collect());
+                diagnostics.extend(dropped(&listed));
                 state.set(
                     SNAPSHOTS.snapshots(),
                     listed.iter().rev().take(SHOWN).map(value).collect::<Vec<_>>(),

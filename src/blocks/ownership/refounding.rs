@@ -88,13 +88,7 @@ pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics
             clusters.goes(token(kind, prior), cluster.clone())
         });
         let elsewhere = note_and_find_opposite(kind, Event::Goes, &cluster);
-        diagnostics.append(
-            new.flatten()
-                .or(elsewhere)
-                .map(|new| refusal(kind, &cluster, &new))
-                .into_iter()
-                .collect(),
-        );
+        diagnostics.extend(new.flatten().or(elsewhere).map(|new| refusal(kind, &cluster, &new)));
     }
     if let Some(token) = prior.known(kind.token) {
         connections.session(token).plans.end_cluster();

@@ -44,12 +44,7 @@ pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diag
                     diagnostics.append(authority(kind, &all[0], (given, runs), now, &at));
                 }
                 if given && !runs && all[0].is_ca && all[0].not_after > now {
-                    diagnostics.append(
-                        try_out(kind, text, planned, now)
-                            .map(|refusal| refusal.at(at))
-                            .into_iter()
-                            .collect(),
-                    );
+                    diagnostics.extend(try_out(kind, text, planned, now).map(|refusal| refusal.at(at)));
                 }
                 Some(all)
             }

@@ -115,7 +115,7 @@ impl ClusterComplaints<'_> {
         }
         let mut found: Diagnostics = self.of_position(server, status).await.into_iter().collect();
         if !status.errors.is_empty() {
-            found.append(self.alarms(api).await.into_iter().collect());
+            found.extend(self.alarms(api).await);
         }
         found
     }

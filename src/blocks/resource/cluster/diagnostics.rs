@@ -46,7 +46,7 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
             let refusal = change
                 .before()
                 .and_then(|before| vacating(before, change.topology, refused));
-            diagnostics.append(refusal.into_iter().collect());
+            diagnostics.extend(refusal);
         }
     }
     if let Some(obstacle) = &done.obstacle {
@@ -59,12 +59,7 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
         );
         diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
     }
-    diagnostics.append(
-        done.unwritten
-            .iter()
-            .map(|(name, failure)| unwritten(name, failure))
-            .collect(),
-    );
+    diagnostics.extend(done.unwritten.iter().map(|(name, failure)| unwritten(name, failure)));
     for (name, Failure { why, .. }) in &done.failed {
         let text = format!("The peer addresses could not be written to the server: {why}");
         diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));

@@ -289,9 +289,9 @@ impl Resource for ClusterResource {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
         model::topology(&without_mocked_ports(config), &Path::root(), &mut diagnostics);
-        diagnostics.append(plan::timing(config).into_iter().collect());
+        diagnostics.extend(plan::timing(config));
 
-        diagnostics.append(recovering::validate(config).into_iter().collect());
+        diagnostics.extend(recovering::validate(config));
         diagnostics.append(revoked::validate(config));
         diagnostics
     }

@@ -95,11 +95,7 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     if planned.known(CLUSTER.tls().enabled()) == Some(false) {
         diagnostics.push(Warning::WithoutTls.into());
     }
-    diagnostics.append(
-        advertising::refine(prior, &mut planned, config, topology.as_ref())
-            .into_iter()
-            .collect(),
-    );
+    diagnostics.extend(advertising::refine(prior, &mut planned, config, topology.as_ref()));
     authorities::refine(prior, &mut planned, &mut diagnostics);
     founding(prior, &mut planned, founded, &mut diagnostics);
     measured::refine(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);

@@ -272,7 +272,7 @@ impl Resource for K3sClusterResource {
             let detail = "Set only one of `token` and `token_wo`.";
             diagnostics.push(Diagnostic::error("Both token and token_wo are set", detail).at(K3S_CLUSTER.token_wo()));
         }
-        diagnostics.append(agent_token::validate(config).into_iter().collect());
+        diagnostics.extend(agent_token::validate(config));
         diagnostics
     }
 
@@ -295,7 +295,7 @@ impl Resource for K3sClusterResource {
         ] {
             planned.set(name, Value::Unknown);
         }
-        diagnostics.append(agent_token::plan(&prior, &mut planned).into_iter().collect());
+        diagnostics.extend(agent_token::plan(&prior, &mut planned));
         match prior.is_null() {
             true => planned.set(K3S_CLUSTER.private_flannel(), true),
             false => planned.set(
@@ -364,12 +364,7 @@ impl Resource for K3sClusterResource {
             &known,
             &planned,
         ));
-        diagnostics.append(
-            clearing::refuse_shifted(&self.connections, &known, &planned)
-                .await
-                .into_iter()
-                .collect(),
-        );
+        diagnostics.extend(clearing::refuse_shifted(&self.connections, &known, &planned).await);
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             let session = self.connections.session(id);
             session.plans.keep_cluster();

@@ -44,7 +44,7 @@ impl K3sClusterResource {
                     let drift = links::drift(name, &seen.stopped, seen.keys_due);
                     // Without rules in the state, the plan has an update.
                     let active = seen.rules.as_deref().filter(|_| drift.is_empty()).unwrap_or_default();
-                    diagnostics.append(drift.into_iter().collect());
+                    diagnostics.extend(drift);
                     rules.insert(name.clone(), rules::digest(active).into());
                 }
                 Ok(seen) => match (&decoded.for_pods, &seen.no_nftables, &seen.rules) {

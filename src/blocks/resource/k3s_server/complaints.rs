@@ -65,7 +65,7 @@ impl K3sServerResource {
             if ServiceState::Running.is_in(state) {
                 ServiceState::Expired.set(state);
             }
-            diagnostics.append(of_cluster.of_ended(server, &seen.ended).into_iter().collect());
+            diagnostics.extend(of_cluster.of_ended(server, &seen.ended));
             return diagnostics;
         }
         let answered = async {
@@ -85,15 +85,15 @@ impl K3sServerResource {
                     ServiceState::Learner.set(state);
                 }
                 diagnostics.append(of_cluster.of_status(server, &api, &status).await);
-                diagnostics.append(of_cluster.of_strangers(&members).into_iter().collect());
-                diagnostics.append(of_cluster.of_split(server, &api, &members).await.into_iter().collect());
+                diagnostics.extend(of_cluster.of_strangers(&members));
+                diagnostics.extend(of_cluster.of_split(server, &api, &members).await);
             }
             None => {
                 if !seen.runs() && seen.data_id.is_some() {
                     let survey = survey_as(&etcd_client, server, None, &decoded.topology).await;
                     damage = survey.and_then(|survey| survey.damage((server, false), seen.data_id));
                 }
-                diagnostics.append(of_cluster.quorum().await.into_iter().collect());
+                diagnostics.extend(of_cluster.quorum().await);
             }
         }
         if let Some(damage) = damage {

@@ -230,11 +230,10 @@ impl K3sServerResource {
             diagnostics.push(Warning::TokenRotated.into());
         }
         let (flannel_differs, of_flannel) = complaints::of_flannel(&decoded, &seen);
-        diagnostics.append(
+        diagnostics.extend(
             [of_flannel, complaints::of_expiry(&decoded, &seen)]
                 .into_iter()
-                .flatten()
-                .collect(),
+                .flatten(),
         );
         if seen.pending || rotated || flannel_differs || (seen.is_to_renew() && seen.ended.is_empty()) {
             ServiceState::RestartPending.set(&mut state);
@@ -247,7 +246,7 @@ impl K3sServerResource {
         }
         diagnostics.append(self.complaints(&mut state, &decoded, &host, &seen).await);
         let far_off = clock::warning(&self.connections, decoded.server.cluster.id(), &host, name).await;
-        diagnostics.append(far_off.into_iter().collect());
+        diagnostics.extend(far_off);
         (state, diagnostics)
     }
 }
@@ -350,7 +349,7 @@ impl Resource for K3sServerResource {
         {
             planned.set(K3S_SERVER.join_token(), Value::Unknown);
         }
-        diagnostics.append(agents::plan(&request.prior, &mut planned, config).into_iter().collect());
+        diagnostics.extend(agents::plan(&request.prior, &mut planned, config));
         let known = |block: &Value| {
             let needed = [
                 K3S_SERVER.server().any(),
@@ -387,16 +386,12 @@ impl Resource for K3sServerResource {
                     self.connections.session(now.server.cluster.id()),
                     "the options that all servers share",
                 );
-                diagnostics.append(
-                    ordering::refuse_swap(&session, &request.prior, &planned, change)
-                        .into_iter()
-                        .collect(),
-                );
+                diagnostics.extend(ordering::refuse_swap(&session, &request.prior, &planned, change));
             }
             let new_token = agents::token_differs(&request.prior, config);
             let of_restart = plan::of_restart(&request.prior, &planned, &now, new_token);
             let of_families = plan::of_families(before.as_ref(), &now);
-            diagnostics.append([of_restart, of_families].into_iter().flatten().collect());
+            diagnostics.extend([of_restart, of_families].into_iter().flatten());
         }
         diagnostics.append(volumes::of_plan(&self.connections, &request.prior, &planned));
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
@@ -458,7 +453,7 @@ impl Resource for K3sServerResource {
             };
             if owner != Owner::Itself {
                 let server = &decoded.server.server;
-                diagnostics.append(owner.remark(Kind::K3s.member(), server).into_iter().collect());
+                diagnostics.extend(owner.remark(Kind::K3s.member(), server));
                 tracing::info!(
                     server,
                     "k3s there belongs to a newer object of Terraform's: it stays as it is"

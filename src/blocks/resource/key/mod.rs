@@ -75,7 +75,7 @@ impl KeyResource {
         }
         response
             .diagnostics
-            .append(written.into_iter().flat_map(|written| written.warnings).collect());
+            .extend(written.into_iter().flat_map(|written| written.warnings));
         let private = PrivateState::read(&response.private)
             .with_if(value::is_exact(&request), Note::ExactValue)
             .with_if(!request.config.get(KEY.value_base64()).is_null(), Note::Base64);

@@ -341,12 +341,12 @@ impl Resource for MemberResource {
             diagnostics.append(self.plan_version(&request.prior, &planned).await);
             diagnostics.append(combined::check(&self.connections, &request.prior, &planned));
             let download = Box::pin(download::check(&self.connections, &request.prior, &planned));
-            diagnostics.append(download.await.into_iter().collect());
+            diagnostics.extend(download.await);
             diagnostics.append(self.plan_room(&request.prior, &planned, &request.config).await);
             diagnostics.append(Box::pin(self.plan_join(&request.prior, &planned, &request.config)).await);
         }
         diagnostics.append(of_adoption);
-        diagnostics.append(ciphers::check(&planned).into_iter().collect());
+        diagnostics.extend(ciphers::check(&planned));
         diagnostics.append(plan::wrong_keys(&planned, &request.config));
         snapshots::refine(&request.config, &mut planned);
         if PrivateState::read(&request.private).has(Note::Unverified) {

@@ -52,7 +52,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     planned.set(MEMBER.drift(), BTreeMap::new());
     // The cluster reports problems with the servers, so they appear only once.
     let topology = cluster::topology_in(&planned, MEMBER.cluster(), &mut Diagnostics::new());
-    diagnostics.append(metrics::refine(&mut planned, topology.as_ref()).into_iter().collect());
+    diagnostics.extend(metrics::refine(&mut planned, topology.as_ref()));
     if let Some(topology) = &topology {
         views(&mut planned, topology, &mut diagnostics);
     }
@@ -60,7 +60,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
         planned.set(MEMBER.certificate_expiry(), Value::Null);
         planned.set(MEMBER.certificate_serials(), Value::Null);
     }
-    diagnostics.append(unknown_release(prior, &planned, Arch::Amd64).into_iter().collect());
+    diagnostics.extend(unknown_release(prior, &planned, Arch::Amd64));
     if prior.is_null() {
         etcd_3_4::refuse(&planned, &mut diagnostics);
     } else {

@@ -118,11 +118,7 @@ impl MemberResource {
         let installation = seen.installation.clone();
         let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen, asked).await;
         if !drift::is_to_be_adopted(&state) {
-            diagnostics.append(
-                adoption::of_installation(&installation, &state, true)
-                    .into_iter()
-                    .collect(),
-            );
+            diagnostics.extend(adoption::of_installation(&installation, &state, true));
         }
         if let Some(reset) = reset {
             diagnostics.push(Warning::FolderResetAtBoot { server, reset }.into());
@@ -130,7 +126,7 @@ impl MemberResource {
         let cluster = &decoded.member.cluster;
         if cluster.tls_enabled() {
             let far_off = servers::clock::warning(&self.connections, cluster.token(), &host, server).await;
-            diagnostics.append(far_off.into_iter().collect());
+            diagnostics.extend(far_off);
         }
         if other {
             drift::note_other_object(&mut state);
@@ -203,7 +199,7 @@ impl MemberResource {
             ServiceState::Restarting.set(&mut state);
             return (state, diagnostics);
         }
-        diagnostics.append(looked.of_ended(&ended).into_iter().collect());
+        diagnostics.extend(looked.of_ended(&ended));
         if seen.service != Service::Running {
             if seen.data == Data::Member && !awaits_adoption {
                 let survey = looked.survey_after_election().await;
@@ -253,7 +249,7 @@ impl MemberResource {
                         .of_cluster()
                         .of_undialled(&decoded.member.server, &answer.members)
                         .await;
-                    diagnostics.append(closed.into_iter().collect());
+                    diagnostics.extend(closed);
                 }
                 let said = Self::of_answer(&mut state, decoded, &looked, *answer).await;
                 diagnostics.append(said);
@@ -327,8 +323,8 @@ impl MemberResource {
             .of_cluster()
             .of_split(&decoded.member.server, api, &members)
             .await;
-        diagnostics.append(split.into_iter().collect());
-        diagnostics.append(looked.of_cluster().of_strangers(&members).into_iter().collect());
+        diagnostics.extend(split);
+        diagnostics.extend(looked.of_cluster().of_strangers(&members));
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
         let wanted = { decoded.topology.find(&decoded.member.server).ok() }
             .and_then(|(name, _)| decoded.topology.peer_url(name).ok());

@@ -175,7 +175,7 @@ impl ServerResource {
         let (state, private) = match self.change(&request, &mut diagnostics).await {
             Ok(Some((state, machine))) => (state, machine.write()),
             outcome => {
-                diagnostics.append(outcome.err().into_iter().collect());
+                diagnostics.extend(outcome.err());
                 (request.prior, request.private)
             }
         };
@@ -215,7 +215,7 @@ impl ServerResource {
         let before = Machine::read(&request.private).filter(|_| !prior.is_null());
         let is_new = before.as_ref() != Some(&machine) || model::has_another_instance_id(prior, planned);
         if is_new {
-            diagnostics.append(observed.weaker_sandbox(&server).into_iter().collect());
+            diagnostics.extend(observed.weaker_sandbox(&server));
         }
         if is_new && before.is_some() && !may_be_new {
             diagnostics.push(Warning::MachineReplaced { name: &server.name }.into());
@@ -392,11 +392,7 @@ impl Resource for ServerResource {
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let mut diagnostics = Diagnostics::new();
         let planned = self.refine(&request, &mut diagnostics).await;
-        diagnostics.append(
-            refuse_lockout(&self.connections, &request.prior, &planned)
-                .into_iter()
-                .collect(),
-        );
+        diagnostics.extend(refuse_lockout(&self.connections, &request.prior, &planned));
         PlanResponse {
             diagnostics,
             planned,

@@ -21,7 +21,7 @@ impl ServerResource {
     pub(super) async fn refine(&self, request: &PlanRequest, diagnostics: &mut Diagnostics) -> Value {
         let (prior, mut planned) = (&request.prior, request.planned.clone());
         if prior.is_null() {
-            diagnostics.append(self.try_port(&request.config).await.into_iter().collect());
+            diagnostics.extend(self.try_port(&request.config).await);
             return planned;
         }
         let refreshed = self.take_refreshed(prior);
