@@ -1,4 +1,5 @@
-//! The context of one create or update of a member. Each step adds its methods in a file of its own.
+//! The context of one create or update of a member. [`BringUp::run`] in `perform.rs` is the entry. The traits of that file name each
+//! operation of the loop, and call the method that performs it. Those methods are in one file for each subject.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

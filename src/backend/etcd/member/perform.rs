@@ -59,15 +59,24 @@ impl BringUp<'_> {
     /// # Errors
     /// [`BringUpError`]; whatever it is, the next try goes on from there.
     pub(crate) async fn run(&mut self) -> Result<Up, BringUpError> {
-        let model = self.member.cluster.server(&self.member.server)?;
-        tracing::debug!(server = self.member.server, "bringing the member up");
-        let host = self.connections.connect(model, self.remaining(), false).await?;
+        let host = self.connect().await?;
         self.deadline += Box::pin(self.upload_ahead(&host)).await?;
         let host = host.until(self.deadline);
         self.borrow_certificate(&host).await?;
+        self.reconcile(&host).await
+    }
+
+    async fn connect(&self) -> Result<Host, BringUpError> {
+        let model = self.member.cluster.server(&self.member.server)?;
+        tracing::debug!(server = self.member.server, "bringing the member up");
+        Ok(self.connections.connect(model, self.remaining(), false).await?)
+    }
+
+    /// Hands over to the loop, which observes, decides, and calls the operations of [`Reached`] until the member is up.
+    async fn reconcile(&self, host: &Host) -> Result<Up, BringUpError> {
         let backend = Reached {
             member: self,
-            host: &host,
+            host,
             left: Mutex::default(),
             accepted: Mutex::default(),
             clock_checked: OnceCell::new(),

@@ -1,6 +1,7 @@
 //! `etcd_member`: the etcd that runs on one server.
 
 pub(crate) mod adoption;
+mod apply;
 mod ciphers;
 mod combined;
 mod complaints;
@@ -29,27 +30,18 @@ mod state;
 mod versions;
 pub(crate) mod warnings;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::sync::Notify;
-use tokio::time::Instant;
 
-use crate::backend::etcd::member::bring_up::BringUp;
-use crate::backend::etcd::member::errors::BringUpError;
-use crate::backend::etcd::member::{Decoded, thing};
-use crate::blocks::ownership::objects::Creating;
-use crate::blocks::ownership::ordering;
+use crate::backend::etcd::member::Decoded;
 use crate::config::model::cluster;
 use crate::config::model::keys::Keys;
 use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::model::service_state::ServiceState;
 use crate::config::schema::member::MEMBER;
-use crate::config::schema::{download_password, timeouts};
-use crate::etcd::release::Arch;
+use crate::config::schema::timeouts;
 use crate::etcd::version::Version;
-use crate::fleet::members::claim::Claim;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -58,12 +50,9 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
-use diagnostics::{explain, not_dialled, unverified};
 use model::MemberModel;
 use object::MEMBERS;
 use refusals::MemberBlockRefusal;
-use state::state_of;
-use warnings::{Warning, of_remarks};
 
 const CREATE: Duration = Duration::from_secs(300);
 const DELETE: Duration = Duration::from_secs(120);
@@ -79,143 +68,6 @@ impl MemberResource {
     /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
-    }
-
-    async fn bring_up(&self, mut request: ApplyRequest, within: Duration) -> ApplyResponse {
-        snapshots::refine(&request.config, &mut request.planned);
-        plan::fill_data_dir(&mut request.planned);
-        let deadline = Instant::now() + within;
-        let prior = request.prior.clone();
-        let claim = match Claim::new(prior.is_null(), &request.private) {
-            Ok(claim) => claim,
-            Err(diagnostic) => return ApplyResponse::refused(prior, request.private, diagnostic.into()),
-        };
-        // A failed update keeps the prior state and private state.
-        let private = PrivateState::read(&request.private);
-        let keep = |diagnostics| {
-            ApplyResponse::refused(
-                prior.clone(),
-                claim.private_state_after_failure(&private).write(),
-                diagnostics,
-            )
-        };
-        let mut decoded = match decoded(&request.planned) {
-            Ok(decoded) => decoded,
-            Err(diagnostics) => return keep(diagnostics),
-        };
-        snapshots::add_secret(&mut decoded.member, &request.config);
-        if let Some(binary) = &mut decoded.member.binary {
-            download_password::add(&mut binary.url, request.config.get(MEMBER.binary()));
-        }
-        let session = self.connections.session(decoded.member.cluster.token());
-        session.departures.announce_coming(&decoded.member.server);
-        let keys = self.keys(&request.config, &decoded.member);
-        // Changing a running, verified member does not affect its connections to peers.
-        let verified = ServiceState::Running.is_in(&prior) && !private.has(Note::Unverified);
-        // One that may have joined again is asked who it is now.
-        let verify = !verified || request.planned.get(MEMBER.member_id()).is_unknown() || drift::is_copied(&prior);
-        let had_quorum = private.has(Note::HadQuorum)
-            && prior.get(MEMBER.cluster().token()) == request.planned.get(MEMBER.cluster().token());
-        let private_after = |answered| claim.private_state().with_if(had_quorum || answered, Note::HadQuorum);
-        let mut bring_up = BringUp {
-            connections: &self.connections,
-            member: &decoded.member,
-            topology: &decoded.topology,
-            layout: &decoded.layout,
-            version: &decoded.version,
-            keys: &keys,
-            verify,
-            existed: !prior.is_null(),
-            previous: own_data::previous(&prior, &decoded.member),
-            had_quorum,
-            suspect: drift::is_copied(&prior),
-            program: program::known(&prior, &request.planned),
-            moved: moved::moved(&decoded.member, &decoded.topology, &prior),
-            size: ordering::size(&prior, &request.planned),
-            deadline,
-            claim: &claim,
-            etcd_client: OnceLock::new(),
-            founding: Notify::new(),
-            earlier_snapshot: OnceLock::new(),
-        };
-        let thing = thing(decoded.member.cluster.token(), &decoded.member.server);
-        let creating = prior
-            .is_null()
-            .then(|| Creating::new(&self.connections, thing, claim.object()));
-        let outcome = bring_up.run().await;
-        if let (Some(creating), Ok(_) | Err(BringUpError::Stopped { runs: true })) = (creating, &outcome) {
-            creating.keep();
-        }
-        let alarms = match (&outcome, bring_up.etcd_client()) {
-            // A founder without a quorum has nothing to say yet.
-            (Ok(up), Ok(etcd_client)) if up.answered || !verify => {
-                Box::pin(self.alarms_after(&decoded, etcd_client, up.status.as_ref())).await
-            }
-            _ => Diagnostics::new(),
-        };
-        let earlier = { bring_up.earlier_snapshot.get() }
-            .filter(|_| outcome.is_ok() && session.once.claim_message("earlier snapshots"))
-            .map(|file| {
-                Diagnostic::from(Warning::FoundedBesideSnapshots {
-                    cluster: &decoded.member.cluster.name,
-                    file,
-                })
-            });
-        match outcome {
-            Ok(up) => ApplyResponse {
-                diagnostics: [
-                    alarms,
-                    earlier.into_iter().collect(),
-                    unverified(&decoded.member.server, &up.verified.outside),
-                    of_remarks(&decoded.member.server, &up.verified.remarks),
-                    not_dialled(&decoded.member, &up.left),
-                    own_data::unconfirmed(&decoded.member.server, up.accepted),
-                    { up.arch.filter(|arch| *arch != Arch::Amd64) }
-                        .and_then(|arch| plan::unknown_release(&prior, &request.planned, arch))
-                        .map_or_else(Diagnostics::new, Diagnostics::from),
-                ]
-                .into_iter()
-                .flatten()
-                .collect(),
-                state: state_of(&prior, request.planned, &up),
-                private: private_after(up.answered).write(),
-            },
-            // A running member belongs in the state, and an error would make Terraform replace it.
-            Err(error @ BringUpError::Stopped { runs: true }) => {
-                let mut state = request.planned.unknown_as_null();
-                state.set(
-                    MEMBER.certificates_issued(),
-                    prior.get(MEMBER.certificates_issued()).clone(),
-                );
-                let (server, error) = (&decoded.member.server, error.to_string());
-                let warning = Diagnostic::from(Warning::MemberNotVerified { server, error });
-                ApplyResponse {
-                    state,
-                    private: private_after(false).with(Note::Unverified).write(),
-                    diagnostics: warning.into(),
-                }
-            }
-            Err(error)
-                if error.is_of_the_connection()
-                    && !self.connections.stopped()
-                    && plan::only_views_differ(&prior, &request.planned) =>
-            {
-                let session = self.connections.session(decoded.member.cluster.token());
-                let first = session
-                    .once
-                    .claim_message(&cluster::not_written(&decoded.member.server));
-                unreached(
-                    &decoded.member,
-                    &prior,
-                    request.planned,
-                    first.then_some(&error),
-                    private_after(false),
-                )
-            }
-            // A failed create returns no state on purpose: Terraform would mark the member as tainted and replace it,
-            // data and all, where the next create can go on from what it finds.
-            Err(error) => keep(explain(&decoded.member, &prior, &error).into()),
-        }
     }
 
     /// Plans new certificates for those with another lifetime, if there are keys to issue them with.
@@ -247,33 +99,6 @@ impl MemberResource {
         };
         planned.set(MEMBER.certificates_issued(), issued);
         said
-    }
-}
-
-/// The member as it is to be once its server can be reached again. Until then, its view of the others is out of date.
-fn unreached(
-    member: &MemberModel,
-    prior: &Value,
-    mut planned: Value,
-    // If it is to be said.
-    error: Option<&BringUpError>,
-    private_state: PrivateState,
-) -> ApplyResponse {
-    for name in [
-        MEMBER.certificate_expiry().any(),
-        MEMBER.certificate_serials().any(),
-        MEMBER.certificates_issued().any(),
-    ] {
-        planned.set(name, prior.get(name).clone());
-    }
-    let warning = error.map(|error| {
-        let (server, error) = (&member.server, error.to_string());
-        Diagnostic::from(Warning::MemberNotChanged { server, error })
-    });
-    ApplyResponse {
-        state: planned.unknown_as_null(),
-        private: private_state.with(Note::Unreached).write(),
-        diagnostics: warning.into_iter().collect(),
     }
 }
 
@@ -391,12 +216,12 @@ impl Resource for MemberResource {
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let within = timeouts::get(&request.planned, MEMBER.timeouts().create(), CREATE);
-        self.bring_up(request, within).await
+        self.create_or_update(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let within = timeouts::get(&request.planned, MEMBER.timeouts().update(), CREATE);
-        self.bring_up(request, within).await
+        self.create_or_update(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {

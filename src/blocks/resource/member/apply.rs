@@ -1,0 +1,260 @@
+//! The create or update of a member, from Terraform's request to its response. [`BringUp::run`] is the step that changes the server.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::diagnostics::{explain, not_dialled, unverified};
+use super::model::MemberModel;
+use super::state::state_of;
+use super::warnings::{Warning, of_remarks};
+use super::{MemberResource, decoded, drift, moved, own_data, plan, program, snapshots};
+use crate::backend::etcd::member::bring_up::BringUp;
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::outcome::Up;
+use crate::backend::etcd::member::{Decoded, thing};
+use crate::blocks::ownership::objects::Creating;
+use crate::blocks::ownership::ordering;
+use crate::config::model::cluster;
+use crate::config::model::keys::Keys;
+use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::service_state::ServiceState;
+use crate::config::schema::download_password;
+use crate::config::schema::member::MEMBER;
+use crate::etcd::release::Arch;
+use crate::fleet::members::claim::Claim;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{ApplyRequest, ApplyResponse};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+impl MemberResource {
+    pub(super) async fn create_or_update(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
+        let change = match Change::decode(&self.connections, request, within) {
+            Ok(change) => change,
+            Err(refused) => return *refused,
+        };
+        change.announce();
+        let keys = self.keys(&change.config, change.member());
+        let mut bring_up = change.bring_up(&keys);
+        match change.run(&mut bring_up).await {
+            Ok(up) => {
+                let alarms = self.alarms_once_up(&change, &bring_up, &up).await;
+                change.succeeded(&bring_up, &up, alarms)
+            }
+            Err(error @ BringUpError::Stopped { runs: true }) => change.interrupted(&error),
+            Err(error) if change.can_be_postponed(&error) => change.postponed(&error),
+            Err(error) => change.failed(&error),
+        }
+    }
+
+    async fn alarms_once_up(&self, change: &Change<'_>, bring_up: &BringUp<'_>, up: &Up) -> Diagnostics {
+        match bring_up.etcd_client() {
+            // A founder without a quorum has nothing to say yet.
+            Ok(etcd_client) if up.answered || !bring_up.verify => {
+                Box::pin(self.alarms_after(&change.decoded, etcd_client, up.status.as_ref())).await
+            }
+            _ => Diagnostics::new(),
+        }
+    }
+}
+
+/// A decoded request to create or update a member.
+struct Change<'a> {
+    connections: &'a Connections,
+    prior: Value,
+    planned: Value,
+    config: Value,
+    private: PrivateState,
+    decoded: Decoded,
+    claim: Claim,
+    deadline: Instant,
+}
+
+impl<'a> Change<'a> {
+    fn decode(
+        connections: &'a Connections,
+        request: ApplyRequest,
+        within: Duration,
+    ) -> Result<Self, Box<ApplyResponse>> {
+        let ApplyRequest {
+            prior,
+            mut planned,
+            config,
+            private,
+        } = request;
+        snapshots::refine(&config, &mut planned);
+        plan::fill_data_dir(&mut planned);
+        let claim = match Claim::new(prior.is_null(), &private) {
+            Ok(claim) => claim,
+            Err(diagnostic) => return Err(Box::new(ApplyResponse::refused(prior, private, diagnostic.into()))),
+        };
+        let private = PrivateState::read(&private);
+        let mut decoded = match decoded(&planned) {
+            Ok(decoded) => decoded,
+            Err(diagnostics) => {
+                let private = claim.private_state_after_failure(&private).write();
+                return Err(Box::new(ApplyResponse::refused(prior, private, diagnostics)));
+            }
+        };
+        snapshots::add_secret(&mut decoded.member, &config);
+        if let Some(binary) = &mut decoded.member.binary {
+            download_password::add(&mut binary.url, config.get(MEMBER.binary()));
+        }
+        Ok(Self {
+            connections,
+            prior,
+            planned,
+            config,
+            private,
+            decoded,
+            claim,
+            deadline: Instant::now() + within,
+        })
+    }
+
+    fn member(&self) -> &MemberModel {
+        &self.decoded.member
+    }
+
+    /// Tells the deletes of this process that the server gets a member.
+    fn announce(&self) {
+        let session = self.connections.session(self.member().cluster.token());
+        session.departures.announce_coming(&self.member().server);
+    }
+
+    fn bring_up<'b>(&'b self, keys: &'b Keys) -> BringUp<'b> {
+        let (prior, planned, decoded) = (&self.prior, &self.planned, &self.decoded);
+        BringUp {
+            connections: self.connections,
+            member: &decoded.member,
+            topology: &decoded.topology,
+            layout: &decoded.layout,
+            version: &decoded.version,
+            keys,
+            verify: self.needs_verification(),
+            existed: !prior.is_null(),
+            previous: own_data::previous(prior, &decoded.member),
+            had_quorum: self.had_quorum(),
+            suspect: drift::is_copied(prior),
+            program: program::known(prior, planned),
+            moved: moved::moved(&decoded.member, &decoded.topology, prior),
+            size: ordering::size(prior, planned),
+            deadline: self.deadline,
+            claim: &self.claim,
+            etcd_client: OnceLock::new(),
+            founding: Notify::new(),
+            earlier_snapshot: OnceLock::new(),
+        }
+    }
+
+    fn needs_verification(&self) -> bool {
+        // Changing a running, verified member does not affect its connections to peers.
+        let verified = ServiceState::Running.is_in(&self.prior) && !self.private.has(Note::Unverified);
+        // One that may have joined again is asked who it is now.
+        !verified || self.planned.get(MEMBER.member_id()).is_unknown() || drift::is_copied(&self.prior)
+    }
+
+    fn had_quorum(&self) -> bool {
+        self.private.has(Note::HadQuorum)
+            && self.prior.get(MEMBER.cluster().token()) == self.planned.get(MEMBER.cluster().token())
+    }
+
+    /// While a create runs, and once it has started the member, this process knows the member as that object's.
+    async fn run(&self, bring_up: &mut BringUp<'_>) -> Result<Up, BringUpError> {
+        let thing = thing(self.member().cluster.token(), &self.member().server);
+        let creating = self
+            .prior
+            .is_null()
+            .then(|| Creating::new(self.connections, thing, self.claim.object()));
+        let outcome = bring_up.run().await;
+        if let (Some(creating), Ok(_) | Err(BringUpError::Stopped { runs: true })) = (creating, &outcome) {
+            creating.keep();
+        }
+        outcome
+    }
+
+    fn succeeded(&self, bring_up: &BringUp<'_>, up: &Up, mut diagnostics: Diagnostics) -> ApplyResponse {
+        let member = self.member();
+        if let Some(file) = bring_up.earlier_snapshot.get()
+            && self.is_first_to_say("earlier snapshots")
+        {
+            let cluster = &member.cluster.name;
+            diagnostics.push(Warning::FoundedBesideSnapshots { cluster, file }.into());
+        }
+        diagnostics.append(unverified(&member.server, &up.verified.outside));
+        diagnostics.append(of_remarks(&member.server, &up.verified.remarks));
+        diagnostics.append(not_dialled(member, &up.left));
+        diagnostics.append(own_data::unconfirmed(&member.server, up.accepted));
+        if let Some(arch) = up.arch.filter(|arch| *arch != Arch::Amd64) {
+            diagnostics.extend(plan::unknown_release(&self.prior, &self.planned, arch));
+        }
+        ApplyResponse {
+            state: state_of(&self.prior, self.planned.clone(), up),
+            private: self.private_after(up.answered).write(),
+            diagnostics,
+        }
+    }
+
+    /// A running member belongs in the state, and an error would make Terraform replace it.
+    fn interrupted(&self, error: &BringUpError) -> ApplyResponse {
+        let mut state = self.planned.unknown_as_null();
+        let issued = self.prior.get(MEMBER.certificates_issued()).clone();
+        state.set(MEMBER.certificates_issued(), issued);
+        let (server, error) = (&self.member().server, error.to_string());
+        ApplyResponse {
+            state,
+            private: self.private_after(false).with(Note::Unverified).write(),
+            diagnostics: Diagnostic::from(Warning::MemberNotVerified { server, error }).into(),
+        }
+    }
+
+    fn can_be_postponed(&self, error: &BringUpError) -> bool {
+        error.is_of_the_connection()
+            && !self.connections.stopped()
+            && plan::only_views_differ(&self.prior, &self.planned)
+    }
+
+    /// The member as it is to be once its server can be reached again. Until then, its view of the others is out of date.
+    fn postponed(&self, error: &BringUpError) -> ApplyResponse {
+        let mut state = self.planned.clone();
+        for name in [
+            MEMBER.certificate_expiry().any(),
+            MEMBER.certificate_serials().any(),
+            MEMBER.certificates_issued().any(),
+        ] {
+            state.set(name, self.prior.get(name).clone());
+        }
+        let (server, error) = (&self.member().server, error.to_string());
+        let mut diagnostics = Diagnostics::new();
+        if self.is_first_to_say(&cluster::not_written(server)) {
+            diagnostics.push(Warning::MemberNotChanged { server, error }.into());
+        }
+        ApplyResponse {
+            state: state.unknown_as_null(),
+            private: self.private_after(false).with(Note::Unreached).write(),
+            diagnostics,
+        }
+    }
+
+    /// A failed update keeps the prior state. A failed create returns no state on purpose: Terraform would mark the member as tainted and replace it,
+    /// data and all, where the next create can go on from what it finds.
+    fn failed(&self, error: &BringUpError) -> ApplyResponse {
+        let private = self.claim.private_state_after_failure(&self.private).write();
+        let diagnostic = explain(self.member(), &self.prior, error);
+        ApplyResponse::refused(self.prior.clone(), private, diagnostic.into())
+    }
+
+    fn private_after(&self, answered: bool) -> PrivateState {
+        self.claim
+            .private_state()
+            .with_if(self.had_quorum() || answered, Note::HadQuorum)
+    }
+
+    fn is_first_to_say(&self, message: &str) -> bool {
+        let session = self.connections.session(self.member().cluster.token());
+        session.once.claim_message(message)
+    }
+}
