@@ -365,7 +365,8 @@ fn slow_trials() -> Vec<String> {
         let after = text.split("#[ignore").skip(1);
         // Those that `marked` finds.
         let marked = |rest: &&str| {
-            { ["rare-cases", "opentofu"].iter() }
+            ["rare-cases", "opentofu"]
+                .iter()
                 .any(|trial| rest.starts_with(&format!(" = \"in a slice: tests/slow {trial}\"]\nfn ")))
         };
         let after = after.filter(|rest| !marked(rest));

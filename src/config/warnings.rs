@@ -300,8 +300,9 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
             Warning::FoundedEmpty { kind, cluster, aside } => {
-                let places =
-                    { aside.iter() }.map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));
+                let places = aside
+                    .iter()
+                    .map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));
                 let previous = match kind {
                     Kind::Etcd => "a previous cluster of this name",
                     Kind::K3s => "a previous k3s",

@@ -25,7 +25,9 @@ pub async fn member_at(
     within: Duration,
 ) -> Option<String> {
     let found: Arc<Mutex<Option<String>>> = Arc::default();
-    let parsed = { names.iter() }.filter_map(|name| Some((name.clone(), ServerName::try_from(name.clone()).ok()?)));
+    let parsed = names
+        .iter()
+        .filter_map(|name| Some((name.clone(), ServerName::try_from(name.clone()).ok()?)));
     let naming = Naming {
         names: parsed.collect(),
         found: Arc::clone(&found),

@@ -230,7 +230,9 @@ impl Api {
             revision: header.map_or(0, etcd_client::ResponseHeader::revision),
             version: said::name(answer.version()),
             storage_minor: versions::minor_of(answer.storage_version()),
-            downgrade_minor: { answer.downgrade_info().filter(|info| info.enabled()) }
+            downgrade_minor: answer
+                .downgrade_info()
+                .filter(|info| info.enabled())
                 .and_then(|info| versions::minor_of(info.target_version())),
             db_size: u64::try_from(answer.db_size()).ok(),
             db_size_in_use: u64::try_from(answer.raft_used_db_size()).ok(),

@@ -165,14 +165,14 @@ impl Metrics {
 
 /// To whom each of several members has an active stream.
 pub fn active_peers(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
-    { all.iter() }
+    all.iter()
         .map(|(name, metrics)| (name.clone(), metrics.active_ids()))
         .collect()
 }
 
 /// The IDs of the peers that each member has lost.
 pub fn lost_peers(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
-    { all.iter() }
+    all.iter()
         .map(|(name, metrics)| (name.clone(), metrics.lost_ids()))
         .collect()
 }

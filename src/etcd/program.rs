@@ -80,7 +80,11 @@ mod tests {
             fs::copy("/bin/sh", &copy).expect("copied");
             fs::set_permissions(&copy, fs::Permissions::from_mode(0o755)).expect("set");
             let mut command = Command::new(&copy);
-            let mut child: Child = { command.arg("-c").arg("read -r line").uid(uid).gid(uid) }
+            let mut child: Child = command
+                .arg("-c")
+                .arg("read -r line")
+                .uid(uid)
+                .gid(uid)
                 .stdin(std::process::Stdio::piped())
                 .spawn()
                 .expect("it runs");

@@ -269,7 +269,9 @@ impl Linking<'_> {
                 .or_else(|| here?.known.get(&(kind, name.to_owned())).cloned())
                 .unwrap_or_default()
         };
-        let relays: BTreeSet<&ServerName> = { links.keeps.keys() }
+        let relays: BTreeSet<&ServerName> = links
+            .keeps
+            .keys()
             .chain(links.reaches.values().flat_map(BTreeMap::keys))
             .collect();
         let believed = relays.into_iter().fold(String::new(), |mut text, relay| {

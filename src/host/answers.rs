@@ -91,7 +91,7 @@ impl Answers {
             value.to_owned()
         };
         let told = Told {
-            line: { text.chars() }.any(char::is_control).then(|| in_one_line(&text)),
+            line: text.chars().any(char::is_control).then(|| in_one_line(&text)),
             text,
         };
         if self.one.len() + self.many.len() >= MOST_KEYS {
@@ -190,7 +190,12 @@ mod tests {
     fn told(shell: &[&str], call: &str, values: &[&std::ffi::OsStr]) -> Answers {
         let script = format!("LC_ALL=C; export LC_ALL; set -eu\n{FUNCTIONS}tell_mark=mark-\n{call}");
         let mut command = Command::new(shell[0]);
-        let ran = { command.args(&shell[1..]).arg("-c").arg(script).arg("told").args(values) }
+        let ran = command
+            .args(&shell[1..])
+            .arg("-c")
+            .arg(script)
+            .arg("told")
+            .args(values)
             .output()
             .unwrap();
         assert!(ran.status.success(), "{shell:?}: {ran:?}");

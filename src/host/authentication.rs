@@ -127,7 +127,9 @@ fn host_key_preference(known: &Known) -> Vec<&'static str> {
     let algorithms = known.algorithms();
     let is_known = |method: &&str| {
         let plain = method.trim_end_matches("-cert-v01@openssh.com");
-        { algorithms.iter() }.any(|known| *known == plain || (*known == "ssh-rsa" && plain.starts_with("rsa-")))
+        algorithms
+            .iter()
+            .any(|known| *known == plain || (*known == "ssh-rsa" && plain.starts_with("rsa-")))
     };
     let split =
         |all: &[&'static str]| -> (Vec<&'static str>, Vec<&'static str>) { all.iter().copied().partition(is_known) };
@@ -144,7 +146,8 @@ fn missing_files(target: &Target) -> Vec<String> {
     let files = target.host_keys.known_hosts();
     let is_expected = target.key_origin.file_is_named || !target.host_keys.accepts_new();
     match is_expected && !files.iter().any(|file| file.exists()) {
-        true => { files.iter() }
+        true => files
+            .iter()
             .map(|file| format!("{}: there is no such file", file.display()))
             .collect(),
         false => Vec::new(),
@@ -287,7 +290,10 @@ fn authenticate(
         }
     };
     let server = target.to_string();
-    let has_password = { target.credentials.iter() }.any(|credential| matches!(credential, Credential::Password(_)));
+    let has_password = target
+        .credentials
+        .iter()
+        .any(|credential| matches!(credential, Credential::Password(_)));
     if wants_more && !known.is_empty() && !has_password {
         let detail = format!(
             "authentication failed. Tried: {}. The server accepts: {offered}. Set `password` in `ssh` too",

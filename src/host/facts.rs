@@ -212,7 +212,8 @@ mod tests {
         let output = Output::of_answers(&String::from_utf8(ran.stdout).unwrap());
         let all = interface_addresses(&output);
         let passing = addresses(&output, "passing");
-        let stays: Vec<String> = { all.iter() }
+        let stays: Vec<String> = all
+            .iter()
             .filter(|one| !passing.contains(one))
             .map(ToString::to_string)
             .collect();

@@ -100,7 +100,10 @@ impl Host {
         let start = |ssh: &Ssh| Open::start(ssh, &sudo).map_err(|error| broken(error.to_string()));
         let mut shell = start(&ssh)?;
         if shell.is_refused().await {
-            ssh = { self.further_ssh().await }.map_err(|error| UploadError::Run(error.into()))?;
+            ssh = self
+                .further_ssh()
+                .await
+                .map_err(|error| UploadError::Run(error.into()))?;
             shell = start(&ssh)?;
         }
         let stall = STALL.max(self.remaining());

@@ -35,7 +35,8 @@ fn is_padding(character: char) -> bool {
 #[must_use]
 pub fn tidy(text: &str) -> String {
     let text = text.replace("\r\n", "\n");
-    let lines: Vec<&str> = { text.split(['\n', '\r']) }
+    let lines: Vec<&str> = text
+        .split(['\n', '\r'])
         .map(|line| line.trim_matches(is_padding))
         .collect();
     lines.join("\n")

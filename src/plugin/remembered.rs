@@ -73,7 +73,7 @@ pub fn recall(schema: &Schema, mut state: Value, private: &[u8]) -> Recalled {
             if state.entry(one.name).is_null() {
                 let carried = state.entry(next.carried).as_str();
                 let carried = carried.and_then(|text| serde_json::from_str(text).ok());
-                let value = { [saved.get(one.name), carried.as_ref()] }
+                let value = [saved.get(one.name), carried.as_ref()]
                     .into_iter()
                     .flatten()
                     .find_map(|json| decode_state(json, &r#type).ok())
@@ -131,8 +131,11 @@ pub fn revise(schema: &Schema, value: &mut Value, before: &[&Value]) {
 }
 
 fn revision(one: &Attribute, now: &Value, named: &str, before: &[&Value]) -> String {
-    let previous =
-        || { before.iter() }.filter_map(|before| Some((before.entry(one.name), before.entry(named).as_str()?)));
+    let previous = || {
+        before
+            .iter()
+            .filter_map(|before| Some((before.entry(one.name), before.entry(named).as_str()?)))
+    };
     if let Some((_, text)) = previous().find(|(value, _)| *value == now) {
         return text.to_owned();
     }
@@ -173,9 +176,7 @@ fn json(value: &Value) -> Json {
         match json {
             Json::Number(number) if number.is_f64() => number.as_f64().unwrap_or_default().to_string().into(),
             Json::Array(items) => items.into_iter().map(exact).collect(),
-            Json::Object(entries) => { entries.into_iter() }
-                .map(|(name, value)| (name, exact(value)))
-                .collect(),
+            Json::Object(entries) => entries.into_iter().map(|(name, value)| (name, exact(value))).collect(),
             other => other,
         }
     }
@@ -186,7 +187,8 @@ fn json(value: &Value) -> Json {
 fn without_nulls(json: Json) -> Json {
     match json {
         Json::Array(items) => items.into_iter().map(without_nulls).collect(),
-        Json::Object(entries) => { entries.into_iter() }
+        Json::Object(entries) => entries
+            .into_iter()
             .filter(|(_, value)| !value.is_null())
             .map(|(name, value)| (name, without_nulls(value)))
             .collect(),

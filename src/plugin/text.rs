@@ -41,7 +41,8 @@ const TERRAFORMS_OWN: [&str; 14] = [
 pub fn line(text: &str) -> String {
     let text = redact(text);
     let mut characters = text.chars();
-    let mut line: String = { characters.by_ref() }
+    let mut line: String = characters
+        .by_ref()
         .take(LONGEST_LINE)
         .map(|character| match character {
             '\n' | '\t' => ' ',

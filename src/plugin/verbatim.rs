@@ -64,7 +64,9 @@ fn has_control(json: &Json) -> bool {
     match json {
         Json::String(text) => controls_terminal(text),
         Json::Array(items) => items.iter().any(has_control),
-        Json::Object(entries) => { entries.iter() }.any(|(name, value)| controls_terminal(name) || has_control(value)),
+        Json::Object(entries) => entries
+            .iter()
+            .any(|(name, value)| controls_terminal(name) || has_control(value)),
         _ => false,
     }
 }
@@ -135,7 +137,8 @@ impl Withholding<'_> {
 
     fn flaw(&self, found: &str) -> Option<Flaw> {
         let flaw = controls_terminal(found).then_some(Flaw::ControlsTerminal);
-        { flaw.or_else(|| as_text(found.as_bytes()).err()) }.filter(|_| !mentions(self.given, found))
+        flaw.or_else(|| as_text(found.as_bytes()).err())
+            .filter(|_| !mentions(self.given, found))
     }
 
     /// Warns if the text does not pass. The warning does not quote it, since it may be a secret.

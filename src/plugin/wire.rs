@@ -213,7 +213,7 @@ mod tests {
     proptest! {
         #[test]
         fn every_diagnostic_is_text(all in prop::collection::vec((any::<bool>(), texts(), texts(), texts()), 0..130)) {
-            let given: Diagnostics = { all.into_iter() }
+            let given: Diagnostics = all.into_iter()
                 .map(|(error, summary, detail, key)| {
                     let one = if error { Diagnostic::error(summary, detail) } else { Diagnostic::warning("any", summary, detail) };
                     one.at(Path::of("servers").key(&key).attribute("port"))

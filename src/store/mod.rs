@@ -120,7 +120,10 @@ impl dyn Store {
             return Ok(Pruned::default());
         };
         let now = clock::now();
-        let (earlier, listed): (Vec<Listed>, Vec<Listed>) = { self.list(folder, cluster, now).await?.into_iter() }
+        let (earlier, listed): (Vec<Listed>, Vec<Listed>) = self
+            .list(folder, cluster, now)
+            .await?
+            .into_iter()
             .filter(|one| !one.nested)
             .partition(|one| since.is_some_and(|since| one.name.taken_at < since));
         let aged = listed

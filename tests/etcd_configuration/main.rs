@@ -302,7 +302,8 @@ fn etcd_has_the_options_of_the_table() {
         for (version, binaries) in binaries() {
             scope.spawn(move || {
                 let folder = tempfile::tempdir().unwrap();
-                let wrong: Vec<String> = { OPTIONS.iter() }
+                let wrong: Vec<String> = OPTIONS
+                    .iter()
                     .filter_map(|option| wrong_in(&version, &binaries, folder.path(), option))
                     .collect();
                 assert!(wrong.is_empty(), "etcd {version}:\n{}", wrong.join("\n"));

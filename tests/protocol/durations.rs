@@ -36,11 +36,36 @@ pub(crate) fn blocks() -> Vec<Block> {
     let provider = provider();
     let block = |what, name, schema| Block { what, name, schema };
     let mut all = vec![block(What::Provider, "provider", provider.schema())];
-    all.extend({ provider.resources().iter() }.map(|one| block(What::Resource, one.name(), one.schema())));
-    all.extend({ provider.data_sources().iter() }.map(|one| block(What::DataSource, one.name(), one.schema())));
-    all.extend({ provider.ephemerals().iter() }.map(|one| block(What::Ephemeral, one.name(), one.schema())));
-    all.extend({ provider.actions().iter() }.map(|one| block(What::Action, one.name(), one.schema())));
-    all.extend({ provider.lists().iter() }.map(|one| block(What::List, one.name(), one.schema())));
+    all.extend(
+        provider
+            .resources()
+            .iter()
+            .map(|one| block(What::Resource, one.name(), one.schema())),
+    );
+    all.extend(
+        provider
+            .data_sources()
+            .iter()
+            .map(|one| block(What::DataSource, one.name(), one.schema())),
+    );
+    all.extend(
+        provider
+            .ephemerals()
+            .iter()
+            .map(|one| block(What::Ephemeral, one.name(), one.schema())),
+    );
+    all.extend(
+        provider
+            .actions()
+            .iter()
+            .map(|one| block(What::Action, one.name(), one.schema())),
+    );
+    all.extend(
+        provider
+            .lists()
+            .iter()
+            .map(|one| block(What::List, one.name(), one.schema())),
+    );
     all
 }
 

@@ -184,7 +184,9 @@ async fn the_wire_says_that_it_is_write_only() {
         .unwrap()
         .into_inner();
     let block = schemas.resource_schemas[TENANT].block.clone().unwrap();
-    let write_only: Vec<&str> = { block.attributes.iter() }
+    let write_only: Vec<&str> = block
+        .attributes
+        .iter()
         .filter(|one| one.write_only)
         .map(|one| one.name.as_str())
         .collect();

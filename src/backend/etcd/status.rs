@@ -103,7 +103,8 @@ impl Look {
 
 /// The look at a voter with whom most voters agree, by the rule of the survey.
 pub(crate) fn agreement<'a>(topology: &Topology, looks: &'a BTreeMap<ServerName, Look>) -> Option<&'a Look> {
-    let voters: Vec<(&ServerName, &Look)> = { looks.iter() }
+    let voters: Vec<(&ServerName, &Look)> = looks
+        .iter()
         .filter(|(_, look)| look.status.as_ref().is_some_and(has_voice))
         .collect();
     let answers = voters.iter().enumerate().filter_map(|(at, (name, look))| {

@@ -105,7 +105,8 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
                 .map(lacking),
         },
         rules: rules.map(str::to_owned),
-        no_nftables: { output.values("lacks") }
+        no_nftables: output
+            .values("lacks")
             .find(|what| !["systemd", "ip"].contains(what))
             .map(lacking),
         no_fib: output.value("no-fib").is_some(),

@@ -89,7 +89,9 @@ impl Thing {
     /// configuration. With `create_before_destroy` the new one was created before, and this process knows that.
     pub fn note_and_find_move(&self, connections: &Connections, goes: bool, own: Option<&Incarnation>) -> bool {
         let Some(token) = &self.token else { return false };
-        let known = { connections.newest() }.and_then(|newest| newest.is_superseded(&self.known_as, own));
+        let known = connections
+            .newest()
+            .and_then(|newest| newest.is_superseded(&self.known_as, own));
         // Both take a note of the plan.
         let (here, elsewhere) = (
             connections.session(token).plans.note_object(&self.known_as, goes),

@@ -117,8 +117,9 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
             ));
         }
         _ => {
-            let list =
-                { servers.iter() }.filter_map(|(server, found)| Some(format!("{server} has {}", found.id.as_ref()?)));
+            let list = servers
+                .iter()
+                .filter_map(|(server, found)| Some(format!("{server} has {}", found.id.as_ref()?)));
             return Err(format!(
                 "The servers belong to different k3s clusters of this name: {}. List only the servers of one cluster in `servers` of the import.",
                 list.collect::<Vec<_>>().join(", ")
@@ -157,7 +158,8 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
     };
     let (agent_token, agent_token_id) = servers.values().find_map(agent_token).unzip();
     // In one network, these two options are what `remote_agents` leaves.
-    let networks: BTreeSet<Option<&str>> = { servers.keys() }
+    let networks: BTreeSet<Option<&str>> = servers
+        .keys()
         .map(|server| given.entry(server).known(SERVER.network()))
         .collect();
     let remote_agents = networks.len() == 1
@@ -176,7 +178,8 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
         id,
         service: service.unwrap_or_else(|| "k3s.service".to_owned()),
         addresses: Value::Map(
-            { addresses.into_iter() }
+            addresses
+                .into_iter()
                 .map(|(server, address)| (server, address.to_string().into()))
                 .collect(),
         )
@@ -187,7 +190,9 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
 fn pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
     let own = |server: &str| given.entry(server).known(SERVER.private_address()).map(str::to_owned);
     let default = Pool::parse(POOL).ok();
-    let of_pool = { addresses.iter() }.find(|(server, address)| own(server) != Some(address.to_string()));
+    let of_pool = addresses
+        .iter()
+        .find(|(server, address)| own(server) != Some(address.to_string()));
     match of_pool {
         Some((_, address)) if !default.is_some_and(|pool| pool.contains(*address)) => {
             let [a, b, c, _] = address.octets();

@@ -17,7 +17,7 @@ pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>
 /// Advice on keeping the cluster that is already on the servers.
 pub fn how_to_keep(kind: Kind, name: &str, servers: &BTreeMap<String, ServerModel>) -> String {
     let (cluster, member) = (kind.cluster_block(), kind.block());
-    let each = { servers.iter() }.fold(String::new(), |text, (name, server)| {
+    let each = servers.iter().fold(String::new(), |text, (name, server)| {
         text + "    " + name + " = " + &arguments(server) + "\n"
     });
     let ssh = match servers.values().any(|server| server.ssh.is_some()) {

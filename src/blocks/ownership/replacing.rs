@@ -25,7 +25,10 @@ pub async fn judge_plan(
     down: impl Future<Output = Vec<Down>>,
 ) -> Diagnostics {
     let after = planned.get(CLUSTER.servers());
-    let machines: BTreeMap<String, Machine> = { prior.known(CLUSTER.servers()).into_iter().flatten() }
+    let machines: BTreeMap<String, Machine> = prior
+        .known(CLUSTER.servers())
+        .into_iter()
+        .flatten()
         .map(|(name, before)| match after.is_unknown() {
             true => (name.clone(), Machine::MayBeReplaced),
             false => (name.clone(), machine(before, after.entry(name))),

@@ -28,7 +28,7 @@ pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
             Some((host, port)) if port.parse::<u16>().is_ok() => host.to_owned(),
             _ => endpoint.to_owned(),
         };
-        { endpoints.split(',') }.map(|endpoint| host(endpoint.trim())).collect()
+        endpoints.split(',').map(|endpoint| host(endpoint.trim())).collect()
     };
     let (old, new) = (hosts(before), hosts(after));
     let same_authority = before.known(DATASTORE.ca_file()).is_some()
@@ -163,7 +163,10 @@ pub fn translation(
             return None;
         }
     };
-    let assigned: BTreeMap<ServerName, Ipv4Addr> = { assigned.as_map().into_iter().flatten() }
+    let assigned: BTreeMap<ServerName, Ipv4Addr> = assigned
+        .as_map()
+        .into_iter()
+        .flatten()
         .filter_map(|(name, address)| Some((ServerName::parse(name).ok()?, address.as_str()?.parse().ok()?)))
         .collect();
     let ports = join_ports(block);
@@ -188,7 +191,8 @@ pub fn translation(
 
 pub fn join_ports(block: &Value) -> Vec<u16> {
     match block.known(K3S_CLUSTER.join_ports()) {
-        Some(ports) => { ports.iter() }
+        Some(ports) => ports
+            .iter()
             .filter_map(|port| u16::try_from(port.as_i64()?).ok())
             .collect(),
         None => vec![API_PORT],

@@ -38,7 +38,9 @@ impl GivenKey {
         let identity = identity.or_else(|| public_beside.clone());
         let certificates = certificates.filter_map(|file| read_text(&file).ok());
         Ok(Self {
-            certificates: { certificates.filter(|certificate| certifies(certificate, identity.as_ref())) }.collect(),
+            certificates: certificates
+                .filter(|certificate| certifies(certificate, identity.as_ref()))
+                .collect(),
             text,
             public_beside,
         })

@@ -21,7 +21,9 @@ pub struct Position {
 /// Whether a member has a lower revision than one that has applied no more. A status does not read both numbers at one instant, so this is no proof.
 pub fn suggest_difference(positions: &[Position]) -> bool {
     let lags = |one: &Position| {
-        { positions.iter() }.any(|other| one.applied >= other.applied && one.revision < other.revision)
+        positions
+            .iter()
+            .any(|other| one.applied >= other.applied && one.revision < other.revision)
     };
     positions.iter().any(lags)
 }
@@ -98,7 +100,9 @@ fn by_hash(readings: Vec<&Reading>) -> Vec<Vec<&Reading>> {
     let comparable = grouped(hashed, |one| {
         one.hash.as_ref().map(|hash| (&hash.version, hash.compaction))
     });
-    let mut splits = { comparable.into_iter() }.map(|all| grouped(all, |one| one.hash.as_ref().map(|hash| hash.value)));
+    let mut splits = comparable
+        .into_iter()
+        .map(|all| grouped(all, |one| one.hash.as_ref().map(|hash| hash.value)));
     splits.find(|split| split.len() > 1).unwrap_or_else(|| vec![readings])
 }
 
@@ -113,7 +117,11 @@ impl Disagreement {
     fn right(&self) -> Option<&Group> {
         let trusted = self.subject.trusted.as_deref();
         let chosen = trusted.and_then(|server| self.groups.iter().find(|group| group.has(server)));
-        chosen.or_else(|| { self.groups.first() }.filter(|group| group.members.len() >= quorum(self.subject.voters)))
+        chosen.or_else(|| {
+            self.groups
+                .first()
+                .filter(|group| group.members.len() >= quorum(self.subject.voters))
+        })
     }
 
     /// The servers whose data is probably wrong. Without a majority these are the ones that are behind.

@@ -99,7 +99,8 @@ pub fn found_again(
     if other_ports || !servers.keys().eq(founders) {
         return found_others(token, founders, servers, removed);
     }
-    let reached: BTreeMap<&String, &Holding> = { servers.iter() }
+    let reached: BTreeMap<&String, &Holding> = servers
+        .iter()
         .filter_map(|(name, seen)| Some((name, seen.holding()?)))
         .collect();
     let with_data = reached.values().filter(|holding| holding.data.is_some()).count();
@@ -450,8 +451,8 @@ mod tests {
             } else {
                 found("t", &servers)
             };
-            let looked_at = servers.values().chain(gone.values().filter(|_| again));
-            let clean = { looked_at }.all(|seen| matches!(seen, Seen::Reached(holding) if holding.data.is_none()));
+            let mut looked_at = servers.values().chain(gone.values().filter(|_| again));
+            let clean = looked_at.all(|seen| matches!(seen, Seen::Reached(holding) if holding.data.is_none()));
             match decision {
                 Founding::Permit(names) => {
                     prop_assert!(clean);

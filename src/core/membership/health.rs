@@ -332,7 +332,9 @@ fn too_far(looks: &BTreeMap<String, Look>, pairs: &[Pair]) -> Option<Problem> {
         let back = pairs.iter().find(|back| back.from == pair.to && back.to == pair.from);
         Some(pair.round_trip_ms?.min(back?.round_trip_ms?))
     };
-    let (pair, longest) = { pairs.iter().filter_map(|pair| Some((pair, shorter(pair)?))) }
+    let (pair, longest) = pairs
+        .iter()
+        .filter_map(|pair| Some((pair, shorter(pair)?)))
         .max_by(|one, other| one.1.total_cmp(&other.1))?;
     is_too_far(longest, election).then(|| Problem::Timing(pair.clone(), longest, election))
 }
@@ -353,8 +355,11 @@ fn problems_of(name: &str, look: &Look) -> Vec<Problem> {
         (None, None, Some(why)) => problems.push(Problem::Unhealthy(name(), why.clone())),
         (None, None, None) => {}
     }
-    problems
-        .extend({ look.ports_taken.iter() }.map(|(port, process)| Problem::PortTaken(name(), *port, process.clone())));
+    problems.extend(
+        look.ports_taken
+            .iter()
+            .map(|(port, process)| Problem::PortTaken(name(), *port, process.clone())),
+    );
     problems.extend(slow_disk(look.fsyncs).map(|ms| Problem::SlowDisk(name(), ms)));
     if look.standing == Some(Standing::Stranger) {
         problems.push(Problem::NotListed(name()));

@@ -60,7 +60,7 @@ impl MemberList {
 
     /// A founder that never started, and whose server the cluster does not have any more.
     pub fn given_up(&self) -> Option<&Entry> {
-        { self.entries.iter() }.find(|one| one.voter && one.is_left_over())
+        self.entries.iter().find(|one| one.voter && one.is_left_over())
     }
 
     /// A learner of another server. It keeps the next one from being added, and an earlier run that was cut off has left it: the holder

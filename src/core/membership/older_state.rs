@@ -41,7 +41,9 @@ pub fn evidence(known: &Known, servers: &BTreeMap<String, Shown>) -> Option<Evid
     }
     (0..2).find_map(|kind| {
         let trusting = names(&|shown| !shown.authorities[kind].is_empty());
-        let is_unknown = { servers.values() }.all(|shown| shown.authorities[kind].is_disjoint(&known.authorities));
+        let is_unknown = servers
+            .values()
+            .all(|shown| shown.authorities[kind].is_disjoint(&known.authorities));
         (is_unknown && !trusting.is_empty() && !known.authorities.is_empty()).then_some(Evidence::Authorities(trusting))
     })
 }
@@ -49,7 +51,9 @@ pub fn evidence(known: &Known, servers: &BTreeMap<String, Shown>) -> Option<Evid
 /// Whether the name of a server that neither state nor configuration has stays in the hosts files. Without a member list it may be a voter's.
 pub fn keeps_name(server: &str, list: Option<&MemberList>) -> bool {
     list.is_none_or(|list| {
-        { list.entries.iter() }.any(|one| one.voter && one.started && one.server.as_deref() == Some(server))
+        list.entries
+            .iter()
+            .any(|one| one.voter && one.started && one.server.as_deref() == Some(server))
     })
 }
 

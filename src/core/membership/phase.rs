@@ -115,7 +115,9 @@ mod tests {
     }
 
     fn refresh(phase: Phase, seen: [&Seen; 3]) -> (Phase, bool) {
-        let servers: BTreeMap<String, Seen> = { ["a", "b", "c"].map(str::to_owned).into_iter() }
+        let servers: BTreeMap<String, Seen> = ["a", "b", "c"]
+            .map(str::to_owned)
+            .into_iter()
             .zip(seen.map(Seen::clone))
             .collect();
         let refreshed = phase.refresh("t", &servers.keys().cloned().collect(), &servers);

@@ -46,10 +46,14 @@ impl Clusters {
 
     /// A cluster is to be made; says in which founded one's place.
     pub fn comes(&mut self, cluster: Planned) -> Option<Planned> {
-        let destroyed =
-            { self.destroyed.iter() }.filter(|(_, old)| old.name == cluster.name || old.shares_servers(&cluster));
-        let retained =
-            { self.retained.iter() }.filter(|(_, old)| old.name == cluster.name && old.shares_servers(&cluster));
+        let destroyed = self
+            .destroyed
+            .iter()
+            .filter(|(_, old)| old.name == cluster.name || old.shares_servers(&cluster));
+        let retained = self
+            .retained
+            .iter()
+            .filter(|(_, old)| old.name == cluster.name && old.shares_servers(&cluster));
         let found = destroyed.chain(retained).map(|(_, old)| old.clone()).next();
         self.created.push(cluster);
         found

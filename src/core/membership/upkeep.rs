@@ -111,7 +111,8 @@ pub fn defragment(
     done: &BTreeSet<u64>,
     moved: bool,
 ) -> Next {
-    let mut left: Vec<&Member> = { members.iter() }
+    let mut left: Vec<&Member> = members
+        .iter()
         .filter(|one| wanted.contains(&one.name) && !done.contains(&one.id))
         .collect();
     left.sort_by_key(|one| (one.id == leader, one.name.clone()));

@@ -284,7 +284,8 @@ impl<B: Backend> Establishing<'_, B> {
         if desired == DesiredState::Found {
             snapshot = self.backend.read_snapshot().await.map_err(Obstacle::Snapshot)?;
         }
-        let leave: BTreeSet<String> = { before.iter() }
+        let leave: BTreeSet<String> = before
+            .iter()
             .flat_map(|before| before.servers.iter())
             .filter(|name| !self.change.servers.contains_key(*name))
             .cloned()

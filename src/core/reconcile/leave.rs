@@ -149,7 +149,7 @@ async fn turn_with_others<B: Backend>(
     desired: &DesiredState,
     limits: &Limits,
 ) -> Result<Turn<B::Lock>, Obstacle<B::Error>> {
-    let others = { desired.servers.iter() }.filter(|name| **name != desired.server);
+    let others = desired.servers.iter().filter(|name| **name != desired.server);
     let others: BTreeSet<String> = others.cloned().collect();
     let until = tokio::time::Instant::now() + REPLACING;
     loop {

@@ -265,7 +265,9 @@ fn configuration(
         .map_err(|_| "the provider's client key is not in PEM".to_owned())?;
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     // A newer etcd prefers this group, and asks for it in a further round trip. As the first one, its share is sent at once, with that of X25519.
-    { &mut provider.kx_groups }.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519MLKEM768);
+    provider
+        .kx_groups
+        .sort_by_key(|group| group.name() != rustls::NamedGroup::X25519MLKEM768);
     let provider = Arc::new(provider);
     let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         .build()

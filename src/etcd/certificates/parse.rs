@@ -117,7 +117,9 @@ pub fn ended<'p>(
     certificates: impl IntoIterator<Item = (&'static str, Option<&'p str>)>,
     now: OffsetDateTime,
 ) -> BTreeMap<&'static str, OffsetDateTime> {
-    let ends = { certificates.into_iter() }.filter_map(|(purpose, pem)| Some((purpose, parse(pem?).ok()?.not_after)));
+    let ends = certificates
+        .into_iter()
+        .filter_map(|(purpose, pem)| Some((purpose, parse(pem?).ok()?.not_after)));
     ends.filter(|(_, end)| *end <= now).collect()
 }
 

@@ -83,7 +83,7 @@ pub fn revocation_list(token: &str, serials: &BTreeSet<Serial>) -> Result<Vec<u8
     issuer.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     issuer.key_usages = vec![KeyUsagePurpose::CrlSign];
     let issuer = Issuer::new(issuer, key);
-    let revoked_certs = { serials.iter() }.map(|serial| RevokedCertParams {
+    let revoked_certs = serials.iter().map(|serial| RevokedCertParams {
         serial_number: SerialNumber::from(serial.bytes()),
         revocation_time: began,
         reason_code: None,

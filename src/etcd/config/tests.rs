@@ -52,7 +52,7 @@ fn every_option_is_written_as_it_was() {
         let mut config = member();
         config.name = "näme \"'\\\t\u{1f600}\u{7f}\u{2028}".into();
         config.revoked_file = Some("/etc/etcd/main/pki/revoked.crl".into());
-        let read = { table::OPTIONS.iter() }.filter(|option| option.is_for_users(minor));
+        let read = table::OPTIONS.iter().filter(|option| option.is_for_users(minor));
         let given = read.map(|option| {
             let value = match option.kind {
                 table::OptionKind::Bool => "false",

@@ -129,7 +129,9 @@ pub(super) fn reaches_unit(cluster: &str, peer: &str) -> String {
 /// The settings of a relay's sshd. It does not run as root, and allows only the forwarding that links need.
 pub(super) fn sshd_config(cluster: &str, port: u16, links: &Links) -> String {
     // Either all who keep links may connect to others, or none: see the test.
-    let open: BTreeSet<String> = { links.takes.values() }
+    let open: BTreeSet<String> = links
+        .takes
+        .values()
         .flat_map(|rights| rights.open.iter().map(ToString::to_string))
         .collect();
     let open = match open.is_empty() {

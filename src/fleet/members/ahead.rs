@@ -88,9 +88,9 @@ pub async fn ask(connections: &Connections, cluster: &ClusterModel, server: &str
         return Asked::Not;
     };
     match timeout(within, connecting).await {
-        Ok(Ok(Some(api))) => {
-            { Answer::of(api, within).await }.map_or(Asked::InVain, |answer| Asked::Answered(Box::new(answer)))
-        }
+        Ok(Ok(Some(api))) => Answer::of(api, within)
+            .await
+            .map_or(Asked::InVain, |answer| Asked::Answered(Box::new(answer))),
         // A member may listen at its previous port, where only the usual way finds it.
         Ok(_) => Asked::Not,
         Err(_) => Asked::InVain,

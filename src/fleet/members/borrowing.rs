@@ -24,7 +24,9 @@ pub async fn borrow<'a>(
     if let Some(etcd_client) = EtcdClient::borrow(connections, cluster, topology, None) {
         return Ok(etcd_client);
     }
-    let mut asked: FuturesUnordered<_> = { cluster.servers.keys() }
+    let mut asked: FuturesUnordered<_> = cluster
+        .servers
+        .keys()
         .map(|name| async move {
             let late = || {
                 Err(format!(

@@ -158,7 +158,7 @@ impl InCluster<'_> {
         own: Option<&Incarnation>,
         survey: Option<&Survey>,
     ) -> Result<bool, ApiError> {
-        let known = { connections.newest() }.and_then(|newest| newest.is_superseded(thing, own));
+        let known = connections.newest().and_then(|newest| newest.is_superseded(thing, own));
         if let Some(known) = known {
             return Ok(known);
         }

@@ -147,7 +147,9 @@ impl ClusterComplaints<'_> {
                     .map(|(name, _)| name)
                     .filter(|_| matches!(self.kind, Kind::K3s)),
                 // A learner has no name before its first start.
-                { one.peer_urls.first().filter(|_| !one.has_started()) }
+                one.peer_urls
+                    .first()
+                    .filter(|_| !one.has_started())
                     .and_then(|url| url.split_once("://")?.1.split('.').next()),
             ];
             (one.has_started() || one.is_learner)

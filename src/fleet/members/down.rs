@@ -152,7 +152,7 @@ impl Standings {
 
     /// The same without the member on this server.
     pub fn without(&self, server: &str) -> (usize, usize) {
-        let others = { self.voters.iter() }.filter(|name| name.as_deref() != Some(server));
+        let others = self.voters.iter().filter(|name| name.as_deref() != Some(server));
         let well = |name: &&Option<String>| {
             name.as_ref()
                 .is_some_and(|name| self.down.iter().all(|one| one.server != *name))

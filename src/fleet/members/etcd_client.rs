@@ -356,8 +356,9 @@ impl<'a> EtcdClient<'a> {
 
     /// The metrics of each of these members that answers in time.
     pub async fn metrics_of(&self, members: &[String], within: Duration) -> BTreeMap<String, Metrics> {
-        let asked =
-            { members.iter() }.map(|name| async move { Some((name.clone(), self.metrics(name, within).await.ok()?)) });
+        let asked = members
+            .iter()
+            .map(|name| async move { Some((name.clone(), self.metrics(name, within).await.ok()?)) });
         join_all(asked).await.into_iter().flatten().collect()
     }
 

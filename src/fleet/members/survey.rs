@@ -127,7 +127,8 @@ pub async fn survey_as(
     answers.retain(|(_, _, status)| status.has_leader());
     etcd_client.know(answers.iter().map(|(name, _, status)| (status.member_id, name)));
     // A member's own list may be old; one that a quorum confirms is not.
-    let mut voters: Vec<_> = { answers.iter() }
+    let mut voters: Vec<_> = answers
+        .iter()
         .filter(|(_, _, status)| has_voice(status))
         .cloned()
         .collect();
@@ -137,18 +138,24 @@ pub async fn survey_as(
     let (_, api, status) = &voters[at];
     let names = etcd_client.names_of(&members);
     let leader = status.leader;
-    let (copies, own_answers): (Vec<_>, Vec<_>) =
-        { answers.iter().cloned() }.partition(|(name, _, status)| copied(name, status.member_id, &names).is_some());
-    let copies = { copies.into_iter() }
+    let (copies, own_answers): (Vec<_>, Vec<_>) = answers
+        .iter()
+        .cloned()
+        .partition(|(name, _, status)| copied(name, status.member_id, &names).is_some());
+    let copies = copies
+        .into_iter()
         .map(|(name, _, status)| (name, status.member_id))
         .collect();
     let leading = own_answers.iter().find(|(_, _, status)| status.is_leader());
     let leading = leading.map(|(_, api, _)| api.clone());
-    let voters = { voters.iter() }.filter(|(name, _, status)| copied(name, status.member_id, &names).is_none());
+    let voters = voters
+        .iter()
+        .filter(|(name, _, status)| copied(name, status.member_id, &names).is_none());
     let own_votes = voters.clone().any(|(name, ..)| *name == server);
     let voters = voters.map(|(_, api, _)| api.clone()).collect();
     // Those that name another leader don't reach this one, or have not heard of it yet.
-    let following: Vec<_> = { own_answers.into_iter() }
+    let following: Vec<_> = own_answers
+        .into_iter()
         .filter(|(_, _, status)| status.leader == leader)
         .collect();
     let healthy = following

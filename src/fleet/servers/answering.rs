@@ -36,7 +36,7 @@ pub struct Answering<'a> {
 impl Answering<'_> {
     /// Those of the servers `moved` at whose public address another server's member answers. Addresses that don't answer are not judged.
     pub async fn by_others(&self, moved: &BTreeSet<String>) -> BTreeMap<String, Vec<Misplaced>> {
-        let runs = { moved.iter() }.filter(|name| self.reached.get(*name) == Some(&true));
+        let runs = moved.iter().filter(|name| self.reached.get(*name) == Some(&true));
         join_all(runs.map(|name| self.by_another(name)))
             .await
             .into_iter()

@@ -68,7 +68,9 @@ fn known_hosts_commands(target: &Target, seen: &HostKey) -> String {
     let files = target.host_keys.known_hosts();
     let quoted = |file: &Path| quote(&file.display().to_string());
     let name = target.known_name();
-    let outdated = { files.iter() }.filter(|file| matches!(verdict(*file), Some(Verdict::Changed { .. })));
+    let outdated = files
+        .iter()
+        .filter(|file| matches!(verdict(*file), Some(Verdict::Changed { .. })));
     let mut commands: Vec<String> = outdated
         .map(|file| format!("\n  ssh-keygen -R {} -f {}", quote(&name), quoted(file)))
         .collect();

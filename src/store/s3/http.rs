@@ -51,7 +51,9 @@ impl Connector {
         };
         if let Some(authorities) = &self.authorities {
             let authorities = reqwest::Certificate::from_pem_bundle(crate::input::tidy(authorities).as_bytes())?;
-            builder = { authorities.into_iter() }.fold(builder, reqwest::ClientBuilder::add_root_certificate);
+            builder = authorities
+                .into_iter()
+                .fold(builder, reqwest::ClientBuilder::add_root_certificate);
         }
         builder.build()
     }

@@ -246,7 +246,8 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
     let right = sum(&installed)?;
     ensure!(terraform.attributes(address)?["binary_sha256"] == right.as_str());
     let processes = || -> Result<Vec<String>> {
-        { hosts.iter() }
+        hosts
+            .iter()
             .map(|host| lab.exec(host, "systemctl show --value -p MainPID etcd-main")?.ok())
             .collect()
     };

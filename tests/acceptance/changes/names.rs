@@ -24,7 +24,8 @@ fn files(lab: &Lab, hosts: &[&str]) -> Result<Vec<String>> {
 }
 
 fn voters(lab: &Lab, host: &str) -> Result<Vec<String>> {
-    let mut names: Vec<String> = { member_list(lab, host)?.into_iter() }
+    let mut names: Vec<String> = member_list(lab, host)?
+        .into_iter()
         .filter(|member| !member.learner)
         .map(|member| member.name)
         .collect();
@@ -38,7 +39,8 @@ fn by_hand(configuration: &Configuration) -> String {
     let (before, rest) = text.split_once("  servers = {").expect("a map of servers");
     let (_, after) = rest.split_once('\n').expect("more lines");
     let servers = configuration.servers.iter().map(|(name, arguments)| {
-        let arguments: Vec<String> = { arguments.iter() }
+        let arguments: Vec<String> = arguments
+            .iter()
             .map(|(key, value)| format!("{key} = {value}"))
             .collect();
         format!("    {name} = {{ {} }}\n", arguments.join(", "))

@@ -90,7 +90,7 @@ resource "etcd_member" "this" {{
 
     /// The newest file that `ls -l snapshots` shows, as the guide has the reader look.
     fn snapshot(&self, listing: &str) -> Result<String> {
-        let names = { listing.lines() }.filter_map(|line| line.split_whitespace().last());
+        let names = listing.lines().filter_map(|line| line.split_whitespace().last());
         let name = names.filter(|name| name.ends_with(".db")).max();
         Ok(format!("snapshots/{}", name.with_context(|| listing.to_owned())?))
     }

@@ -14,7 +14,9 @@ const THREE: [&str; 3] = ["a1", "b1", "c1"];
 const REPLACE: &str = "-replace=etcd_cluster.main";
 
 fn reinstall_all(lab: &Lab) -> Result<()> {
-    { lab.hosts().into_iter() }.try_for_each(|host| reinstall(lab, host, HostKey::Kept))
+    lab.hosts()
+        .into_iter()
+        .try_for_each(|host| reinstall(lab, host, HostKey::Kept))
 }
 
 fn is_refused(lab: &Lab, terraform: &Terraform<'_>) -> Result<()> {

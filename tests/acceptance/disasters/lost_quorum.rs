@@ -43,7 +43,9 @@ pub(crate) fn recovery(survivor: &str, lost: &[&str]) -> String {
 
 /// Wants the cluster to be complained of in these words.
 fn complains(complaints: &[Complaint], words: &str) -> Result<()> {
-    let said = { complaints.iter() }.any(|one| one.address == "etcd_cluster.main" && one.text.contains(words));
+    let said = complaints
+        .iter()
+        .any(|one| one.address == "etcd_cluster.main" && one.text.contains(words));
     ensure!(said, "nobody says {words:?}: {complaints:#?}");
     Ok(())
 }

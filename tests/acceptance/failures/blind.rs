@@ -196,7 +196,9 @@ fn an_apply_logs_what_it_waits_for() -> Result<()> {
         let apply = terraform.start(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
         eventually("the log names the server", || {
             let log = std::fs::read_to_string(&log).unwrap_or_default();
-            Ok({ log.lines() }.any(|line| line.contains("waiting for the server") && line.contains("203.0.113.99")))
+            Ok(log
+                .lines()
+                .any(|line| line.contains("waiting for the server") && line.contains("203.0.113.99")))
         })?;
         apply.interrupt()?;
         apply.wait()?;

@@ -160,7 +160,8 @@ impl<'a> Trials<'a> {
             _ => true,
         };
         let tried = |change: &&Change| self.records.get(change).map_or(0, |record| record.killed);
-        { self.changes.iter() }
+        self.changes
+            .iter()
             .filter(fits)
             .min_by_key(tried)
             .copied()

@@ -29,9 +29,7 @@ pub(crate) struct Serving(Child);
 impl Serving {
     /// Starts it.
     pub(crate) fn start(command: &mut Command) -> Result<Self> {
-        let quiet = { command.stdin(Stdio::null()) }
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
+        let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let process = quiet.spawn().with_context(|| format!("starting {command:?}"))?;
         Ok(Self(process))
     }

@@ -39,7 +39,8 @@ pub(crate) struct Etcd {
 }
 
 pub(crate) fn program(name: &str) -> Result<PathBuf> {
-    let mut versions: Vec<PathBuf> = { fs::read_dir("/opt/etcd")?.flatten() }
+    let mut versions: Vec<PathBuf> = fs::read_dir("/opt/etcd")?
+        .flatten()
         .map(|entry| entry.path())
         .filter(|path| {
             path.file_name()

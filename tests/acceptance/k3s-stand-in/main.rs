@@ -107,7 +107,8 @@ fn critical(options: &Options) -> Critical {
         "secrets-encryption-provider",
         "service-cidr",
     ];
-    let mut all: Critical = { names.iter() }
+    let mut all: Critical = names
+        .iter()
         .filter_map(|name| Some(((*name).to_owned(), options.one(name)?.to_owned())))
         .collect();
     let disabled = options.all("disable").iter().any(|one| one == "servicelb");

@@ -109,7 +109,8 @@ fn servers_that_are_created_before_they_are_destroyed() -> Result<()> {
     );
     terraform.write("main.tf", &first)?;
     for replaced in [&HOSTS[1..2], &HOSTS[..]] {
-        let addresses: Vec<String> = { replaced.iter() }
+        let addresses: Vec<String> = replaced
+            .iter()
             .map(|host| format!("-replace=etcd_k3s_server.this[\"{host}\"]"))
             .collect();
         let mut apply = vec!["apply", "-auto-approve", "-input=false", "-no-color"];

@@ -91,7 +91,8 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
             one.address.starts_with("etcd_k3s_server.this") && one.code.trim_start().starts_with("config")
         };
         ensure!(
-            { complaints.iter() }
+            complaints
+                .iter()
                 .filter(points_to)
                 .any(|one| words.iter().all(|word| one.text.contains(word))),
             "{complaints:#?}"

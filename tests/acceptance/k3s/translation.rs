@@ -49,7 +49,8 @@ fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Res
         "{all:?}"
     );
     for host in HOSTS {
-        let others: BTreeSet<String> = { all.iter() }
+        let others: BTreeSet<String> = all
+            .iter()
             .filter(|(name, _)| *name != host)
             .map(|(_, address)| address.clone())
             .collect();

@@ -402,7 +402,10 @@ fn of_other_refusals() -> Result<()> {
 
     // Others know the keys of b1, and its certificates are in use.
     let serials = night.terraform.attributes("etcd_member.this[\"b1\"]")?["certificate_serials"].clone();
-    let serials: Vec<&str> = { serials.as_object().into_iter().flatten() }
+    let serials: Vec<&str> = serials
+        .as_object()
+        .into_iter()
+        .flatten()
         .filter_map(|(_, serial)| serial.as_str())
         .collect();
     let revoking = usual.clone().cluster("tls", format!("{{ revoked = {serials:?} }}"));

@@ -214,7 +214,7 @@ fn the_authorities_that_a_cluster_made_have_ended() -> Result<()> {
     let path = terraform.work().join("terraform.tfstate");
     let mut state: Value = serde_json::from_slice(&fs::read(&path)?)?;
     let resources = state["resources"].as_array_mut().context("no resources")?;
-    let cluster = { resources.iter_mut() }.find(|one| one["type"] == "etcd_cluster");
+    let cluster = resources.iter_mut().find(|one| one["type"] == "etcd_cluster");
     let attributes = &mut cluster.context("no cluster")?["instances"][0]["attributes"];
     attributes["tls"] = Value::Null;
     for kind in ending.kinds {

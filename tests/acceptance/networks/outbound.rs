@@ -33,15 +33,14 @@ pub(crate) fn office() -> HostSpec {
 /// The cluster of these hosts. Those of `homes` that are among them have ports for peers of their own.
 fn cluster(lab: &Lab, hosts: &[&str], homes: &[&str]) -> Result<Configuration> {
     let configuration = Configuration::new(lab, hosts, ETCD)?;
-    Ok(
-        { homes.iter().zip(2390..).filter(|(home, _)| hosts.contains(home)) }.fold(
-            configuration,
-            |all, (home, port)| {
-                all.server(home, "outbound_only", "true")
-                    .server(home, "peer_port", port.to_string())
-            },
-        ),
-    )
+    Ok(homes
+        .iter()
+        .zip(2390..)
+        .filter(|(home, _)| hosts.contains(home))
+        .fold(configuration, |all, (home, port)| {
+            all.server(home, "outbound_only", "true")
+                .server(home, "peer_port", port.to_string())
+        }))
 }
 
 /// Whether the etcd of one host has a connection to the near end of a link, and something behind it answers.

@@ -35,7 +35,10 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
     terraform.apply()?;
     one_cluster(&lab, &FOUR)?;
     let serials = terraform.attributes("etcd_member.this[\"b1\"]")?["certificate_serials"].clone();
-    let serials: Vec<String> = { serials.as_object().into_iter().flatten() }
+    let serials: Vec<String> = serials
+        .as_object()
+        .into_iter()
+        .flatten()
         .filter_map(|(_, serial)| serial.as_str().map(str::to_owned))
         .collect();
     ensure!(serials.len() == 4, "{serials:?}");

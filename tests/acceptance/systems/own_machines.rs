@@ -64,7 +64,9 @@ fn run(command: &mut Command) -> Result<String> {
 }
 
 fn configuration(machines: &[Machine], folder: &Path) -> Value {
-    let servers: serde_json::Map<String, Value> = { machines.iter().zip(1..) }
+    let servers: serde_json::Map<String, Value> = machines
+        .iter()
+        .zip(1..)
         .map(|(one, number)| {
             let server = json!({ "network": one.network, "private": one.private, "public": one.public });
             (format!("machine{number}"), server)

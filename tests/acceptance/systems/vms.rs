@@ -124,7 +124,8 @@ fn selinux_denies_our_services_nothing() -> Result<()> {
     terraform.destroy()?;
 
     // The sshd of links runs with NoNewPrivileges, so it stays in the domain of its starter. That denial also shows that the log has them.
-    let (known, other): (Vec<String>, Vec<String>) = { (&denials(&lab)? - &without_us).into_iter() }
+    let (known, other): (Vec<String>, Vec<String>) = (&denials(&lab)? - &without_us)
+        .into_iter()
         .partition(|denial| denial.starts_with("nnp_transition") && denial.contains(":sshd_t:"));
     ensure!(
         !known.is_empty() && other.is_empty(),

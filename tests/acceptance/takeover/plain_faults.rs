@@ -230,7 +230,7 @@ fn a_member_that_was_imported_and_has_lost_its_data_is_replaced_as_the_refusal_s
             "If the member's data is lost",
         ],
     )?;
-    let lost = { member_list(&lab, "a1")?.into_iter() }.find(|one| one.name.contains("c1"));
+    let lost = member_list(&lab, "a1")?.into_iter().find(|one| one.name.contains("c1"));
     let lost = lost.context("c1 has no member")?;
     ctl(&lab, "a1", &format!("member remove {:x}", lost.id))?;
     terraform.run(&["state", "rm", "etcd_member.this[\"c1\"]"])?.ok()?;

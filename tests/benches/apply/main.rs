@@ -66,7 +66,10 @@ fn main() -> Result<()> {
 
 fn measure(arguments: &Arguments) -> Result<()> {
     if !arguments.plans.is_empty() {
-        return { arguments.plans.iter() }.try_for_each(|clusters| plans::measure(arguments, *clusters));
+        return arguments
+            .plans
+            .iter()
+            .try_for_each(|clusters| plans::measure(arguments, *clusters));
     }
     let hosts: Vec<&str> = arguments.hosts.iter().map(String::as_str).collect();
     let lab = Builder::standard("bench").only(&hosts).up()?;

@@ -322,7 +322,9 @@ impl Backend for Establishing<'_> {
     ) -> BTreeMap<String, Result<(), Failure>> {
         let (cluster, topology) = (self.cluster, self.topology);
         let preflight = look.map(|_| &self.preflight);
-        let order = { permit.as_ref() }.and_then(|permit| Some(permit.snapshot?.order(cluster, topology)));
+        let order = permit
+            .as_ref()
+            .and_then(|permit| Some(permit.snapshot?.order(cluster, topology)));
         let permit = permit.map(|permit| Permit {
             founders: permit.founders,
             snapshot: order.as_ref(),

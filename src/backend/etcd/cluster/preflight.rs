@@ -243,13 +243,14 @@ impl<'a> Preflight<'a> {
                 address: place.to_string(),
                 port: place.port,
                 linked: place.socket().is_some_and(|place| place.ip().is_loopback()),
-                may_be_apart: {
-                    self.cluster
-                        .servers
-                        .get(from)
-                        .zip(self.cluster.servers.get(to.as_str()))
-                }
-                .is_some_and(|(one, other)| one.network == other.network && one.public_address != other.public_address),
+                may_be_apart: self
+                    .cluster
+                    .servers
+                    .get(from)
+                    .zip(self.cluster.servers.get(to.as_str()))
+                    .is_some_and(|(one, other)| {
+                        one.network == other.network && one.public_address != other.public_address
+                    }),
                 expected_sources: self.sources(from, to),
                 outcome,
             });
@@ -308,7 +309,10 @@ impl<'a> Preflight<'a> {
             Err(StepError::Run(_)) => true,
             Err(StepError::Connections(_)) => false,
         };
-        let listening = { self.cluster.servers.iter() }
+        let listening = self
+            .cluster
+            .servers
+            .iter()
             .filter(|(name, _)| self.asked.contains(*name) && observed.get(*name).is_some_and(began));
         let servers = listening.map(|(name, model)| (name.clone(), model.clone())).collect();
         let script = self.ending(Script::new("ending the preflight"));

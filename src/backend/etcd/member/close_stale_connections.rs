@@ -34,7 +34,8 @@ pub(super) async fn close_stale_connections(
     let each = servers.map(|(name, server)| async move {
         let dead = topology.dials(name, &member.server).ok();
         let outcome = match connections.connect(server, QUESTION, false).await {
-            Ok(host) => { stale_connections::close_stale_connections(&host, unit, ports, dead, &[]).await }
+            Ok(host) => stale_connections::close_stale_connections(&host, unit, ports, dead, &[])
+                .await
                 .map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };

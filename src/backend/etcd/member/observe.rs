@@ -202,7 +202,9 @@ impl Seen {
 
     /// Whether the file with the token is empty, or has only the start of this one.
     pub(crate) fn has_damaged(&self, token: &str) -> bool {
-        { self.token.as_deref() }.is_some_and(|text| is_damaged_token(text, self.token_is_whole, token))
+        self.token
+            .as_deref()
+            .is_some_and(|text| is_damaged_token(text, self.token_is_whole, token))
     }
 
     /// Whether it has a member's data and no token, as a new machine with the volume of an old one.

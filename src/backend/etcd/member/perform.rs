@@ -284,7 +284,8 @@ impl Backend for Reached<'_, '_> {
             last_minor: seen.last_minor(),
             adoption: self.member.adoption(seen),
             elsewhere: seen.elsewhere.clone(),
-            other_peer_url: { seen.advertised() }
+            other_peer_url: seen
+                .advertised()
                 .is_some_and(|url| self.member.own_peer_url().is_ok_and(|wanted| wanted != url)),
         }
     }

@@ -64,7 +64,8 @@ impl Examined<'_> {
             Some(etcd_client) => etcd_client.ask_all(&servers, QUESTION).await,
             None => Vec::new(),
         };
-        let answers: Vec<Says> = { answers.iter() }
+        let answers: Vec<Says> = answers
+            .iter()
             .filter_map(|(name, _, status)| says(name == self.server, status))
             .collect();
         let data_is_newer = match from.filter(|_| !answers.iter().any(|says| says.own)) {

@@ -17,7 +17,11 @@ pub(super) async fn answered_by_others(
     places: &BTreeMap<String, Server>,
     observed: &Each<Observation>,
 ) -> BTreeMap<String, Vec<Misplaced>> {
-    let seen = || { observed.iter() }.filter_map(|(name, outcome)| Some((name, outcome.as_ref().ok()?)));
+    let seen = || {
+        observed
+            .iter()
+            .filter_map(|(name, outcome)| Some((name, outcome.as_ref().ok()?)))
+    };
     let authority = seen().find_map(|(_, seen)| seen.peer_authority.as_deref());
     let Some(authority_pem) = authority else {
         return BTreeMap::new();

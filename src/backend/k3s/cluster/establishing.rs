@@ -181,7 +181,8 @@ impl Admin for Establishing<'_> {
     /// k3s lists its members by address, so a name in a peer URL identifies no server.
     fn list(&self, survey: &Survey) -> MemberList {
         let mut list = survey.list.clone();
-        { list.entries.iter_mut() }
+        list.entries
+            .iter_mut()
             .filter(|one| !one.known)
             .for_each(|one| one.server = None);
         list
@@ -206,7 +207,9 @@ impl Backend for Establishing<'_> {
         let leaving = self.leaving();
         let (mut staying, leaving) = tokio::join!(self.observe_all(&self.decoded.cluster), self.observe_all(&leaving));
         self.recognise(&mut staying).await;
-        let reached = { staying.iter() }.filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.clone())));
+        let reached = staying
+            .iter()
+            .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.clone())));
         self.seen().extend(reached);
         Look { staying, leaving }
     }

@@ -79,13 +79,19 @@ impl BringUp<'_> {
                 .zip(own)
                 .map(|((_, other), (_, own))| (other.outbound_only, other.network != own.network))
         };
-        let mut ways: Vec<String> = { survey.list.answering().into_iter() }
+        let mut ways: Vec<String> = survey
+            .list
+            .answering()
+            .into_iter()
             .filter(|name| *name != self.server.server)
             .collect();
         ways.sort_by_key(near);
         for name in ways {
-            let Some(address) =
-                { self.topology.dials(&self.server.server, &name).ok() }.and_then(|place| place.socket())
+            let Some(address) = self
+                .topology
+                .dials(&self.server.server, &name)
+                .ok()
+                .and_then(|place| place.socket())
             else {
                 continue;
             };

@@ -21,7 +21,7 @@ impl BringUp<'_> {
         let has_data = seen.has_data || (!self.server.has_etcd() && seen.join_token.is_some());
         let is_as_wanted = seen.service().is_active() && before == Some(self.configuration);
         let (wanted, before) = (shared(self.configuration), before.map(shared));
-        let interface = { self.server.config.iter() }.find_map(|config| config.get("flannel-iface"));
+        let interface = self.server.config.iter().find_map(|config| config.get("flannel-iface"));
         for need in needs(
             &wanted,
             before.as_ref(),

@@ -34,7 +34,7 @@ pub(super) fn interfaces(output: &Output) -> Interfaces {
 
 /// The value of `flannel-iface` that keeps this server's pods on the private network, if they need one.
 pub(crate) fn needed<'a>(server: &K3sServerModel, configuration: &str, seen: &'a Interfaces) -> Option<&'a str> {
-    let is_chosen = { server.config.iter() }.any(|config| config.contains_key("flannel-iface"));
+    let is_chosen = server.config.iter().any(|config| config.contains_key("flannel-iface"));
     private_interface(&shared(configuration), is_chosen, seen).filter(|_| server.has_agent())
 }
 

@@ -166,7 +166,12 @@ pub(crate) fn configuration(
             }
         }
     }
-    let own = |place: &Server| { [Some(place.private_address), place.public_ip()].into_iter().flatten() }.collect();
+    let own = |place: &Server| {
+        [Some(place.private_address), place.public_ip()]
+            .into_iter()
+            .flatten()
+            .collect()
+    };
     let names: Vec<IpAddr> = translation.map_or_else(|| own(place), |all| all.subject_alternative_names(&name));
     let mut names: Vec<String> = names.iter().map(ToString::to_string).collect();
     for (option, value) in server.config.iter().flatten() {

@@ -128,5 +128,5 @@ pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<Member> {
 
 /// The name of a member's server; its ID where it is on none.
 pub(in crate::blocks::action) fn name_of(survey: &Survey, id: u64) -> String {
-    { survey.names.get(&id).cloned() }.unwrap_or_else(|| format!("{id:x}"))
+    survey.names.get(&id).cloned().unwrap_or_else(|| format!("{id:x}"))
 }

@@ -88,7 +88,7 @@ pub(super) fn report(
     // If no server was reached, nothing is known.
     let asked = looks.values().any(|look| look.unreached.is_none());
     let known = |value: Value| if asked { value } else { Value::Null };
-    let healthy = { health.has_quorum() }.map(|has_quorum| has_quorum && problems.is_empty());
+    let healthy = health.has_quorum().map(|has_quorum| has_quorum && problems.is_empty());
     state.set(STATUS.healthy(), known(healthy.into()));
     state.set(STATUS.has_quorum(), health.has_quorum());
     state.set(STATUS.problems(), problems);
@@ -163,7 +163,10 @@ impl<'a> Seen<'a> {
 
     /// The members that are on none of the servers, and their alarms.
     fn elsewhere(&self) -> Elsewhere {
-        let listed: BTreeMap<u64, String> = { self.members.into_iter().flatten() }
+        let listed: BTreeMap<u64, String> = self
+            .members
+            .into_iter()
+            .flatten()
             .filter(|member| !self.names.contains_key(&member.id))
             .map(|member| {
                 let member_of_no_server =
@@ -171,7 +174,10 @@ impl<'a> Seen<'a> {
                 (member.id, member_of_no_server)
             })
             .collect();
-        let alarms: BTreeSet<&(u64, Alarm)> = { self.looks.values().flat_map(|look| &look.alarms) }
+        let alarms: BTreeSet<&(u64, Alarm)> = self
+            .looks
+            .values()
+            .flat_map(|look| &look.alarms)
             .filter(|(id, _)| !self.names.contains_key(id))
             .collect();
         let whose = |id: &u64| match listed.get(id) {
@@ -341,7 +347,10 @@ impl<'a> Seen<'a> {
             stopped.or_else(|| judged.unhealthy.clone())
         });
         // A member that could not be asked may be well.
-        let healthy = { look.unreached.is_none() }.then_some(problem.is_none() && status.is_some());
+        let healthy = look
+            .unreached
+            .is_none()
+            .then_some(problem.is_none() && status.is_some());
         let alarms: Vec<Value> = judged.alarms.iter().map(|alarm| alarm.as_str().into()).collect();
         let clock = look.server.clock;
         let rejected = look.server.rejected.iter().filter(|_| self.counters || lonely);

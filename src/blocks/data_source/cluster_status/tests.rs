@@ -62,7 +62,8 @@ fn seen(number: &str, clock: &str) -> Look {
 /// The status that Terraform gets if one server sends these values and the other sends valid ones.
 fn status(number: &str, clock: &str) -> Value {
     let looks = [("a1", seen(number, clock)), ("b1", seen("25", "1700000000.000000000"))];
-    let looks: BTreeMap<ServerName, Look> = { looks.into_iter() }
+    let looks: BTreeMap<ServerName, Look> = looks
+        .into_iter()
         .map(|(name, look)| (ServerName::parse(name).unwrap(), look))
         .collect();
     let state = report::report(Value::object([]), &topology(), &looks, &BTreeMap::new());

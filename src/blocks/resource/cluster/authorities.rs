@@ -52,7 +52,11 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
     let ended = |kind| has_ended(before.get(kind), now);
     let rotation = match prior.known(CLUSTER.rotation()) {
         // Members reject its certificates already, so there is nothing to wait for.
-        Some(TRUSTING) if { KINDS.iter() }.any(|(kind, _)| ended(*kind) && !is_steady(before.get(kind))) => {
+        Some(TRUSTING)
+            if KINDS
+                .iter()
+                .any(|(kind, _)| ended(*kind) && !is_steady(before.get(kind))) =>
+        {
             Some(TRUSTED)
         }
         rotation => rotation,
@@ -79,8 +83,10 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         };
         (kind, after)
     });
-    let begins = || { authorities.iter() }.any(|(_, after)| !is_steady(after));
-    let restarts_all = { authorities.iter() }.any(|(kind, after)| ended(*kind) && after != before.get(kind));
+    let begins = || authorities.iter().any(|(_, after)| !is_steady(after));
+    let restarts_all = authorities
+        .iter()
+        .any(|(kind, after)| ended(*kind) && after != before.get(kind));
     let given = KINDS.iter().any(|(_, attribute)| tls.get(attribute).is_unknown());
     let rotation = match rotation {
         None if given => Value::Unknown,
@@ -169,7 +175,9 @@ fn is_steady(authority: &Value) -> bool {
 }
 
 fn has_ended(authority: &Value, now: OffsetDateTime) -> bool {
-    { authority.known(AUTHORITY.certificate()) }.is_some_and(|certificate| have_ended(certificate, now))
+    authority
+        .known(AUTHORITY.certificate())
+        .is_some_and(|certificate| have_ended(certificate, now))
 }
 
 /// All steps in one, for an authority that has ended.

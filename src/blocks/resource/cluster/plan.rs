@@ -36,7 +36,8 @@ fn member(topology: &Topology, server: &ServerName) -> Value {
     object!(VIEW {
         peer_url: topology.peer_url(server).ok(),
         client_url: topology.client_url(server).ok(),
-        addresses: { addresses.clone() }
+        addresses: addresses
+            .clone()
             .map(|(name, address)| (name.to_string(), address.to_string().into()))
             .collect::<BTreeMap<String, Value>>(),
         peers: peers(addresses),
@@ -57,7 +58,8 @@ pub fn upgrade(mut state: Json) -> Json {
         let Some(addresses) = member.get("addresses").and_then(Json::as_object) else {
             continue;
         };
-        let sorted: BTreeMap<&str, &str> = { addresses.iter() }
+        let sorted: BTreeMap<&str, &str> = addresses
+            .iter()
             .map(|(name, address)| (name.as_str(), address.as_str().unwrap_or_default()))
             .collect();
         member["peers"] = peers(sorted).into();

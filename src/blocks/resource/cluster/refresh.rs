@@ -109,7 +109,9 @@ impl ClusterResource {
         refreshed.lost &= !awaits_adoption;
         let session = self.connections.session(cluster.token());
         diagnostics.append(note_refresh(&session, Kind::Etcd, &mut state, refreshed));
-        let shown = { observed.iter() }.filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.shown())));
+        let shown = observed
+            .iter()
+            .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.shown())));
         session.seen.note_shown(shown.collect());
         session.seen.note_no_data(
             !awaits_adoption

@@ -111,7 +111,8 @@ pub(super) fn in_use(InUse { service, running }: InUse) -> Diagnostic {
 
 fn links_down(down: &[Down]) -> Option<Diagnostic> {
     let first = down.first()?;
-    let causes: BTreeSet<String> = { down.iter() }
+    let causes: BTreeSet<String> = down
+        .iter()
         .map(|one| {
             if !one.may_be_blocked {
                 return format!("From {} to {}: {}.\n", one.keeper, one.relay, one.why);

@@ -18,8 +18,10 @@ pub(super) async fn down(connections: &Connections, state: &Value) -> Vec<Down> 
     };
     let first = decoded.cluster.servers.keys().next().map_or("", String::as_str);
     let tls = borrowed(connections, &decoded.cluster, first).await;
-    let etcd_client = { decoded.translation.as_ref().zip(tls) }
-        .map(|(all, tls)| EtcdClient::new(connections, &decoded.etcd, &decoded.topology, Some(tls)).by_address(all));
+    let etcd_client =
+        decoded.translation.as_ref().zip(tls).map(|(all, tls)| {
+            EtcdClient::new(connections, &decoded.etcd, &decoded.topology, Some(tls)).by_address(all)
+        });
     who_is_down(etcd_client.as_ref(), connections, &decoded.etcd, "k3s.service")
         .await
         .down

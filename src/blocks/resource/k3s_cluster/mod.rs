@@ -223,7 +223,10 @@ fn fill(block: &mut Value, decoded: &Decoded) {
     block.set(K3S_CLUSTER.addresses(), addresses::of(decoded));
     block.set(K3S_CLUSTER.rules(), rules::wanted(decoded));
     block.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
-    let urls = { decoded.topology.servers().iter() }
+    let urls = decoded
+        .topology
+        .servers()
+        .iter()
         .filter(|(_, server)| !server.outbound_only)
         .map(|(name, server)| {
             let address = server.public_ip().unwrap_or(server.private_address);

@@ -30,11 +30,13 @@ impl K3sServerResource {
     ) -> Diagnostics {
         let mut diagnostics: Diagnostics = of_program(decoded, seen).into_iter().collect();
         let encrypts = seen.configuration.as_deref().map(shared);
-        if seen.encryption_without_key && encrypts.is_some_and(|options| options.is("secrets-encryption", "true")) && {
-            self.connections.session(decoded.server.cluster.id())
-        }
-        .once
-        .claim_message("no encryption key")
+        if seen.encryption_without_key
+            && encrypts.is_some_and(|options| options.is("secrets-encryption", "true"))
+            && self
+                .connections
+                .session(decoded.server.cluster.id())
+                .once
+                .claim_message("no encryption key")
         {
             let server = &decoded.server.server;
             diagnostics.push(Warning::SecretsNotEncrypted { server }.into());

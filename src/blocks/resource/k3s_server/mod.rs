@@ -123,7 +123,9 @@ impl K3sServerResource {
             );
         }
         let agent_token = config.known(K3S_SERVER.cluster().agent_token()).map(Secret::from);
-        let sum = { [&prior, &planned].into_iter() }.find_map(|block| block.known(K3S_SERVER.binary_sha256()));
+        let sum = [&prior, &planned]
+            .into_iter()
+            .find_map(|block| block.known(K3S_SERVER.binary_sha256()));
         let mut bring_up = BringUp {
             connections: &self.connections,
             server: &decoded.server,
@@ -137,7 +139,7 @@ impl K3sServerResource {
             deadline: Instant::now() + within,
             claim: &claim,
             previous: prior.known(K3S_SERVER.running_version()),
-            left: { planned.known(K3S_SERVER.binary()) }.zip(sum),
+            left: planned.known(K3S_SERVER.binary()).zip(sum),
             restart: plan::restart(&prior, &planned),
         };
         let thing = thing(decoded.server.cluster.id(), &decoded.server.server);

@@ -51,7 +51,7 @@ impl K3sServerResource {
             self.connections.session(decoded.server.cluster.id()),
         );
         let state = unreached(prior, planned)?;
-        let warning = { session.once.claim_message(&not_written(name)) }.then(|| {
+        let warning = session.once.claim_message(&not_written(name)).then(|| {
             Warning::MemberNotChanged {
                 server: name,
                 error: error.to_string(),

@@ -21,7 +21,8 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     } else {
         None
     };
-    let (binary, sum) = { decoded.as_ref() }
+    let (binary, sum) = decoded
+        .as_ref()
         .and_then(|decoded| program::wanted(&decoded.server))
         .unzip();
     planned.set(K3S_SERVER.binary(), binary.map_or(Value::Unknown, Value::from));

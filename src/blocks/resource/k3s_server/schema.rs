@@ -23,7 +23,8 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let at = K3S_SERVER.install().to_path();
     let given = |name: Field<String>| !config.get(K3S_SERVER.install()).get(name).is_null();
-    let ways = { [INSTALL.host_path(), INSTALL.upload(), INSTALL.url()].into_iter() }
+    let ways = [INSTALL.host_path(), INSTALL.upload(), INSTALL.url()]
+        .into_iter()
         .filter(|way| given(*way))
         .count();
     let install = config.get(K3S_SERVER.install());

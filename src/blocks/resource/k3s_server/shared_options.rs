@@ -60,7 +60,8 @@ fn compare(
         let refusal = K3sServerRefusal::FixedOptionChanged { server, one: &one };
         diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
     }
-    if let Some((other, differences)) = { others.iter() }
+    if let Some((other, differences)) = others
+        .iter()
         .map(|(other, theirs)| (other, own.differences(theirs)))
         .find(|(_, differences)| !differences.is_empty())
     {
@@ -97,7 +98,7 @@ mod tests {
     fn differences_are_named_where_they_are_written() {
         let config = |option: &str, value: &str| BTreeMap::from([(option.to_owned(), value.to_owned())]);
         let of = |config: &BTreeMap<String, String>| {
-            let options = { config.iter() }.map(|(name, value)| (name.clone(), vec![value.clone()]));
+            let options = config.iter().map(|(name, value)| (name.clone(), vec![value.clone()]));
             Shared::of(&options.collect())
         };
         let nothing = of(&BTreeMap::new());

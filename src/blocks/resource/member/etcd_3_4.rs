@@ -48,7 +48,11 @@ fn refuse_links(planned: &Value, diagnostics: &mut Diagnostics) {
             .then_some("is outbound_only")
             .or(name.then_some("has a DNS name as public_address"))
     };
-    let found = { servers.as_map().into_iter().flatten() }.find_map(|(name, server)| Some((name, why(server)?)));
+    let found = servers
+        .as_map()
+        .into_iter()
+        .flatten()
+        .find_map(|(name, server)| Some((name, why(server)?)));
     if let (Some(Ok(version)), Some((name, why))) = (version, found)
         && version.minor() == Minor::V3_4
     {

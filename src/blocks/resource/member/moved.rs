@@ -27,7 +27,10 @@ pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) ->
     let now = own
         .and_then(|(name, _)| topology.view(name).ok())
         .map(|view| view.initial_cluster);
-    let now: BTreeMap<&str, &str> = { now.as_deref().unwrap_or_default().split(',') }
+    let now: BTreeMap<&str, &str> = now
+        .as_deref()
+        .unwrap_or_default()
+        .split(',')
         .filter_map(|one| one.split_once('='))
         .collect();
     let mut peers = dialled(&member.server, topology);

@@ -162,7 +162,12 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
     {
         diagnostics.push(MemberBlockRefusal::VersionRevocationUnknown.into());
     }
-    if { measured.iter().chain(&written).chain([&revoked, &compacts]) }.any(|value| !value.is_wholly_known()) {
+    if measured
+        .iter()
+        .chain(&written)
+        .chain([&revoked, &compacts])
+        .any(|value| !value.is_wholly_known())
+    {
         planned.set(MEMBER.configuration(), Value::Unknown);
         return;
     }
@@ -285,8 +290,8 @@ pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
         _ if attribute == MEMBER.drift().as_str() => drift::is_only_unreached(prior),
         _ => prior.entry(attribute) == value,
     };
-    let attributes = planned.as_map().into_iter().flatten();
-    !prior.is_null() && { attributes }.all(|(attribute, value)| unchanged(attribute, value))
+    let mut attributes = planned.as_map().into_iter().flatten();
+    !prior.is_null() && attributes.all(|(attribute, value)| unchanged(attribute, value))
 }
 
 /// Nothing of a plan depends on the authorities, and their keys may not be known yet.

@@ -41,7 +41,8 @@ impl MemberResource {
             return Vec::new();
         };
         let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
-        let too_old = { version.zip(snapshot.needs_minor) }
+        let too_old = version
+            .zip(snapshot.needs_minor)
             .filter(|(version, needs)| version.number().1 < *needs)
             .map(|(version, needs)| MemberBlockRefusal::VersionOlderThanSnapshot { version, needs });
         let too_small =

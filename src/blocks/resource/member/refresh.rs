@@ -326,7 +326,10 @@ impl MemberResource {
         diagnostics.extend(split);
         diagnostics.extend(looked.of_cluster().of_strangers(&members));
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
-        let wanted = { decoded.topology.find(&decoded.member.server).ok() }
+        let wanted = decoded
+            .topology
+            .find(&decoded.member.server)
+            .ok()
             .and_then(|(name, _)| decoded.topology.peer_url(name).ok());
         let own = members.iter().find(|one| one.id == status.member_id);
         if let (Some(own), Some(wanted)) = (own, wanted) {

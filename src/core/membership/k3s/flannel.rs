@@ -42,7 +42,8 @@ pub fn outdated_interfaces(wanted: &Shared, before: Option<&Shared>) -> Vec<&'st
     let uses = |options: &Shared, backend: &str| options.is("flannel-backend", backend);
     // An earlier release may have changed to WireGuard, and left the interfaces of VXLAN.
     let is_left = |backend| before.is_some_and(|before| uses(before, backend) || uses(before, "wireguard-native"));
-    { OF_BACKENDS.into_iter() }
+    OF_BACKENDS
+        .into_iter()
         .filter(|(backend, _)| !uses(wanted, backend) && is_left(backend))
         .flat_map(|(_, interfaces)| interfaces)
         .collect()

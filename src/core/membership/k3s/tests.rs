@@ -15,7 +15,7 @@ fn holding(data: Data, permit: bool, runs: bool) -> Seen {
 }
 
 fn servers(all: &[(&str, Seen)]) -> BTreeMap<String, Seen> {
-    { all.iter() }
+    all.iter()
         .map(|(name, seen)| ((*name).to_owned(), seen.clone()))
         .collect()
 }

@@ -336,7 +336,9 @@ impl Backend for Member<'_> {
             let founders = founders.map(|server| (founding_id(*server).into(), name(*server)));
             return copied(&server, log.id.into(), &founders.collect());
         };
-        let copies = { survey.copies.iter() }
+        let copies = survey
+            .copies
+            .iter()
             .map(|(server, id)| (name(*server), (*id).into()))
             .collect();
         let (id, listed) = (own.map(|log| log.id.into()), survey.own.map(Into::into));

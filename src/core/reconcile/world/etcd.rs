@@ -304,9 +304,7 @@ impl World {
     fn elect(&mut self, history: usize) -> Result<(), Violation> {
         let of = &self.histories[history];
         let commits = self.commits_at(history).is_some();
-        let running: Vec<(Server, Log)> = { self.connected(history) }
-            .map(|(server, _, log)| (server, *log))
-            .collect();
+        let running: Vec<(Server, Log)> = self.connected(history).map(|(server, _, log)| (server, *log)).collect();
         let mut best: Option<&(Server, Log)> = None;
         for candidate @ (server, log) in &running {
             // While a leader commits, no election is held. Only a candidate that lacks entries can break the rule below.
@@ -363,7 +361,7 @@ impl World {
     /// The leader sends its log to the members that it reaches. Removed members exit, and new ones publish their names.
     fn replicate(&mut self, history: usize) {
         let leads = self.commits_at(history);
-        let reached: Vec<bool> = { 0..self.machines.len() }
+        let reached: Vec<bool> = (0..self.machines.len())
             .map(|server| leads.is_some_and(|leads| self.are_connected(leads, server)))
             .collect();
         let mut nameless = Vec::new();

@@ -197,7 +197,10 @@ impl World {
         permits: bool,
         previous: Option<&Servers>,
     ) -> Result<(), Violation> {
-        let leaving: Servers = { previous.into_iter().flatten().copied() }
+        let leaving: Servers = previous
+            .into_iter()
+            .flatten()
+            .copied()
             .filter(|server| !change.servers.contains_key(&format!("s{server}")))
             .collect();
         // A server without data may leave while no quorum answers. Its member never started, or can't come back.

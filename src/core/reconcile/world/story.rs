@@ -390,7 +390,7 @@ impl Stage {
 
     fn has_quorum_of(&self, counts: impl Fn(&Machine) -> bool) -> bool {
         let world = self.world();
-        let mut led = { world.histories.iter().enumerate() }.filter(|(_, of)| of.led && !of.over);
+        let mut led = world.histories.iter().enumerate().filter(|(_, of)| of.led && !of.over);
         led.next().is_some_and(|(history, of)| {
             let with_data = voters(of.list()).filter(|(id, one)| {
                 let machine = &world.machines[one.server];

@@ -141,8 +141,10 @@ impl Run {
         let mut state = state.clone();
         state.refresh(world);
         // Another run may have made members that this state does not have.
-        let logs =
-            { state.members.iter() }.filter_map(|(server, one)| Some((world.machines[*server].log?, *server, one)));
+        let logs = state
+            .members
+            .iter()
+            .filter_map(|(server, one)| Some((world.machines[*server].log?, *server, one)));
         world.owners = logs
             .map(|(log, server, one)| ((log.history, log.id, server), one.object.clone()))
             .collect();
@@ -350,11 +352,11 @@ impl Run {
 
     /// Whether a delete is to be made or goes on. `which` gets its server, and whether its object is an orphan.
     fn deletes(&self, which: impl Fn(Server, bool) -> bool) -> bool {
-        let todo = { self.todo.iter() }.filter_map(|planned| match planned {
+        let todo = self.todo.iter().filter_map(|planned| match planned {
             Planned::Delete(delete) => Some((delete.server, delete.orphan)),
             _ => None,
         });
-        let active = { self.active.values() }.filter_map(|active_call| match active_call {
+        let active = self.active.values().filter_map(|active_call| match active_call {
             ActiveCall::Delete(server, orphan) => Some((*server, *orphan)),
             _ => None,
         });

@@ -144,7 +144,8 @@ fn any_name_and_value_comes_back_exactly() -> Result<()> {
         names.iter().map(|name| name.clone().into_bytes()).zip(values).collect()
     };
     let (first, second) = (values(fixed().rev().collect()), values(fixed().collect()));
-    let cases: Vec<Value> = { names.iter() }
+    let cases: Vec<Value> = names
+        .iter()
         .map(|name| {
             let bytes = &first[name.as_bytes()];
             let base64 = as_string(bytes).is_none().then(|| STANDARD.encode(bytes));

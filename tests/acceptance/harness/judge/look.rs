@@ -79,7 +79,10 @@ pub(super) fn at(lab: &Lab, cluster: &Cluster, past: &mut Past) -> Vec<String> {
     }
     let faults = match hosts.first() {
         Some(host) if cluster.kind != Kind::K3sWithoutEtcd => through(lab, host, cluster, &statuses, past),
-        _ => { cluster.members.iter().filter(|server| !statuses.contains_key(*server)) }
+        _ => cluster
+            .members
+            .iter()
+            .filter(|server| !statuses.contains_key(*server))
             .map(|server| format!("no member answers on {server}"))
             .collect(),
     };
@@ -103,8 +106,8 @@ fn through(
     let mut faults = verdict::of_members(&cluster.members, statuses, &list);
     let keys: BTreeSet<String> = lines.iter().filter(|line| line.starts_with(PREFIX)).cloned().collect();
     let put = lines.iter().filter(|line| !line.contains("\"members\""));
-    let put = put.filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let put = { put }.find(|put| put["header"].is_object() && keys.contains(&key));
+    let mut put = put.filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let put = put.find(|put| put["header"].is_object() && keys.contains(&key));
     let Some(header) = put.as_ref().map(|put| &put["header"]) else {
         let last = lines.iter().rfind(|line| line.starts_with("Error"));
         faults.push(format!("no write succeeds through {host}: {last:?}"));

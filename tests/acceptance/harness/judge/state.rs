@@ -36,7 +36,10 @@ pub(super) fn clusters(state: &Value) -> Vec<Cluster> {
         Cluster {
             kind,
             token: text(&one[token]),
-            servers: { one["servers"].as_object().into_iter().flatten() }
+            servers: one["servers"]
+                .as_object()
+                .into_iter()
+                .flatten()
                 .map(|(name, _)| name.clone())
                 .collect(),
             members: members.collect(),

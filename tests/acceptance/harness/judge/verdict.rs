@@ -17,7 +17,10 @@ pub(super) struct Past {
 
 /// `statuses`: what `etcdctl endpoint status` said of the member on each server. `list`: what `etcdctl member list` said.
 pub(super) fn of_members(members: &BTreeSet<String>, statuses: &BTreeMap<String, Value>, list: &Value) -> Vec<String> {
-    let mut listed: BTreeMap<Option<u64>, &Value> = { list["members"].as_array().into_iter().flatten() }
+    let mut listed: BTreeMap<Option<u64>, &Value> = list["members"]
+        .as_array()
+        .into_iter()
+        .flatten()
         .map(|member| (member["ID"].as_u64(), member))
         .collect();
     let mut faults = Vec::new();

@@ -29,7 +29,9 @@ fn server(config: &[(&str, &str)]) -> (K3sServerModel, Topology) {
         ),
     ]);
     let topology = k3s::topology(&cluster, &Path::root(), &mut Diagnostics::new()).unwrap();
-    let config = { config.iter() }.map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
+    let config = config
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
     let block = Value::object([
         ("cluster", cluster),
         ("server", "b1".into()),
@@ -52,7 +54,9 @@ fn an_import_finds_the_options_that_were_set() {
         ("tls-san", "k3s.example"),
     ];
     let found = further_options(&written(&config), &written(&[]));
-    let set = { config.iter() }.map(|(option, value)| ((*option).to_owned(), (*value).to_owned()));
+    let set = config
+        .iter()
+        .map(|(option, value)| ((*option).to_owned(), (*value).to_owned()));
     assert_eq!(found, set.collect());
     assert!(further_options(&written(&[]), &written(&[])).is_empty());
 }

@@ -4,7 +4,8 @@ use crate::plugin::schema::check;
 use crate::plugin::value::Value;
 
 fn complaints(snapshots: &[(&'static str, Value)], data_dir: Value) -> Vec<String> {
-    let snapshots = { snapshots.iter() }
+    let snapshots = snapshots
+        .iter()
         .map(|(name, value)| ((*name).to_owned(), value.clone()))
         .collect();
     let config = Value::object([

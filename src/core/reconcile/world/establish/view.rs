@@ -66,7 +66,10 @@ impl Admin for View<'_> {
 
 /// `backend/k3s/cluster/own_data.rs`. Each cluster has an authority of its own.
 fn recognise(world: &World, token: u32, servers: &mut BTreeMap<String, Seen>) {
-    let authorities: BTreeMap<String, String> = { world.machines.iter().enumerate() }
+    let authorities: BTreeMap<String, String> = world
+        .machines
+        .iter()
+        .enumerate()
         .filter_map(|(server, machine)| Some((name(server), machine.log?.history.to_string())))
         .collect();
     let reached = servers.iter().filter_map(|(name, seen)| match seen {
@@ -123,7 +126,11 @@ impl Backend for View<'_> {
         if self.cluster.previous.is_some() {
             recognise(&self.cluster.world.lock(), self.cluster.token, &mut k3s);
         }
-        let lends = { staying.values().chain(leaving.values()).flatten() }.any(|seen| seen.machine.member.is_some());
+        let lends = staying
+            .values()
+            .chain(leaving.values())
+            .flatten()
+            .any(|seen| seen.machine.member.is_some());
         self.borrowed.store(lends, Ordering::Relaxed);
         ObservedFleet { staying, leaving, k3s }
     }
@@ -204,7 +211,10 @@ impl Backend for View<'_> {
             {
                 let known = &previous.servers | self.servers;
                 view.extend(
-                    { world.machines[server].view.iter() }.filter(|(other, _)| world.keeps_name_of(**other, &known)),
+                    world.machines[server]
+                        .view
+                        .iter()
+                        .filter(|(other, _)| world.keeps_name_of(**other, &known)),
                 );
             }
             let machine = &mut world.machines[server];

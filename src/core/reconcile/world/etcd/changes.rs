@@ -34,7 +34,9 @@ impl World {
     /// A learner that has started and caught up becomes a voter.
     pub(crate) fn promote(&mut self, history: usize, id: Id) -> bool {
         let length = self.histories[history].length;
-        let caught_up = { self.running(history) }.any(|(_, _, log)| log.id == id && log.length + 1 >= length);
+        let caught_up = self
+            .running(history)
+            .any(|(_, _, log)| log.id == id && log.length + 1 >= length);
         caught_up
             && self.commit(history, |list| {
                 if let Some(own) = list.get_mut(&id) {

@@ -43,10 +43,13 @@ impl World {
             list,
             leader: self.histories[history].leader,
             copies: copies.iter().map(|(server, _, log)| (*server, log.id)).collect(),
-            healthy: { answers.iter() }
+            healthy: answers
+                .iter()
                 .map(|(_, machine, log)| (log.id, minor(machine)))
                 .collect(),
-            connected: { self.histories[history].list().iter() }
+            connected: self.histories[history]
+                .list()
+                .iter()
                 .filter(|(id, one)| !servers.contains(&one.server) && self.is_well(history, **id))
                 .map(|(id, _)| *id)
                 .collect(),

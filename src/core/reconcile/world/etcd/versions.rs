@@ -21,7 +21,9 @@ impl World {
                 _ => None,
             }
         };
-        let minors: Vec<Option<u64>> = { self.histories[history].list().values() }
+        let minors: Vec<Option<u64>> = self.histories[history]
+            .list()
+            .values()
             .map(|one| minor_on(one.server))
             .collect();
         let of = &mut self.histories[history];

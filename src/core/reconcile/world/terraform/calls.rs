@@ -56,7 +56,7 @@ impl Run {
             loop {
                 let begun = run.borrow_mut().begin(world);
                 let Some((number, process, planned)) = begun else { break };
-                let plan = { run.borrow() }.cluster_plan(&process, world);
+                let plan = run.borrow().cluster_plan(&process, world);
                 let token = run.borrow().token;
                 calls.push(async move { (number, make(planned, &process, world, plan, token).await) });
             }

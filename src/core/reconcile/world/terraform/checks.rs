@@ -32,7 +32,9 @@ impl State {
             }
         }
         let planned = names(&config.servers);
-        let mut upgraded = { self.members.iter() }
+        let mut upgraded = self
+            .members
+            .iter()
             .filter(|(server, member)| config.members.contains(server) && member.running_minor != config.wanted.minor);
         match upgraded
             .any(|(_, member)| is_deadlock(&names(&member.servers).iter().collect(), &planned.iter().collect()))

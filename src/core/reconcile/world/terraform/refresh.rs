@@ -78,13 +78,16 @@ impl State {
             true
         });
         let Some(cluster) = &mut self.cluster else { return };
-        let reached = cluster
+        let mut reached = cluster
             .servers
             .iter()
             .map(|server| &world.machines[*server])
             .filter(|machine| machine.up);
-        cluster.views_differ |= { reached }.any(|machine| {
-            let own = { machine.view.iter() }.filter(|(other, _)| !world.keeps_name_of(**other, &cluster.servers));
+        cluster.views_differ |= reached.any(|machine| {
+            let own = machine
+                .view
+                .iter()
+                .filter(|(other, _)| !world.keeps_name_of(**other, &cluster.servers));
             own.ne(&cluster.addresses) || (world.k3s && machine.token.is_none())
         });
         cluster.phase = refreshed(world, cluster.phase, cluster.token, &cluster.founders, &cluster.ports);
