@@ -3,6 +3,7 @@
 //! It names everything that a server can have, since a state may not know what this one has. A test compares it with the provider's own removal.
 
 use super::layout::Layout;
+use super::{restoring, textfile};
 use crate::host::by_hand;
 use crate::host::hosts_file::{self, watcher};
 
@@ -41,8 +42,8 @@ pub fn command(layout: &Layout) -> String {
         layout.etc_dir().to_string(),
         layout.unit_file().to_string(),
         format!("/usr/bin/etcdctl-{cluster} /usr/local/bin/etcdctl-{cluster} /opt/bin/etcdctl-{cluster}"),
-        format!("/var/lib/etcd-restore/{cluster}"),
-        format!("/var/lib/etcd-metrics/{cluster}.*.prom"),
+        restoring::snapshot_folder(cluster),
+        textfile::files(cluster),
         format!("/etc/sysctl.d/60-etcd-{cluster}.conf"),
     ];
     // The member there may have another data directory than the state knows. The data stays within it, since it may be a disk of its own.

@@ -11,6 +11,12 @@ pub const FOLDER: &str = "/var/lib/etcd-metrics";
 /// The shell function `publish_time PLACE SECONDS`.
 pub const SCRIPT: &str = include_str!("textfile.sh");
 
+/// All files of a cluster, as a pattern of the shell.
+#[must_use]
+pub fn files(cluster: &ClusterName) -> String {
+    format!("{FOLDER}/{cluster}.*.prom")
+}
+
 /// The file that an apply writes.
 #[must_use]
 pub fn member_file(cluster: &ClusterName) -> String {

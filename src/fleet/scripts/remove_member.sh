@@ -1,4 +1,5 @@
 # Needs host/privilege.sh, host/mounts.sh, etcd/config/value.sh, put_data_aside.sh, binaries.sh, tcp_retries.sh and scheduled_snapshots.sh.
+# Given: restore_folder, metrics_files (a pattern).
 # is_anothers CLUSTER NAME: whether the files of the cluster on this server are those of a member with another name. The machine may have become
 # another server's of the same cluster: what lies there is that one's. Answers `anothers`.
 is_anothers() {
@@ -72,7 +73,7 @@ stop_names() {
 }
 # nothing_mounted_in CLUSTER MODE: whether nothing is mounted below what remove_member would delete. Answers `mounted` for each mount point.
 nothing_mounted_in() {
-  set -- "/etc/etcd/$1" "/var/lib/etcd-restore/$1" "$(data_of "$1")" "$2"
+  set -- "/etc/etcd/$1" "$restore_folder" "$(data_of "$1")" "$2"
   if [ -n "$3" ] && [ "$4" = delete_data ]; then nothing_mounted_below "$1" "$2" "$3"; else nothing_mounted_below "$1" "$2"; fi
 }
 # delete_data DATA USER: deletes the data directory of a member. Data that was taken over may be in a folder of another user's. That user can put a link
@@ -133,8 +134,9 @@ remove_member() {
   # The configuration says where the data is, so it goes only after the data has.
   sync_names "$data" "$binaries"
   remove_files "$etc/etcd.yaml" "$etc/founding.yaml" "$etc/joining.yaml" "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/founded-empty" "$etc/object" "$etc/restart-pending" "$etc/resting" "$etc/restore" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml" "$etc/guard"
-  delete_trees "$etc/pki" "/var/lib/etcd-restore/$1"
-  rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1" "/var/lib/etcd-metrics/$1".*.prom
+  delete_trees "$etc/pki" "$restore_folder"
+  # shellcheck disable=SC2086 # a pattern
+  rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1" $metrics_files
   rmdir /var/lib/etcd-members /var/lib/etcd-metrics /var/lib/etcd-restore /var/lib/etcd 2>/dev/null || true
   forget_retries "$1"
   forget_command "$1"

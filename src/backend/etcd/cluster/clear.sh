@@ -23,7 +23,7 @@ fi
 mode=keep_data
 if [ -f "$etc/resting" ]; then mode=$(cat "$etc/resting"); fi
 if ! nothing_mounted_in "$cluster" "$mode"; then exit 0; fi
-delete_trees "/var/lib/etcd-restore/$cluster"
+delete_trees "$restore_folder"
 rmdir /var/lib/etcd-restore 2>/dev/null || true
 remove_block "$cluster"
 # A create that was cut off may have left a member that no state knows of.

@@ -18,7 +18,7 @@ use crate::etcd::restoring::Order;
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::links;
 use crate::fleet::members::etcd_client::Lent;
-use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, REMOVE_MEMBER, STOPPED, TOKEN};
+use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, REMOVE_MEMBER, STOPPED, TOKEN, with_removal};
 use crate::fleet::servers::each::{Each, root_file, stamp};
 use crate::fleet::servers::{cleared, ports, whereabouts};
 use crate::host::hosts_file::{self, look_up};
@@ -266,10 +266,8 @@ pub(crate) async fn clear(
         .set("server", server);
     let script = hosts_file::with_marks(script, name)
         .set("stamp", stamp())
-        .set("members", argument(members))
-        .include(REMOVE_MEMBER)
-        .line(hosts_file::REMOVE)
-        .include(CLEAR);
+        .set("members", argument(members));
+    let script = with_removal(script, name).line(hosts_file::REMOVE).include(CLEAR);
     Ok(cleared::read(&host.run_checked(&script).await?))
 }
 

@@ -18,7 +18,7 @@ use crate::fleet::members::leave::{Leaver, Occupant, Steps};
 use crate::fleet::members::leaving::{Departed, StepError};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::{QUESTION, Survey};
-use crate::fleet::scripts::{REMOVE_MEMBER, TOKEN};
+use crate::fleet::scripts::{TOKEN, with_removal};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{root_file, stamp};
 use crate::fleet::servers::mounted;
@@ -168,8 +168,8 @@ impl Leave<'_> {
             .set("cluster", &self.member.cluster.name)
             .set("stamp", stamp())
             .set("mode", self.member.on_destroy.as_deref().unwrap_or("keep_data"))
-            .set("server", &self.member.server)
-            .include(REMOVE_MEMBER);
+            .set("server", &self.member.server);
+        let script = with_removal(script, self.layout.cluster());
         super::binary::owner::note_before_leaving(script, self.member)
     }
 }
