@@ -170,12 +170,12 @@ fn common(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -
             Some(format!("{} is in both", peer.subject))
         } else if signs(peer, client) {
             Some(format!(
-                "{}, which peers would trust, signed {}, which clients have",
+                "the peer CA {} signed the client CA {}",
                 peer.subject, client.subject
             ))
         } else if signs(client, peer) {
             Some(format!(
-                "{}, which clients would trust, signed {}, which peers have",
+                "the client CA {} signed the peer CA {}",
                 client.subject, peer.subject
             ))
         } else {

@@ -84,14 +84,14 @@ fn an_authority_that_both_lead_to_is_refused() {
         (
             chain(&peers),
             chain(&clients),
-            "CN=one, which clients would trust, signed CN=peers",
+            "the client CA CN=one signed the peer CA CN=peers",
         ),
         (chain(&peers), clients.pem.clone(), "signed CN=clients"),
         (one.pem.clone(), clients.pem.clone(), "signed CN=clients"),
         (
             peers.pem.clone(),
             one.pem.clone(),
-            "CN=one, which clients would trust, signed CN=peers",
+            "the client CA CN=one signed the peer CA CN=peers",
         ),
     ] {
         let planned = given(&peer, &client);
