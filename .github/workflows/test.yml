@@ -18,12 +18,16 @@ jobs:
   everything:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
+    env:
+      # Warnings fail the run, and each version of Rust brings new lints.
+      RUSTUP_TOOLCHAIN: 1.95.0
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
           persist-credentials: false
-      # The lab needs root; Rust is the runner's.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" ADVISORIES=yes tests/run
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      # The lab needs root.
+      - run: sudo --preserve-env=RUSTUP_TOOLCHAIN env "PATH=$PATH" "HOME=$HOME" ADVISORIES=yes tests/run
 
   oldest-rust:
     runs-on: ubuntu-24.04
