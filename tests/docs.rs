@@ -68,15 +68,18 @@ fn every_environment_variable_is_on_the_providers_page() {
     assert_eq!(variables(&read("docs/index.md")), read_by_the_code);
 }
 
+/// Where GitHub shows the repository's files.
+const FILES: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/blob/main/");
+
 /// For the people who work on the provider.
 const NOT_IN_THE_REGISTRY: [&str; 2] = ["docs/architecture.md", "docs/benchmarks.md"];
 
-/// The registry shows pages of `docs/` and nothing else of the repository, and no pictures of it.
+/// The registries show pages of `docs/` and nothing else of the repository, and no pictures of it. Only a link within one folder is the same for both and
+/// for GitHub: OpenTofu's may keep `.md` in a path with a slash, and the URL of Terraform's front page is one folder above its links.
 #[test]
 fn links_and_pictures_work_in_the_registry() {
     const REPOSITORY: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/");
     let raw = REPOSITORY.replace("//github.com/", "//raw.githubusercontent.com/");
-    let docs = root().join("docs");
     let mut wrong = Vec::new();
     for page in files("docs", ".md") {
         let name = page.strip_prefix(root()).unwrap().display().to_string();
@@ -101,14 +104,8 @@ fn links_and_pictures_work_in_the_registry() {
                 None if link.starts_with(REPOSITORY) || link.starts_with(&raw) => "is not on the branch main",
                 None if link.contains("://") => "",
                 None if picture => "is a picture with a relative path",
-                None => match page.parent().unwrap_or(&docs).join(file).canonicalize() {
-                    Ok(target) if !target.starts_with(&docs) => "leads out of docs/",
-                    Ok(target) if NOT_IN_THE_REGISTRY.iter().any(|other| target.ends_with(other)) => {
-                        "leads to no page of the registry"
-                    }
-                    _ => "",
-                },
-                Some(_) => "",
+                None if file.contains('/') || name == "docs/index.md" => "needs the repository's URL",
+                _ => "",
             };
             if !fault.is_empty() {
                 wrong.push(format!("{name}: {link} {fault}"));
@@ -149,11 +146,12 @@ fn links_between_files_lead_somewhere() {
     for page in pages {
         let text = read(&page);
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            if link.contains("://") {
-                continue;
-            }
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = if file.is_empty() {
+            let target = if let Some(path) = file.strip_prefix(FILES) {
+                root().join(path)
+            } else if file.contains("://") {
+                continue;
+            } else if file.is_empty() {
                 page.clone()
             } else {
                 page.parent().unwrap_or(&page).join(file)

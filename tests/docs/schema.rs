@@ -69,10 +69,14 @@ fn nested(attribute: &Attribute) -> Option<&[Attribute]> {
     }
 }
 
-fn link_to((home, path): (&str, &str)) -> String {
+fn link_to(page: &str, (home, path): (&str, &str)) -> String {
+    let target = match home.strip_prefix("resources/") {
+        Some(name) if page.starts_with("docs/resources/") => name.to_owned(),
+        _ => format!("{}docs/{home}", super::FILES),
+    };
     match path {
-        "" => format!("(see [its attributes](../{home}#schema))"),
-        _ => format!("(see [their attributes](../{home}#nestedatt--{path}))"),
+        "" => format!("(see [its attributes]({target}#schema))"),
+        _ => format!("(see [their attributes]({target}#nestedatt--{path}))"),
     }
 }
 
@@ -172,7 +176,7 @@ fn render(page: &str, path: &[&str], attributes: &[Attribute], old: &str) -> Str
         for attribute in attributes.iter().filter(|one| section(one) == list) {
             let mut description = attribute.description.to_owned();
             if let Some(home) = home(page, attribute) {
-                description += &format!(" {}", link_to(home));
+                description += &format!(" {}", link_to(page, home));
             } else if let Some(nested) = nested(attribute) {
                 let path = [path, &[attribute.name]].concat();
                 description += &format!(" (see [below for nested schema](#{}))", anchor(&path));
@@ -220,7 +224,8 @@ fn assert_documented(page: &str, attributes: &[Attribute]) {
     assert!(lost.is_empty(), "{page}: an update would lose {lost:#?}");
     for attribute in attributes {
         if let Some(home) = home(page, attribute) {
-            assert!(text.contains(&link_to(home)), "{page} lacks {}", link_to(home));
+            let link = link_to(page, home);
+            assert!(text.contains(&link), "{page} lacks {link}");
             assert_described_at(home.0, home.1, nested(attribute).unwrap_or_default());
         }
     }
