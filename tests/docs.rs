@@ -91,6 +91,7 @@ fn links_and_pictures_work_in_the_registry() {
         for (at, rest) in text.split("](").enumerate() {
             let link = rest.split(')').next().unwrap_or_default();
             let picture = before.rsplit_once('[').is_some_and(|(before, _)| before.ends_with('!'));
+            let is_wrapped = before.rsplit_once('[').is_some_and(|(_, text)| text.contains('\n'));
             before = rest;
             if at == 0 || link.starts_with('#') {
                 continue;
@@ -104,6 +105,7 @@ fn links_and_pictures_work_in_the_registry() {
                 None if link.starts_with(REPOSITORY) || link.starts_with(&raw) => "is not on the branch main",
                 None if link.contains("://") => "",
                 None if picture => "is a picture with a relative path",
+                None if is_wrapped => "has a line break in its text, and OpenTofu's registry then keeps `.md`",
                 None if file.contains('/') || name == "docs/index.md" => "needs the repository's URL",
                 _ => "",
             };
