@@ -86,8 +86,16 @@ fn an_authority_that_both_lead_to_is_refused() {
             chain(&clients),
             "the client CA CN=one signed the peer CA CN=peers",
         ),
-        (chain(&peers), clients.pem.clone(), "signed CN=clients"),
-        (one.pem.clone(), clients.pem.clone(), "signed CN=clients"),
+        (
+            chain(&peers),
+            clients.pem.clone(),
+            "the peer CA CN=one signed the client CA CN=clients",
+        ),
+        (
+            one.pem.clone(),
+            clients.pem.clone(),
+            "the peer CA CN=one signed the client CA CN=clients",
+        ),
         (
             peers.pem.clone(),
             one.pem.clone(),
