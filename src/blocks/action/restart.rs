@@ -21,9 +21,9 @@ use crate::core::reconcile::upkeep::restart::{Backend, restart};
 use crate::core::topology::Dialled;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
-use crate::fleet::members::stale_connections;
+use crate::fleet::members::closed::{self, Closed};
 use crate::fleet::members::survey::{QUESTION, Survey};
-use crate::fleet::members::{closed, comparison};
+use crate::fleet::members::{comparison, stale_connections};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
@@ -90,6 +90,22 @@ fn failed(invocation: &Invocation<'_>, name: &str, why: &dyn Display) -> Diagnos
 struct Restarting<'a> {
     members: &'a Members<'a>,
     reboots: Option<Reboots<'a>>,
+}
+
+impl Restarting<'_> {
+    /// The closed peer ports between this member and those that answered `before`.
+    async fn closed(&self, name: &str, before: &Survey) -> Vec<Closed> {
+        let (invocation, answering) = (self.members.invocation, before.list.answering());
+        let is_asked =
+            |from: &str, to: &str| (from == name && answering.contains(to)) || (to == name && answering.contains(from));
+        closed::find(
+            invocation.connections,
+            &invocation.model,
+            &invocation.topology,
+            is_asked,
+        )
+        .await
+    }
 }
 
 #[async_trait]
@@ -176,25 +192,17 @@ impl Backend for Restarting<'_> {
         let others = before.list.answering().into_iter().filter(|other| other != name);
         let all: Vec<String> = others.chain([name.to_owned()]).collect();
         let reached = pairs::by_name(&active_peers(&etcd_client.metrics_of(&all, QUESTION).await), &names);
-        match pairs::missing(&all, &reached).first() {
-            Some((from, to)) => Err(format!("{from} is not connected to {to}")),
-            None => Ok(()),
+        if let Some((from, to)) = pairs::missing(&all, &reached).first() {
+            return Err(format!("{from} is not connected to {to}"));
         }
+        // etcd counts a peer that has dialled it as connected, until its own dialling of that peer times out.
+        let closed = self.closed(name, before).await;
+        closed.first().map_or(Ok(()), |one| Err(one.to_string()))
     }
 
     async fn check_ports(&self, name: &str, before: &Survey) -> Result<(), Diagnostic> {
-        let (invocation, answering) = (self.members.invocation, before.list.answering());
-        let is_asked =
-            |from: &str, to: &str| (from == name && answering.contains(to)) || (to == name && answering.contains(from));
-        let (mut closed, answer) = tokio::join!(
-            closed::find(
-                invocation.connections,
-                &invocation.model,
-                &invocation.topology,
-                is_asked
-            ),
-            self.members.etcd_client.ask(name, QUESTION)
-        );
+        let (mut closed, answer) =
+            tokio::join!(self.closed(name, before), self.members.etcd_client.ask(name, QUESTION));
         // A member that is still starting may not listen yet.
         closed.retain(|one| answer.is_ok() || one.outcome != Dialled::Refused);
         if closed.is_empty() {
@@ -205,7 +213,7 @@ impl Backend for Restarting<'_> {
              action again with the remaining `servers`.",
             closed::paragraphs(&closed)
         );
-        Err(invocation.trouble("has a closed peer port", detail))
+        Err(self.members.invocation.trouble("has a closed peer port", detail))
     }
 
     fn report_back(&self, name: &str, after: Duration) {

@@ -11,6 +11,7 @@ use crate::harness::extent::Extent;
 use crate::harness::outside::{ctl, eventually, leftovers, on, one_cluster, to_lead, within};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
+use crate::operations::actions::invoke;
 use crate::prefix;
 
 mod trials;
@@ -122,11 +123,15 @@ fn a_member_goes_behind_links_while_all_restart() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(&cluster(&lab, &hosts, &[])?.render())?;
     terraform.apply()?;
+    let action = "action \"etcd_restart\" \"a1\" {\nconfig {\ncluster = etcd_cluster.main\nservers = [\"a1\"]\n}\n}\n";
+    terraform.write("action.tf", action)?;
     for (homes, count) in [(&["a1"][..], 200), (&[], 300)] {
         to_lead(&lab, &hosts, "a1")?;
         let changed = cluster(&lab, &hosts, homes)?.member("config", format!("{{ snapshot-count = {count} }}"));
         terraform.write("main.tf", &changed.render())?;
         terraform.apply()?;
+        // The action dials the peer ports, also those at the near end of a link.
+        invoke(&terraform, "etcd_restart.a1", &[])?;
     }
     terraform.nothing_to_do()
 }
