@@ -113,23 +113,19 @@ pub(crate) enum BringUpError {
         last: Box<EtcdClientError>,
     },
     /// Some directed pairs are not connected.
-    #[error("k3s is running, but not all etcd members were seen to reach each other:\n{}\n\n{}", .missing.join("\n"), of_network(.unplugged))]
-    Pairs {
-        missing: Vec<String>,
-        /// The servers whose private address is on no interface that is up.
-        unplugged: Vec<String>,
-    },
-}
-
-fn of_network(unplugged: &[String]) -> String {
-    match unplugged {
-        [] => "Check that these servers reach each other at TCP port 2380, and apply again.".to_owned(),
-        servers => format!(
-            "The private network is down on {}: no interface that is up has the private_address there. Check `ip -brief address` there, bring that \
-             interface up, and apply again.",
-            servers.join(", ")
-        ),
-    }
+    #[error(
+        "k3s is running, but not all etcd members were seen to reach each other:\n{}\n\nCheck that these servers reach each other at TCP port 2380, \
+         and apply again.",
+        .0.join("\n")
+    )]
+    Pairs(Vec<String>),
+    /// The private address of these servers is on no interface that is up.
+    #[error(
+        "k3s is running, but not all etcd members reach each other. The private network is down on {}: no interface that is up has the \
+         private_address there. Check `ip -brief address` there, bring that interface up, and apply again.",
+        .0.join(", ")
+    )]
+    Unplugged(Vec<String>),
 }
 
 fn said(differences: &[Difference]) -> String {

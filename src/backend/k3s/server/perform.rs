@@ -383,6 +383,9 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn no_answer_error(&self, _: Duration, (): ()) -> BringUpError {
+        if let Some(error) = self.up.unplugged().await {
+            return error;
+        }
         self.failure("k3s is running on this server, but its etcd member did not become a voter in time. Check that the servers reach each other at their \
             peer ports, and apply again")
             .await
@@ -412,7 +415,6 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn not_connected_error(&self, _: Duration, missing: Vec<String>) -> BringUpError {
-        let unplugged = self.up.unplugged().await;
-        BringUpError::Pairs { missing, unplugged }
+        self.up.unplugged().await.unwrap_or(BringUpError::Pairs(missing))
     }
 }

@@ -135,8 +135,8 @@ impl<'a> BringUp<'a> {
         etcd_client::end_stale_connections(self.connections, &self.server.cluster, self.translation, names).await;
     }
 
-    /// The servers whose private address is on no interface that is up and has a carrier.
-    pub(super) async fn unplugged(&self) -> Vec<String> {
+    /// The error for the servers whose private address is on no interface that is up and has a carrier, if there are any.
+    pub(super) async fn unplugged(&self) -> Option<BringUpError> {
         let servers = &self.server.cluster.servers;
         let asked = on_each(self.connections, servers, QUESTION, false, |name, host| async move {
             let script = Script::new("looking at the private interface")
@@ -148,7 +148,8 @@ impl<'a> BringUp<'a> {
             Ok(host.run_checked(&script).await?.value("unplugged").is_some())
         });
         let unplugged = asked.await.into_iter().filter(|(_, told)| matches!(told, Ok(true)));
-        unplugged.map(|(name, _)| name).collect()
+        let servers: Vec<String> = unplugged.map(|(name, _)| name).collect();
+        (!servers.is_empty()).then_some(BringUpError::Unplugged(servers))
     }
 
     /// Keeps the data of a server aside that was taken out of the cluster.

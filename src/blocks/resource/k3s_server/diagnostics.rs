@@ -23,10 +23,8 @@ pub(super) fn not_up(server: &K3sServerModel, error: &BringUpError) -> Diagnosti
     };
     let name = &server.server;
     let summary = match error {
-        BringUpError::Pairs { unplugged, .. } if !unplugged.is_empty() => {
-            format!("The private network is down on server {}", unplugged.join(", "))
-        }
-        BringUpError::Pairs { .. } => "The etcd members of k3s are not all connected".to_owned(),
+        BringUpError::Unplugged(servers) => format!("The private network is down on server {}", servers.join(", ")),
+        BringUpError::Pairs(_) => "The etcd members of k3s are not all connected".to_owned(),
         BringUpError::Lacks { .. } | BringUpError::Turn { .. } => format!("k3s on server {name} was not changed"),
         _ => format!("k3s on server {name} is not up"),
     };
