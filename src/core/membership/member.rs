@@ -141,6 +141,8 @@ pub struct Lives {
     /// Whether one of the other voters never started, and is of a server that the cluster does not have any more: a founder that was
     /// given up. It counts for every quorum.
     pub given_up: bool,
+    /// Whether no other member is listed at a peer URL that names a server, as after a start by hand. A member that joins would find none to ask.
+    pub unnamed: bool,
     /// Which peer URL the list has of this member.
     pub peer_url: PeerUrl,
 }
@@ -424,6 +426,7 @@ pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<
         minors,
         learner,
         given_up,
+        unnamed,
         peer_url,
         ..
     } = match memory.cluster {
@@ -442,6 +445,7 @@ pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<
         return Step::Refuse(MemberRefusal::JoinsApart { minor, other });
     }
     match own {
+        _ if unnamed => Step::Refuse(MemberRefusal::JoinUnreachable),
         Listed::Not if given_up && healthy >= quorum(others - 1) => Step::RemoveOther,
         // `isConnectedToQuorumAfterAddingNewMemberSince` in etcd's `etcdserver/util.go`.
         Listed::Not if others > 1 && healthy < quorum(others + 1) => Step::Refuse(MemberRefusal::NoRoom {

@@ -113,6 +113,7 @@ impl MemberList {
                 false => OtherLearner::Down,
             }),
             given_up: self.given_up().is_some(),
+            unnamed: self.others().next().is_some() && self.others().all(|one| one.server.is_none()),
             peer_url,
         }
     }
@@ -162,6 +163,9 @@ mod tests {
         assert_eq!(list.lives(PeerUrl::Wanted, None).minors, Some((5, 5)));
         // The state does not know the server of the last one, and its peer URL names none.
         assert_eq!(list.peers()[2].name, "3");
+        assert!(!lives.unnamed);
+        list.entries[1].server = None;
+        assert!(list.lives(PeerUrl::Wanted, None).unnamed);
         list.own = None;
         assert!(!list.leads());
     }

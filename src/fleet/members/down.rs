@@ -308,17 +308,25 @@ pub(crate) async fn who_is_down(
     };
     let corrupt = alarms.iter().find(|(_, alarm)| *alarm == Alarm::Corrupt);
     let suspect = corrupt.and_then(|(id, _)| names.get(id).cloned());
-    down.extend(answers.into_iter().filter_map(|(server, _, status)| {
-        let Damage::Copied { from } = copied(&server, status.member_id, &names)? else {
+    down.extend(answers.iter().filter_map(|(server, _, status)| {
+        let Damage::Copied { from } = copied(server, status.member_id, &names)? else {
             return None;
         };
         let seen = format!("its etcd has a copy of the data of {from}, and runs as that member");
         let cause = Cause::Damaged(Damage::Copied { from });
-        Some(Down::new(&server, Standing::CannotStart(cause), seen))
+        Some(Down::new(server, Standing::CannotStart(cause), seen))
     }));
     down.sort_by(|one, other| one.server.cmp(&other.server));
+    // A member that was started by hand may be listed at a peer URL that names no server.
+    let answers_as = |id: u64| {
+        let answer = answers.iter().find(|(_, _, status)| status.member_id == id);
+        answer
+            .map(|(server, ..)| server)
+            .filter(|server| names.values().all(|name| name != *server))
+    };
     let listed = members.map(|members| {
-        let listed = members.iter().map(|one| (names.get(&one.id).cloned(), !one.is_learner));
+        let server_of = |id: u64| names.get(&id).or_else(|| answers_as(id)).cloned();
+        let listed = members.iter().map(|one| (server_of(one.id), !one.is_learner));
         listed.collect()
     });
     Standings {

@@ -74,6 +74,14 @@ fn is_named_and_mended(name: &str, given_up: &[&str], stays: &str) -> Result<()>
         )?;
     }
     lab.open_ports("c1")?;
+    if !given_up.contains(&"c1") {
+        let hasty = usual(&lab, &THREE)?.member("timeouts", r#"{ update = "15s" }"#);
+        night.terraform.write("main.tf", &hasty.render())?;
+        let alone = night.terraform.coded("apply", &[r#"-target=etcd_member.this["a1"]"#])?;
+        let alone = alone.refused("member-join-unreachable", &["without `-target`"])?;
+        ensure!(!alone.text().contains("Code: no-quorum"), "c1 has a quorum: {alone}");
+        ensure!(member_list(&lab, "c1")?.len() == 1, "a learner was added");
+    }
     night.leads_out(&usual(&lab, &THREE)?, &THREE)?;
     THREE
         .iter()

@@ -239,6 +239,7 @@ mod tests {
             minors: None,
             learner: None,
             given_up: false,
+            unnamed: false,
             peer_url: PeerUrl::Wanted,
         })
     }

@@ -95,6 +95,7 @@ mod tests {
             minors: None,
             learner: None,
             given_up: false,
+            unnamed: false,
             peer_url: PeerUrl::Wanted,
         })
     }

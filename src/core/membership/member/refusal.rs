@@ -41,6 +41,8 @@ pub enum MemberRefusal {
     /// Too few of the voters are healthy for another member.
     #[strum(serialize = "join-unsafe")]
     NoRoom { voters: usize, healthy: usize },
+    /// It is to join, and no other member is listed at the peer URL of its server.
+    JoinUnreachable,
     /// A restart would leave too few healthy members.
     #[strum(serialize = "restart-unsafe")]
     Restart {
@@ -126,6 +128,7 @@ impl MemberRefusal {
                 | Self::Unsettled
                 | Self::DowngradeNotReady
                 | Self::NoRoom { .. }
+                | Self::JoinUnreachable
                 | Self::Quorum { .. }
                 | Self::K3s(NotNow::Apart | NotNow::InDoubt | NotNow::UnresponsiveLearner | NotNow::Differs(..))
         )
@@ -195,6 +198,10 @@ impl fmt::Display for MemberRefusal {
                  quorum of the enlarged cluster: {} of {}. Bring the unhealthy members back, or remove them from the configuration. Then apply again",
                 quorum(voters + 1),
                 voters + 1
+            ),
+            MemberRefusal::JoinUnreachable => f.write_str(
+                "no running member is listed at the peer URL of its server, so this member can't reach the cluster to join it. The update of a running \
+                 member corrects its peer URL. Apply again, without `-target`",
             ),
             MemberRefusal::Restart { voters, healthy } => write!(
                 f,

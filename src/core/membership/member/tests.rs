@@ -135,6 +135,7 @@ fn a_wiped_member_leaves_before_it_joins_again() {
             minors: Some((6, 6)),
             learner: None,
             given_up: false,
+            unnamed: false,
             peer_url: PeerUrl::Wanted,
         }))
     };
@@ -173,6 +174,7 @@ fn a_wiped_member_leaves_before_it_joins_again() {
         minors: Some((6, 6)),
         learner: None,
         given_up: false,
+        unnamed: false,
         peer_url: PeerUrl::Wanted,
     }));
     assert_eq!(
@@ -234,6 +236,7 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
             minors: (others > 0).then_some((6, 6)),
             learner: None,
             given_up: false,
+            unnamed: false,
             peer_url: PeerUrl::Wanted,
         }))
     };
@@ -346,6 +349,7 @@ fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
             minors: Some((6, 6)),
             learner: None,
             given_up: false,
+            unnamed: false,
             peer_url: PeerUrl::Wanted,
         })
     };
@@ -374,6 +378,7 @@ fn members_stay_within_one_minor_version() {
             minors: Some(minors),
             learner: None,
             given_up: false,
+            unnamed: false,
             peer_url: PeerUrl::Wanted,
         }))
     };
@@ -430,6 +435,7 @@ fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
             minors: Some((6, 6)),
             learner: None,
             given_up: false,
+            unnamed: false,
             peer_url: PeerUrl::Wanted,
         }))
     };
@@ -472,6 +478,7 @@ fn a_port_for_peers_changes_with_two_urls_for_a_while() {
             minors: Some((6, 6)),
             learner: None,
             given_up: false,
+            unnamed: false,
             peer_url,
         })),
         permit: None,

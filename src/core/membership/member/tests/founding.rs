@@ -29,6 +29,7 @@ fn a_permit_is_void_once_the_peers_are_others() {
         minors: Some((6, 6)),
         learner: None,
         given_up: false,
+        unnamed: false,
         peer_url: PeerUrl::Wanted,
     });
     assert_eq!(next_step(&looked(lives), &desired()), Step::Install(Start::Join));
@@ -137,6 +138,7 @@ fn a_founder_that_was_given_up_makes_room() {
             minors: Some((6, 6)),
             learner: None,
             given_up,
+            unnamed: false,
             peer_url: PeerUrl::Wanted,
         })),
         ..permitted()
@@ -157,6 +159,7 @@ fn a_founder_that_was_given_up_makes_room() {
             minors: Some((6, 6)),
             learner: None,
             given_up,
+            unnamed: false,
             peer_url: PeerUrl::Wanted,
         })),
         ..joins(0, false)

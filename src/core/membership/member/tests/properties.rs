@@ -119,6 +119,7 @@ impl World {
                         minors: (self.others > 0).then_some((6, 6)),
                         learner: None,
                         given_up: false,
+                        unnamed: false,
                         peer_url: self.url,
                     })
                 } else {
