@@ -121,7 +121,7 @@ mod tests {
     fn write(shell: &[&str], sync: &str) -> (Output, usize) {
         let folder = tempfile::tempdir().unwrap();
         let (user, group) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-        let files = ["./one", "./two"].map(|path| FileSpec {
+        let files = ["./one", "./two.crt"].map(|path| FileSpec {
             owner: format!("{user}:{group}"),
             ..FileSpec::of_root(path, 0o600, "text\n")
         });
@@ -141,8 +141,22 @@ mod tests {
             let (output, _) = write(shell, r#"echo sync "$@" with * | sed "s/$$/PID/g""#);
             let said = String::from_utf8_lossy(&output.stdout);
             let syncs: Vec<&str> = said.lines().filter(|line| line.starts_with("sync ")).collect();
-            let contents = "sync ./one.PID.new ./two.PID.new with one.PID.new two.PID.new";
-            assert_eq!(syncs, [contents, "sync ./. with one two"], "{shell:?}");
+            let contents = "sync ./one.PID.new ./two.crt.PID.new with one.PID.new two.crt.PID.new";
+            assert_eq!(syncs, [contents, "sync ./. with one two.crt"], "{shell:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_certificate_may_be_renamed_by_another_process() {
+        for shell in shells() {
+            for (meanwhile, is_written) in [
+                ("mv two.crt.$$.new two.crt", true),
+                ("rm two.crt.$$.new", false),
+                ("mv one.$$.new one", false),
+            ] {
+                let (output, _) = write(shell, &format!(r#"[ "$1" = ./. ] || {meanwhile}"#));
+                assert_eq!(output.status.success(), is_written, "{shell:?}: {meanwhile}");
+            }
         }
     }
 

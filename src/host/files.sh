@@ -42,7 +42,8 @@ put_place() {
     [ "$(stat -c %a:%u:%g "$1")" = "$(stat -c %a:%u:%g "$2")" ]; then
     rm -f "$2"
   else
-    mv -fT "$2" "$1" || return 1
+    # The guard of a member that starts just now may have renamed its certificate first.
+    mv -fT "$2" "$1" || { [ "${1##*.}" = crt ] && [ ! -e "$2" ] && [ -f "$1" ]; } || return 1
     relabel "$1"
     changed=1
     put_done="$put_done${put_done:+ }$1"
