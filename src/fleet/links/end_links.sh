@@ -16,7 +16,9 @@ if [ -n "$revoked" ]; then
     }')
   spared=" 0 $(service_value MainPID "$unit") $spared"
   for process in $processes; do
-    case $spared in *" $process "*) ;; *) kill "$process" 2>/dev/null || true ;; esac
+    case $spared in *" $process "*) continue ;; esac
+    # The shell that follows updates of sshd has no connection.
+    if grep -qs '^sshd' "/proc/$process/comm"; then kill "$process" 2>/dev/null || true; fi
   done
 fi
 remove_files "${keys%/*}/switching"

@@ -59,7 +59,8 @@ case $1 in
     each='-oPerSourceMaxStartups=20 -oPerSourceNetBlockSize=32:64'
     # shellcheck disable=SC2086 # two options
     if sshd -t $each "$@" 2>/dev/null; then set -- $each "$@"; fi
-    follow_updates >/dev/null 2>&1 &
+    # Under OpenRC a stop ends the processes whose standard error is the service's log.
+    follow_updates &
     exec "$(command -v sshd)" -D -e "$@"
     ;;
   keep)

@@ -297,6 +297,9 @@ fn two_homes(name: &str, extent: Extent) -> Result<()> {
     eventually("the copy is cut off", || {
         Ok(!lab.exec("d1", "systemctl is-active copy")?.success())
     })?;
+    eventually("the relay still follows updates of sshd", || {
+        Ok(lab.exec("a1", "pgrep -u etcd-link -x sleep")?.success())
+    })?;
     terraform.nothing_to_do()?;
     one_cluster(&lab, &hosts[..3])?;
     for host in ["a1", "c1"] {
