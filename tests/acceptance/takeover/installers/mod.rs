@@ -218,7 +218,12 @@ fn the_plan_sees_what_the_import_could_not() -> Result<()> {
         !plan.text().contains("-replace") && !plan.warnings.contains("cluster-lost"),
         "{plan}"
     );
-    on(&lab, "a1", "chown etcd:etcd /data/etcd/member")?;
+    // etcd purges old files every 30 s, and exits if it can't read their directory.
+    on(
+        &lab,
+        "a1",
+        "chown etcd:etcd /data/etcd/member && systemctl restart etcd",
+    )?;
 
     // The data stays on its disk, and a binary that is not there yet is brought.
     let upload = etcd_lab::cache_folder().join("etcd").join(PIGSTY.version);
