@@ -140,6 +140,9 @@ resource "etcd_cluster" "main" {
   name    = "main"
   servers = etcd_server.this
 
+  # Every write would cross the home's line while its member leads.
+  leader_networks = ["hetzner", "ocean"]
+
   # Refuses a destroy, and a plan that replaces too many machines. Set it to false, and apply, before a destroy.
   deletion_protection = true
 }

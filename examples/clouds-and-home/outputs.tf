@@ -7,3 +7,8 @@ output "endpoints" {
   description = "Where clients connect: `public` from outside, and `by_network` from inside a network."
   value       = etcd_cluster.main.endpoints
 }
+
+output "near_endpoints" {
+  description = "The lists of `endpoints` without the members outside `leader_networks`, where that costs no availability."
+  value       = etcd_cluster.main.near_endpoints
+}

@@ -8,6 +8,7 @@ pub mod config;
 pub mod foreign;
 pub mod installation;
 pub mod layout;
+pub mod leader_timer;
 pub mod lock;
 pub mod metrics;
 pub mod program;

@@ -8,9 +8,11 @@ use crate::host::by_hand;
 use crate::host::hosts_file::{self, watcher};
 
 /// The services and timers, with `@` for `@<cluster>`. A timer ends before its service.
-const UNITS: [&str; 7] = [
+const UNITS: [&str; 9] = [
     "etcd-hosts@.path",
     "etcd-hosts@.service",
+    "etcd-leader@.timer",
+    "etcd-leader@.service",
     "etcd-look-up@.timer",
     "etcd-look-up@.service",
     "etcd-snapshot@.timer",

@@ -111,17 +111,40 @@ pub fn take_from_configuration(schema: &Schema, planned: &mut Value, config: &Va
     }
 }
 
+/// Gives the prior state the incidental attributes of the plan, so that no block sees a change in them.
+pub fn take_incidental(schema: &Schema, prior: &mut Value, planned: &Value) {
+    for (one, next) in all(schema) {
+        let mut value = prior.entry(one.name).clone();
+        let now = planned
+            .entry(one.name)
+            .as_map()
+            .and_then(|all| all.get(next.incidental));
+        if let Some(now) = now.filter(|_| !value.is_null()) {
+            value.set_entry(next.incidental, now.unknown_as_null());
+            prior.set_entry(one.name, value);
+        }
+    }
+}
+
+fn without_incidental(value: &Value, next: Remembered) -> Value {
+    let mut value = value.clone();
+    if let Value::Map(attributes) = &mut value {
+        attributes.remove(next.incidental);
+    }
+    value
+}
+
 /// Sets the texts that represent the values: those of `before` where the value is the same.
 pub fn revise(schema: &Schema, value: &mut Value, before: &[&Value]) {
     if value.is_null() {
         return;
     }
     for (one, next) in all(schema) {
-        let now = value.entry(one.name);
+        let now = &without_incidental(value.entry(one.name), next);
         let text = if now.is_null() {
             Value::Null
         } else if now.is_wholly_known() {
-            revision(one, now, next.revision, before).into()
+            revision(one, now, next, before).into()
         } else {
             Value::Unknown
         };
@@ -130,13 +153,13 @@ pub fn revise(schema: &Schema, value: &mut Value, before: &[&Value]) {
     }
 }
 
-fn revision(one: &Attribute, now: &Value, named: &str, before: &[&Value]) -> String {
+fn revision(one: &Attribute, now: &Value, next: Remembered, before: &[&Value]) -> String {
     let previous = || {
         before
             .iter()
-            .filter_map(|before| Some((before.entry(one.name), before.entry(named).as_str()?)))
+            .filter_map(|before| Some((before.entry(one.name), before.entry(next.revision).as_str()?)))
     };
-    if let Some((_, text)) = previous().find(|(value, _)| *value == now) {
+    if let Some((_, text)) = previous().find(|(value, _)| without_incidental(value, next) == *now) {
         return text.to_owned();
     }
     let text = |digits| summary(one, now, digits);

@@ -51,6 +51,8 @@ pub struct Remembered {
     pub revision: &'static str,
     /// The attribute that holds an older provider's value until it moves to private state.
     pub carried: &'static str,
+    /// The attribute in the value that is remembered with it, but is no reason for a change.
+    pub incidental: &'static str,
 }
 
 /// Checks a value that is neither null nor unknown. The diagnostic gets the attribute's path.

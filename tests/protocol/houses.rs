@@ -17,6 +17,7 @@ pub(crate) fn schema() -> Schema {
         title: "name",
         revision: "place_revision",
         carried: "place_carried",
+        incidental: "weather",
     };
     let place = vec![
         Attribute::string("name").required().requires_replace(),

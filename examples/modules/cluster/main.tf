@@ -17,6 +17,7 @@ resource "etcd_cluster" "this" {
   name                = var.name
   servers             = etcd_server.this
   deletion_protection = var.deletion_protection
+  leader_networks     = var.leader_networks
   recovery            = var.recovery
   restore             = var.restore
   tls                 = var.tls

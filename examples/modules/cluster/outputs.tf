@@ -33,3 +33,9 @@ output "endpoints" {
   value       = etcd_cluster.this.endpoints
   depends_on  = [etcd_member.this]
 }
+
+output "near_endpoints" {
+  description = "The lists of `endpoints` without the members outside `leader_networks`, where that costs no availability."
+  value       = etcd_cluster.this.near_endpoints
+  depends_on  = [etcd_member.this]
+}

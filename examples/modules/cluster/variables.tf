@@ -34,6 +34,12 @@ variable "etcd_version" {
   default     = "3.6.16"
 }
 
+variable "leader_networks" {
+  description = "`leader_networks` of `etcd_cluster`: the networks to which the leadership returns."
+  type        = set(string)
+  default     = null
+}
+
 variable "metrics" {
   description = "`metrics` of `etcd_member`: where the members serve metrics for Prometheus."
   type        = any

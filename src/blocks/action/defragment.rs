@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, members, name_of, size};
+use crate::core::membership::leadership::Preference;
 use crate::core::membership::upkeep::{Member, room_to_defragment};
 use crate::core::reconcile::upkeep::defragment::{Backend, defragment};
 use crate::etcd::api::Status;
@@ -42,6 +43,10 @@ impl Defragment {
 impl Backend for Members<'_> {
     fn members(&self, survey: &Survey) -> (Vec<Member>, u64) {
         (members(survey), survey.leader)
+    }
+
+    fn leader_preference(&self) -> Preference {
+        self.etcd_client.leader_preference()
     }
 
     async fn move_leader_to(&self, survey: &Survey, id: u64) {

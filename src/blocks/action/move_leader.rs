@@ -19,7 +19,8 @@ use crate::plugin::value::Value;
 attributes! {
     /// The action's own attributes.
     struct Arguments as MOVE {
-        /// The server whose member is to become the leader. Default: the responding follower with the highest applied index.
+        /// The server whose member is to become the leader. Default: a follower that has caught up, preferably in `leader_networks`, and nearest to a
+        /// majority.
         server: String,
     }
 }
@@ -57,14 +58,21 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
             .at(at)
             .coded(Some(Code::ActionNoSuccessor.into()))
     };
-    let chosen = successor(&members(seen), seen.leader, wanted).map_err(refused)?;
-    let from = name_of(seen, seen.leader);
-    let Some(id) = chosen else {
-        progress.say(format!("{from} is already the leader"));
-        return Ok(());
-    };
-    backend.transfer_leadership(seen, id).await?;
-    progress.say(format!("the leadership moved from {from} to {}", name_of(seen, id)));
+    let preference = backend.etcd_client.leader_preference();
+    let chosen = successor(&members(seen), seen.leader, wanted, &preference).map_err(refused)?;
+    let (from, leader) = (name_of(seen, seen.leader), name_of(seen, chosen.unwrap_or(seen.leader)));
+    match chosen {
+        Some(id) => {
+            backend.transfer_leadership(seen, id).await?;
+            progress.say(format!("the leadership moved from {from} to {leader}"));
+        }
+        None => progress.say(format!("{from} is already the leader")),
+    }
+    if !preference.servers.is_empty() && !preference.servers.contains(&leader) {
+        progress.say(format!(
+            "{leader} is outside leader_networks, so the timer will move the leadership back. To keep it there, add that server's network to leader_networks"
+        ));
+    }
     Ok(())
 }
 

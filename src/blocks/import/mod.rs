@@ -74,6 +74,7 @@ pub(crate) struct FoundMember {
     pub configuration: Option<String>,
     founding: Option<String>,
     pub founded_empty_at: Option<String>,
+    leader_networks: Option<BTreeSet<String>>,
     authorities: BTreeMap<&'static str, String>,
     /// The executable that the service starts.
     pub executable: Option<String>,
@@ -205,6 +206,7 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
             founded_empty_at: text("founded-empty")
                 .filter(|time| crate::config::model::cluster::time_of(time).is_some()),
             authorities: ["peer-ca", "client-ca"].into_iter().filter_map(authority).collect(),
+            leader_networks: text("leader-networks").and_then(|json| serde_json::from_str(&json).ok()),
             executable: text("binary"),
             version: text("version"),
             adopted_from: text("adopted-from").filter(|name| given::is_service(name)),
@@ -322,7 +324,9 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
         None => founders(members).into_iter().map(Value::from).collect(),
     };
     let servers = with_keys(servers, members.iter().map(|(server, member)| (server, &member.keys)));
+    let leader_networks = members.values().find_map(|member| member.leader_networks.clone());
     Ok(object!(CLUSTER {
+        leader_networks: leader_networks.map(|names| Value::List(names.into_iter().map(Value::from).collect())),
         name,
         servers,
         tls,

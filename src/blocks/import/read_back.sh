@@ -8,6 +8,7 @@ tell_file config "$etc/etcd.yaml"
 tell_file founding "$etc/founding.yaml"
 tell_file peer-ca "$etc/pki/peer-ca.crt"
 tell_file client-ca "$etc/pki/client-ca.crt"
+if [ -f "$etc/return-leader" ]; then tell leader-networks "$(file_setting '#leader_networks' "$etc/return-leader")"; fi
 timer=etcd-snapshot@$cluster.timer
 if has_unit "$timer" && [ -f "$etc/scheduled-snapshot" ]; then
   tell snapshots.schedule "$(unit_schedule "$timer")"

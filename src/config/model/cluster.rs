@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::core::membership::leadership::Preference;
 use crate::etcd::certificates::Serial;
 
 use super::server::{self, ServerModel};
@@ -65,6 +66,31 @@ impl ClusterModel {
     pub fn founders(&self) -> BTreeSet<String> {
         let named = self.founders.as_ref().map(|names| names.iter().cloned().collect());
         named.unwrap_or_else(|| self.servers.keys().cloned().collect())
+    }
+
+    pub fn leader_networks(&self) -> BTreeSet<&str> {
+        self.leader_networks
+            .iter()
+            .flatten()
+            .flatten()
+            .map(String::as_str)
+            .collect()
+    }
+
+    pub fn leader_preference(&self) -> Preference {
+        let networks = self.leader_networks();
+        let servers = self
+            .servers
+            .iter()
+            .filter(|(_, server)| networks.contains(server.network.as_str()));
+        let to_majority = self
+            .measured
+            .as_ref()
+            .and_then(|measured| measured.majority_round_trip_ms.clone());
+        Preference {
+            servers: servers.map(|(name, _)| name.clone()).collect(),
+            to_majority: to_majority.unwrap_or_default(),
+        }
     }
 
     pub fn tls_enabled(&self) -> bool {

@@ -64,6 +64,8 @@ impl K3sClusterModel {
     pub fn as_etcd(&self) -> ClusterModel {
         ClusterModel {
             founded_empty_at: None,
+            leader_networks: None,
+            measured: None,
             name: format!("k3s-{}", self.name),
             servers: self.servers.clone(),
             token: self.id.clone(),

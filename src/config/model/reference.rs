@@ -19,6 +19,7 @@ const NEXT_TO_IT: Remembered = Remembered {
     title: CLUSTER.name().as_str(),
     revision: REFERENCE.cluster_revision().as_str(),
     carried: REFERENCE.cluster_carried_over().as_str(),
+    incidental: CLUSTER.measured().as_str(),
 };
 
 /// The attributes of a resource, of which `cluster` is remembered outside of plans, with those that belong to it.

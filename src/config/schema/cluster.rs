@@ -38,6 +38,9 @@ attributes! {
         pub heartbeat_interval: Option<u32> [or_computed, use_state],
         /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight measured, 1000 at least.
         pub election_timeout: Option<u32> [or_computed, use_state],
+        /// The networks in which the leader should be. A timer on each member moves the leadership back there while all members are healthy. The servers
+        /// need `ss`, and `etcdctl` next to etcd. A change restarts no member. Default: no timer, and any member may lead.
+        pub leader_networks: Option<BTreeSet<Option<String>>>,
         /// Whether a plan that destroys the cluster is refused. Set it to false and apply before `terraform destroy`. Default: false.
         deletion_protection: bool,
         /// The checks that run on new servers before anything is changed. Each check can be switched off.
@@ -59,6 +62,9 @@ attributes! {
         members: BTreeMap<String, View> [computed, use_state],
         /// The endpoints at which clients reach the members. Known in the plan if the servers' addresses are known.
         endpoints: Endpoints [computed, use_state, verbatim],
+        /// The lists of `endpoints` without the members outside `leader_networks`. A list stays complete unless every quorum includes one of its remaining
+        /// members.
+        near_endpoints: NearEndpoints [computed, use_state, verbatim],
         /// The losses of servers and networks that the cluster tolerates when all its members run.
         failure_domains: FailureDomains [computed, use_state, verbatim],
         /// For each `outbound_only` server, the servers that it keeps SSH links to. Null if there is no such server.
@@ -77,7 +83,7 @@ attributes! {
         /// `issuing`: the new CAs start to issue the certificates. `issued`: the new CAs have issued all certificates. Null if no rotation is in progress.
         rotation: String [computed],
         /// The network measurements that the preflight took when servers were added. Null if there are none.
-        measured: Measured [computed, use_state],
+        pub measured: Option<Measured> [computed, use_state],
         /// The source addresses of each server's outgoing connections, if a NAT changes them. Only etcd 3.4 needs them, as `egress_addresses`.
         source_addresses: BTreeMap<String, Vec<String>> [computed, use_state],
         timeouts: Timeouts [like(timeouts::attribute(&[
@@ -193,6 +199,14 @@ attributes! {
         hosts_by_network: BTreeMap<String, String> [computed],
     }
 
+    /// The attribute `near_endpoints`.
+    pub struct NearEndpoints as NEAR_ENDPOINTS {
+        /// The URLs for a client outside the cluster's networks.
+        public: Vec<String> [computed],
+        /// The URLs for a client inside each network, by network.
+        by_network: BTreeMap<String, Vec<String>> [computed],
+    }
+
     /// An element of `members`.
     pub struct View as VIEW {
         /// The peer URL of the server's member, which is the same on every server.
@@ -222,9 +236,12 @@ attributes! {
     }
 
     /// The attribute `measured`.
+    #[derive(Clone, Debug, Deserialize)]
     pub struct Measured as MEASURED {
         /// The longest round trip between two servers, in ms.
         longest_round_trip_ms: f64 [computed],
+        /// Each server's round trip to the nearest servers that form a majority with it, in ms. Every write waits that long while its member leads.
+        pub majority_round_trip_ms: Option<BTreeMap<String, u32>> [computed],
         /// The measurements for each tested pair of servers, one entry for each direction.
         links: Vec<MeasuredPair> [computed],
     }
@@ -292,6 +309,18 @@ pub fn inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
         .into_iter()
         .chain(further)
         .collect()
+}
+
+/// What a block needs to choose a leader. It takes no `measured.links`, which grow with the square of the number of servers.
+pub fn inputs_of_leadership() -> Vec<Attribute> {
+    let networks = CLUSTER
+        .leader_networks()
+        .input("The networks in which the leader should be.");
+    let measured = CLUSTER.measured().input("The network measurements of the cluster.");
+    vec![
+        networks.of_type(Type::List(Box::new(Type::String))),
+        measured.nested(vec![MEASURED.majority_round_trip_ms().as_input()]),
+    ]
 }
 
 /// The `cluster` of a block that only looks at it, with these attributes of each authority.

@@ -250,7 +250,7 @@ fn cluster_inputs() -> Vec<Attribute> {
             .certificate_authorities()
             .input("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
             .nested(both.into()),
-    ])
+    ].into_iter().chain(cluster::inputs_of_leadership()))
 }
 
 fn tcp_retries2(value: &Value) -> Option<Diagnostic> {

@@ -12,6 +12,7 @@
 //! * [`intent`]: what a run will do with a cluster.
 //! * [`joining`]: what stops a join, and is known before an old member leaves.
 //! * [`k3s`]: the same decisions for the servers of a k3s cluster, whose etcd k3s itself starts and joins.
+//! * [`leadership`]: which member should lead.
 //! * [`leaving`]: how a member leaves.
 //! * [`health`]: the health of a whole cluster.
 //! * [`sockets`]: by which address a peer is seen to come.
@@ -22,7 +23,7 @@
 //! * [`standing`]: whether a member takes part in its cluster, and why not.
 //! * [`remedy`]: the ways out of refusals.
 //! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
-//! * [`upkeep`]: defragmentation, who is to lead, how much history is kept.
+//! * [`upkeep`]: defragmentation, and how much history is kept.
 //! * [`preflight`]: the checks before the first change.
 //! * [`whereabouts`]: which machine answers for which server.
 //! * [`vacating`]: whether a server may leave the map of servers.
@@ -37,6 +38,7 @@ pub mod incarnation;
 pub mod intent;
 pub mod joining;
 pub mod k3s;
+pub mod leadership;
 pub mod leaving;
 pub mod lost;
 pub mod member;

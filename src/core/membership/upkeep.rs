@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::leadership::{Candidate, Preference};
 use super::{may_pause, quorum};
 
 /// How far a member may be behind before it may be receiving a snapshot: as many entries as etcd keeps for slow followers
@@ -151,11 +152,16 @@ pub fn defragment(
     Next::Defragment(next.id)
 }
 
-/// The next leader: the one that is asked for, or else the healthy voter that has applied most and does not lead yet.
+/// The next leader: the one that is asked for, or else the best of the healthy followers.
 ///
 /// # Errors
 /// A message that says why no member can lead.
-pub fn successor(members: &[Member], leader: u64, wanted: Option<&str>) -> Result<Option<u64>, String> {
+pub fn successor(
+    members: &[Member],
+    leader: u64,
+    wanted: Option<&str>,
+    preference: &Preference,
+) -> Result<Option<u64>, String> {
     if let Some(name) = wanted {
         let Some(one) = members.iter().find(|one| one.name == name) else {
             return Err(format!(
@@ -172,9 +178,15 @@ pub fn successor(members: &[Member], leader: u64, wanted: Option<&str>) -> Resul
         };
     }
     let fit = members.iter().filter(|one| one.voter && one.id != leader);
-    let fit = fit.filter_map(|one| Some((one.says.as_ref()?.applied, one.id)));
-    match fit.max() {
-        Some((_, id)) => Ok(Some(id)),
+    let fit = fit.filter_map(|one| {
+        Some(Candidate {
+            id: one.id,
+            server: &one.name,
+            applied: one.says.as_ref()?.applied,
+        })
+    });
+    match preference.successor(fit.collect()) {
+        Some(id) => Ok(Some(id)),
         None => Err("no voting member other than the leader answers, so no member can take over the leadership. Bring the other members back, and run this \
             action again".to_owned()),
     }
@@ -331,6 +343,7 @@ mod tests {
         if let Some(says) = &mut members[0].says {
             says.applied = 9;
         }
+        let successor = |members, leader, wanted| successor(members, leader, wanted, &Preference::default());
         assert_eq!(successor(&members, 2, None), Ok(Some(1)));
         assert_eq!(successor(&members, 1, None), Ok(Some(2)));
         assert_eq!(successor(&members, 1, Some("s1")), Ok(None));

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::ambient::clock;
 use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::leadership::Preference;
 use crate::core::topology::{Topology, Translation, ViewError};
 use crate::etcd::api::{Api, ApiError, ApiTarget, Elsewhere, Member, Pages, Status, TlsMaterial};
 use crate::etcd::certificates::{Ca, parse};
@@ -139,6 +140,10 @@ impl<'a> EtcdClient<'a> {
             known: Mutex::default(),
             in_doubt: AtomicBool::new(false),
         }
+    }
+
+    pub fn leader_preference(&self) -> Preference {
+        self.cluster.leader_preference()
     }
 
     pub fn topology(&self) -> &Topology {

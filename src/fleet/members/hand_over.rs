@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use super::etcd_client::{EtcdClient, EtcdClientError};
 use super::survey::Survey;
+use crate::core::membership::leadership::Candidate;
 
 const QUESTION: Duration = Duration::from_secs(5);
 
-/// Moves the leadership from this member, if it leads, to the healthy voter that has applied most.
+/// Moves the leadership from this member, if it leads, to the best of the healthy voters.
 ///
 /// # Errors
 /// If the leader does not answer, or refuses.
@@ -19,8 +20,14 @@ pub async fn hand_over(etcd_client: &EtcdClient<'_>, survey: &Survey) -> Result<
         .members
         .iter()
         .filter(|one| !one.is_learner && Some(one.id) != survey.list.own);
-    let fit = others.filter_map(|one| Some((survey.healthy.get(&one.id)?.raft_applied_index, one.id)));
-    let Some((_, successor)) = fit.max() else {
+    let fit = others.filter_map(|one| {
+        Some(Candidate {
+            id: one.id,
+            server: survey.names.get(&one.id).map_or("", String::as_str),
+            applied: survey.healthy.get(&one.id)?.raft_applied_index,
+        })
+    });
+    let Some(successor) = etcd_client.leader_preference().successor(fit.collect()) else {
         return Ok(());
     };
     // Only the leader accepts the request.

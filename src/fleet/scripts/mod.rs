@@ -13,6 +13,7 @@ pub const AWAIT_START: Fragment = Fragment::functions(include_str!("await_start.
 pub const PROCESS_FILE: Fragment = Fragment::functions(include_str!("process_file.sh"), &[PRIVILEGE]);
 pub const BINARIES: Fragment = Fragment::functions(include_str!("binaries.sh"), &[]);
 pub const SCHEDULED_SNAPSHOTS: Fragment = Fragment::functions(include_str!("scheduled_snapshots.sh"), &[name::SCRIPT]);
+pub const LEADER_TIMER: Fragment = Fragment::functions(include_str!("leader_timer.sh"), &[]);
 pub const PERMIT: Fragment = Fragment::functions(include_str!("permit.sh"), &[]);
 pub const LEND: Fragment = Fragment::functions(include_str!("lend.sh"), &[]);
 pub const PUT_DATA_ASIDE: Fragment = Fragment::functions(include_str!("put_data_aside.sh"), &[MOUNTS, PRIVILEGE]);
@@ -27,6 +28,7 @@ pub const REMOVE_MEMBER: Fragment = Fragment::functions(
         BINARIES,
         PUT_DATA_ASIDE,
         SCHEDULED_SNAPSHOTS,
+        LEADER_TIMER,
         TCP_RETRIES,
     ],
 );

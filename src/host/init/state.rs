@@ -24,6 +24,11 @@ impl<'a> ServiceState<'a> {
         Self::with_prefix(output, "timer.")
     }
 
+    /// The timer of `leader_networks`, from the keys that begin with `leader-timer.`.
+    pub fn of_leader_timer(output: &'a Output) -> Self {
+        Self::with_prefix(output, "leader-timer.")
+    }
+
     /// The service that ran a member before its adoption, from the keys that begin with `former.`.
     pub fn of_foreign(output: &'a Output) -> Self {
         Self::with_prefix(output, "former.")

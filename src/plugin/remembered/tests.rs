@@ -6,6 +6,7 @@ const NEXT: Remembered = Remembered {
     title: "name",
     revision: "place_revision",
     carried: "place_carried",
+    incidental: "weather",
 };
 
 fn schema() -> Schema {

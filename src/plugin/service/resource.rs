@@ -271,6 +271,7 @@ impl Service {
             // The text for it is null in the state, so there is something to change, and the change puts the value in its place.
             remembered::take_from_configuration(schema, &mut prior, &config.unknown_as_null());
         }
+        remembered::take_incidental(schema, &mut prior, &proposed);
         // A delete that belongs to a replacement gets what the plan of the create gives.
         let saved = match (prior.is_null(), recalled.saved.is_empty()) {
             // Terraform brings nothing of an object that is tainted. Its delete needs the values too.
@@ -352,6 +353,7 @@ impl Service {
             Some(_) => remembered::take_from_configuration(&entry.schema, &mut prior, &config),
             None => {}
         }
+        remembered::take_incidental(&entry.schema, &mut prior, &planned);
         let (before, desired, own) = (prior.clone(), planned.clone(), private.clone());
         // The state to keep if the block panics. A create keeps the plan, since the resource may exist.
         let fallback = if prior.is_null() {

@@ -3,4 +3,5 @@
 mod dynamic_dns;
 pub(crate) mod firewalls;
 mod hosts_file;
+mod leader;
 pub(crate) mod outbound;

@@ -4,7 +4,7 @@ use super::difference::{Difference, Drift, Kind};
 use super::observe::Seen;
 use super::old_service::DropIn;
 use super::service_files::service_files;
-use super::{Decoded, binary, revoked, scheduled, textfile, wanted};
+use super::{Decoded, binary, leader_timer, revoked, scheduled, textfile, wanted};
 use crate::core::membership::member::{Data, Service};
 
 // The parts of a member that are no files.
@@ -91,6 +91,7 @@ pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Dr
     ) {
         found.extend(scheduled::differences(wanted.as_ref(), &decoded.layout, seen));
     }
+    found.extend(leader_timer::differences(&decoded.member, &decoded.layout, seen));
     let token_file = format!("{}/token", decoded.layout.etc_dir());
     if let Some(point) = &seen.unmounted {
         found.note(point, Kind::NotMounted);

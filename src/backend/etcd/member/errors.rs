@@ -205,6 +205,11 @@ pub(crate) enum BringUpError {
         "server {server} can't take scheduled snapshots: {why}. Nothing was changed on this server. Correct that, and apply again"
     )]
     Scheduled { server: String, at: Setting, why: String },
+    #[error(
+        "server {server} can't run the timer of `leader_networks`: it lacks {lacks}. The member was not changed. Install that program or remove \
+         `leader_networks`, and apply again"
+    )]
+    LeaderTimer { server: String, lacks: String },
     /// No certificate to talk to the members with.
     #[error(transparent)]
     EtcdClient(Box<EtcdClientError>),
@@ -268,6 +273,7 @@ impl BringUpError {
             | Self::Clock(_)
             | Self::Version { .. }
             | Self::Scheduled { .. }
+            | Self::LeaderTimer { .. }
             | Self::Copied { .. }
             | Self::Configuration { .. } => true,
             Self::Refused { refusal, .. } => {

@@ -11,7 +11,7 @@ use super::observe::{self, Look, Seen};
 use super::old_service::DropIn;
 use super::service_files::service_files;
 use super::wanted::{self, Certificates, certificates, configurations};
-use super::{revoked, scheduled, textfile};
+use super::{leader_timer, revoked, scheduled, textfile};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
 use crate::core::membership::member::Start;
 use crate::core::topology::timing;
@@ -104,6 +104,10 @@ impl BringUp<'_> {
                 closed: said::one_line(closed),
             });
         }
+        if let Some(lacks) = seen.leader_timer_lacks.as_deref().map(said::one_line) {
+            let server = self.member.server.clone();
+            return Err(BringUpError::LeaderTimer { server, lacks });
+        }
         binary::is_roots(self.member, self.version, seen)?;
         let texts = configurations(self.member, self.topology, self.layout, self.version)?;
         let (member, topology, layout) = (self.member, self.topology, self.layout);
@@ -141,6 +145,7 @@ impl BringUp<'_> {
             && seen.enabled
             && !seen.lacks_command
             && retries
+            && leader_timer::differences(member, layout, seen).is_empty()
             && DropIn::lacking(member, seen).is_none()
             && textfile::in_place(textfile.as_ref(), layout, seen)
             && files.iter().all(|file| file.is_there(seen))
@@ -317,6 +322,9 @@ impl BringUp<'_> {
             && !scheduled::in_place(plan.scheduled.as_ref(), self.layout, seen)
         {
             script = scheduled::put(script, plan.scheduled.as_ref(), self.layout);
+        }
+        if plan.is_some() && !leader_timer::differences(self.member, self.layout, seen).is_empty() {
+            script = leader_timer::put(script, self.member, self.layout);
         }
         if let (Start::Join, Some(survey)) = (start, survey) {
             let joining = wanted::joining(self.member, self.topology, self.layout, self.version, survey)?;

@@ -12,6 +12,7 @@ pub(crate) mod errors;
 mod file;
 mod install;
 pub(crate) mod join_facts;
+mod leader_timer;
 pub(crate) mod leave;
 mod lost;
 mod membership_changes;

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::difference::Kind;
 use super::model::MemberModel;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::{Data, Ids, Service, is_damaged_token};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::installation::{OtherInstallation, drop_in_file};
 use crate::etcd::layout::{Layout, other_binaries_dir};
+use crate::etcd::leader_timer;
 use crate::etcd::release::Sha256Sum;
 use crate::etcd::restoring::{MADE_FOR, Order};
 use crate::etcd::version::Version;
@@ -96,6 +98,9 @@ pub(crate) struct Seen {
     pub enabled: bool,
     /// Whether root does not find `etcdctl-<cluster>`, and a folder could have it.
     pub lacks_command: bool,
+    pub leader_timer_fault: Option<Kind>,
+    /// A program that the timer of `leader_networks` needs.
+    pub leader_timer_lacks: Option<String>,
     /// The file that the running process was started from.
     pub executable: Option<String>,
     /// Whether the file of the process was replaced since it was started.
@@ -279,7 +284,10 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
     let former = member.cluster.adopted_from.as_deref();
     let mut files = look.files.to_vec();
     files.extend(former.map(|service| drop_in_file(service, &member.cluster.name)));
+    let leader_timer =
+        (!member.cluster.leader_networks().is_empty()).then(|| leader_timer::timer_name(layout.cluster()));
     for_snapshots(script, member, layout, look)
+        .set("leader_timer", leader_timer.unwrap_or_default())
         .set(
             "other_place",
             version
@@ -316,10 +324,7 @@ pub(crate) enum Setting {
 /// The timer for snapshots, as the server has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SeenScheduled {
-    /// Whether the timer waits for its time.
-    pub active: bool,
-    /// Whether it starts at boot.
-    pub enabled: bool,
+    pub timer_fault: Option<Kind>,
     pub directory: bool,
     /// An obstacle on this server: its setting, and the reason.
     pub wrong: Option<(Setting, String)>,
@@ -332,13 +337,19 @@ impl SeenScheduled {
         let wrong = obstacle("snapshots.schedule", Setting::Schedule)
             .or_else(|| obstacle("snapshots.directory", Setting::Directory))
             .or_else(|| obstacle("snapshots.tools", Setting::All));
-        let timer = ServiceState::of_timer(output);
         Self {
-            active: timer.is_active(),
-            enabled: timer.is_enabled(),
+            timer_fault: timer_fault(ServiceState::of_timer(output)),
             directory: output.value("snapshots") == Some("there"),
             wrong,
         }
+    }
+}
+
+/// Why a timer does not run, now or after a boot.
+fn timer_fault(timer: ServiceState<'_>) -> Option<Kind> {
+    match timer.is_active() {
+        true => (!timer.is_enabled()).then_some(Kind::NotEnabled),
+        false => Some(Kind::Stopped),
     }
 }
 
@@ -407,6 +418,8 @@ pub(crate) fn seen(output: &Output) -> Seen {
         restart_pending: output.value("restart-pending").is_some() || own.is_unsupervised(),
         tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
         scheduled: SeenScheduled::of(output),
+        leader_timer_fault: timer_fault(ServiceState::of_leader_timer(output)),
+        leader_timer_lacks: text("leader-timer-lacks"),
         adopting: output.value("adopting").is_some(),
         was_adopted: output.value("former-data").is_some(),
         installation: OtherInstallation {

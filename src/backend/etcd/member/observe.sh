@@ -1,6 +1,6 @@
 # Observes the member on this server. Changes nothing. Given: cluster, data, unit, ports, binary, sum_can_wait, other_place, obstacles, files, with_key,
 # head (how many bytes of its log say whose it is), read_log (also if it runs), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), schedule (where it is to be
-# seen whether something is in the way of it), reader, hex_port (its peer port as /proc has it, or empty).
+# seen whether something is in the way of it), reader, leader_timer (or empty), hex_port (its peer port as /proc has it, or empty).
 # Forks are dear on a small server, so loops do without them where they can.
 etc=/etc/etcd/$cluster
 await_start "$unit" "$etc" "$data"
@@ -129,6 +129,14 @@ if [ -n "$schedule" ]; then
         break
       fi
     done
+  fi
+fi
+if [ -n "$leader_timer" ]; then
+  service_values ActiveState,UnitFileState "$leader_timer" 2>/dev/null | tell_pairs leader-timer.
+  if [ -n "$obstacles" ] && ! ss -Htni state established dst '[127.0.0.1]:1' >/dev/null 2>&1; then
+    tell leader-timer-lacks 'ss, of the package iproute2 or iproute'
+  elif [ -f "$binary" ] && [ ! -x "${binary%/*}/etcdctl" ]; then
+    tell leader-timer-lacks "etcdctl in ${binary%/*}"
   fi
 fi
 tell_file config "$etc/etcd.yaml"

@@ -182,10 +182,8 @@ pub(super) fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen)
     if !seen.scheduled.directory {
         found.note(&wanted.directory, Kind::Missing);
     }
-    match (seen.scheduled.active, seen.scheduled.enabled) {
-        (true, true) => {}
-        (false, _) => found.note(TIMER, Kind::Stopped),
-        (true, false) => found.note(TIMER, Kind::NotEnabled),
+    if let Some(kind) = seen.scheduled.timer_fault {
+        found.note(TIMER, kind);
     }
     found
 }

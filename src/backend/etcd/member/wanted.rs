@@ -21,8 +21,8 @@ use crate::etcd::certificates::{
 };
 use crate::etcd::config::{ConfigError, GATEWAY, InitialClusterState, MemberConfig, render};
 use crate::etcd::layout::Layout;
-use crate::etcd::textfile;
 use crate::etcd::version::{Minor, Version};
+use crate::etcd::{leader_timer, textfile};
 use crate::fleet::members::survey::Survey;
 use crate::host::hosts_file::watcher;
 
@@ -447,6 +447,7 @@ pub(crate) fn compared_files(layout: &Layout) -> Vec<String> {
     files.push(layout.revoked_file().to_string());
     files.push(textfile::member_file(layout.cluster()));
     files.extend(snapshot_paths(layout));
+    files.extend(leader_timer::paths(layout));
     let certificates = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
     files.extend(certificates.iter().map(|name| pki(layout, &format!("{name}.crt"))));
     files.extend(

@@ -1,8 +1,9 @@
-//! The attribute `endpoints`: where clients reach the members.
+//! The attributes `endpoints` and `near_endpoints`: where clients reach the members.
 
 use std::collections::BTreeMap;
 
-use crate::config::schema::cluster::ENDPOINTS;
+use crate::config::schema::cluster::{CLUSTER, ENDPOINTS, NEAR_ENDPOINTS};
+use crate::core::membership::leadership::is_in_every_quorum;
 use crate::core::topology::{Address, Endpoint, NetworkName, Server, Topology};
 use crate::plugin::declare::object;
 use crate::plugin::value::Value;
@@ -16,12 +17,19 @@ fn reached<'t>(topology: &'t Topology, network: Option<&NetworkName>) -> Vec<(&'
     topology.servers().values().filter_map(address).collect()
 }
 
-fn urls(topology: &Topology, network: Option<&NetworkName>) -> Value {
+/// Only those in the networks `near`, if a client loses no availability by that.
+fn urls(topology: &Topology, network: Option<&NetworkName>, near: &[Value]) -> Value {
+    let mut servers = reached(topology, network);
+    let is_near = |server: &Server| near.iter().any(|name| name.as_str() == Some(server.network.as_str()));
+    let kept = servers.iter().filter(|(server, _)| is_near(server)).count();
+    if is_in_every_quorum(kept, topology.servers().len()) {
+        servers.retain(|(server, _)| is_near(server));
+    }
     let url = |(server, address): (&Server, Address)| {
         let port = server.client_port;
         format!("{}://{}", topology.scheme(), Endpoint { address, port }).into()
     };
-    Value::List(reached(topology, network).into_iter().map(url).collect())
+    Value::List(servers.into_iter().map(url).collect())
 }
 
 /// A hosts file has no place for an address that is a name.
@@ -40,19 +48,34 @@ fn hosts(topology: &Topology, network: Option<&NetworkName>) -> Value {
         .into()
 }
 
-pub(super) fn value(topology: &Topology) -> Value {
-    let by_network = |of: fn(&Topology, Option<&NetworkName>) -> Value| -> BTreeMap<String, Value> {
-        let networks = topology.servers().values().map(|server| &server.network);
-        networks
-            .map(|network| (network.to_string(), of(topology, Some(network))))
-            .collect()
-    };
+fn by_network(topology: &Topology, of: impl Fn(Option<&NetworkName>) -> Value) -> BTreeMap<String, Value> {
+    let networks = topology.servers().values().map(|server| &server.network);
+    networks
+        .map(|network| (network.to_string(), of(Some(network))))
+        .collect()
+}
+
+fn value(topology: &Topology) -> Value {
     object!(ENDPOINTS {
-        public: urls(topology, None),
-        by_network: by_network(urls),
+        public: urls(topology, None, &[]),
+        by_network: by_network(topology, |network| urls(topology, network, &[])),
         hosts: hosts(topology, None),
-        hosts_by_network: by_network(hosts)
+        hosts_by_network: by_network(topology, |network| hosts(topology, network))
     })
+}
+
+/// Sets both attributes. They are unknown while the topology is.
+pub(super) fn set(block: &mut Value, topology: Option<&Topology>) {
+    let networks = block.get(CLUSTER.leader_networks());
+    let near = topology.filter(|_| networks.is_wholly_known()).map(|topology| {
+        let urls = |network: Option<&NetworkName>| urls(topology, network, networks.as_list().unwrap_or_default());
+        object!(NEAR_ENDPOINTS {
+            public: urls(None),
+            by_network: by_network(topology, urls)
+        })
+    });
+    block.set(CLUSTER.near_endpoints(), near.unwrap_or(Value::Unknown));
+    block.set(CLUSTER.endpoints(), topology.map_or(Value::Unknown, value));
 }
 
 #[cfg(test)]

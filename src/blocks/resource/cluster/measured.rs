@@ -7,8 +7,9 @@ use super::warnings::Warning;
 use crate::config::model::preflight::{PreflightModel, fresh};
 use crate::config::schema::cluster::{CLUSTER, MEASURED, MEASURED_PAIR};
 use crate::config::schema::server::SERVER;
+use crate::core::membership::leadership;
 use crate::core::membership::preflight::{Findings, Outcome, percent};
-use crate::core::topology::{Timing, Topology, timing};
+use crate::core::topology::{Server, Timing, Topology, timing};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
@@ -135,6 +136,30 @@ fn put(block: &mut Value, pairs: Vec<Value>, topology: &Topology) {
             links: pairs
         }),
     );
+    set_majority_round_trips(block, topology);
+}
+
+/// Derives `measured.majority_round_trip_ms`. A server has none if one of its pairs was not measured, as in an imported cluster.
+pub(super) fn set_majority_round_trips(block: &mut Value, topology: &Topology) {
+    let (Some(pairs), servers) = (round_trips(block), topology.servers()) else {
+        return;
+    };
+    let between = |one: &Server, other: &Server| {
+        let both =
+            [(one, other), (other, one)].map(|(from, to)| pairs.get(&(from.name.to_string(), to.name.to_string())));
+        both.into_iter().flatten().map(|ms| ms.round() as u32).max()
+    };
+    let each = servers.values().filter_map(|own| {
+        // No preflight measures the way through a relay, and the relay itself is nearer.
+        let is_relayed = |other: &Server| own.outbound_only && other.outbound_only && own.network != other.network;
+        let others = servers
+            .values()
+            .filter(|other| other.name != own.name && !is_relayed(other));
+        let round_trips = others.map(|other| between(own, other)).collect::<Option<_>>()?;
+        let ms = leadership::to_majority(servers.len(), round_trips)?;
+        Some((own.name.to_string(), Value::from(i64::from(ms))))
+    });
+    block.set(CLUSTER.measured().majority_round_trip_ms(), Value::Map(each.collect()));
 }
 
 /// The longest round trip between two servers, as the state has it.
@@ -157,9 +182,19 @@ fn round_trip(pair: &Value) -> Option<f64> {
 
 /// Has other blocks know what a state, or a plan, says of the round trips. A plan that does not know them yet changes nothing.
 pub(super) fn remember(connections: &Connections, state: &Value) {
-    let Some(pairs) = state.known(CLUSTER.measured().links()) else {
+    let Some((pairs, token)) = round_trips(state).zip(state.known(CLUSTER.token())) else {
         return;
     };
+    let session = connections.session(token);
+    session.measured.note_pairs(pairs);
+    if let Ok(cluster) = super::to_model(state) {
+        session.measured.note_leader_preference(cluster.leader_preference());
+    }
+}
+
+/// In ms, by who dials whom.
+fn round_trips(state: &Value) -> Option<BTreeMap<(String, String), f64>> {
+    let pairs = state.known(CLUSTER.measured().links())?;
     let each = pairs.iter().filter_map(|pair| {
         let end = |name: Field<String>| pair.known(name).map(str::to_owned);
         Some((
@@ -167,9 +202,7 @@ pub(super) fn remember(connections: &Connections, state: &Value) {
             round_trip(pair)?,
         ))
     });
-    if let Some(token) = state.known(CLUSTER.token()) {
-        connections.session(token).measured.note_pairs(each.collect());
-    }
+    Some(each.collect())
 }
 
 fn source_addresses(pairs: &[Value], topology: &Topology) -> Value {

@@ -132,7 +132,7 @@ impl ClusterResource {
             return refused(diagnostics);
         }
         state.set(CLUSTER.members(), plan::members(&topology));
-        state.set(CLUSTER.endpoints(), endpoints::value(&topology));
+        endpoints::set(&mut state, Some(&topology));
         state.set(CLUSTER.failure_domains(), failure_domains::value(&topology));
         state.set(CLUSTER.links(), links::value(&topology));
         let fresh = fresh(&prior, &state).unwrap_or_default();

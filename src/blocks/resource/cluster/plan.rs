@@ -82,16 +82,23 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     planned.set(CLUSTER.id(), name);
     let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
     planned.set(CLUSTER.members(), topology.as_ref().map_or(Value::Unknown, members));
-    planned.set(
-        CLUSTER.endpoints(),
-        topology.as_ref().map_or(Value::Unknown, super::endpoints::value),
-    );
+    super::endpoints::set(&mut planned, topology.as_ref());
     let domains = topology.as_ref().map_or(Value::Unknown, failure_domains::value);
     planned.set(CLUSTER.failure_domains(), domains);
     planned.set(CLUSTER.links(), topology.as_ref().map_or(Value::Unknown, links::value));
     if let Some(topology) = &topology {
         for warning in topology.failure_domains().warnings {
             diagnostics.push(of_failure_domains(&warning).at(CLUSTER.servers()));
+        }
+        let named = planned.known(CLUSTER.leader_networks()).unwrap_or_default();
+        for network in named.iter().filter_map(Value::as_str) {
+            if topology
+                .servers()
+                .values()
+                .all(|server| server.network.as_str() != network)
+            {
+                diagnostics.push(Warning::LeaderNetworkUnknown { network }.into());
+            }
         }
     }
     if planned.known(CLUSTER.tls().enabled()) == Some(false) {

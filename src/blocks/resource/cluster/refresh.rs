@@ -100,7 +100,8 @@ impl ClusterResource {
             member.set(VIEW.addresses(), wanted.entry(name).get(VIEW.addresses()).clone());
         }
         state.set(CLUSTER.members(), members);
-        state.set(CLUSTER.endpoints(), endpoints::value(topology));
+        endpoints::set(&mut state, Some(topology));
+        measured::set_majority_round_trips(&mut state, topology);
         state.set(CLUSTER.failure_domains(), failure_domains::value(topology));
         state.set(CLUSTER.links(), links::value(topology));
         measured::remember(&self.connections, &state);

@@ -12,6 +12,9 @@ use crate::plugin::diagnostics::Diagnostic;
 pub(crate) enum Warning<'a> {
     RevisionNotBumped,
     WithoutTls,
+    LeaderNetworkUnknown {
+        network: &'a str,
+    },
     #[strum(serialize = "all-members-restart")]
     AllRestarted,
     AuthoritiesReplaced {
@@ -105,6 +108,13 @@ impl From<Warning<'_>> for Diagnostic {
                     every connection, no action is needed. Otherwise remove `enabled = false` from `tls` before you create the cluster: an existing \
                     cluster can't be changed to TLS.";
                 Diagnostic::warning(code, "The cluster runs without TLS", detail).at(CLUSTER.tls().enabled())
+            }
+            Warning::LeaderNetworkUnknown { network } => {
+                let detail = format!(
+                    "No server has network = {network:?}, so this entry has no effect. If that network gets servers again, no action is needed. \
+                     Otherwise correct the name in `leader_networks`, or remove it."
+                );
+                Diagnostic::warning(code, "A leader network has no server", detail).at(CLUSTER.leader_networks())
             }
             Warning::AllRestarted => {
                 let detail = "A CA of the cluster has expired and is being replaced. Until then, the members can't connect to each other, so a rolling \

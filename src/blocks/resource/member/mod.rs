@@ -9,6 +9,7 @@ mod diagnostics;
 mod download;
 mod drift;
 mod etcd_3_4;
+mod far_leader;
 mod import;
 mod join;
 mod keys;
@@ -201,9 +202,11 @@ impl Resource for MemberResource {
         (private.with_if(lost, Note::Lost).write(), twice)
     }
 
-    async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
+    async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
         if let Some(token) = request.state.known(MEMBER.cluster().token()) {
-            self.connections.session(token).plans.note_refresh();
+            let session = self.connections.session(token);
+            session.plans.note_refresh();
+            state::remember_measurements(&mut request.state, &session);
         }
         let (state, diagnostics) = self.refresh(request.state, &request.private).await;
         self.note_member(&state);

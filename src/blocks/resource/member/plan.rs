@@ -265,7 +265,8 @@ pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
     let same_cluster = || {
         let (before, after) = (prior.get(MEMBER.cluster()), planned.get(MEMBER.cluster()));
         let attributes = after.as_map().into_iter().flatten();
-        let mut others = attributes.filter(|(attribute, _)| *attribute != CLUSTER.servers().as_str());
+        let may_wait = [CLUSTER.servers().as_str(), CLUSTER.leader_networks().as_str()];
+        let mut others = attributes.filter(|(attribute, _)| !may_wait.contains(&attribute.as_str()));
         others.all(|(attribute, value)| before.entry(attribute) == value)
             && before.get(CLUSTER.servers()).entry(name) == after.get(CLUSTER.servers()).entry(name)
     };

@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use super::complaints::{Complaints, Settled};
 use super::state::rfc3339;
 use super::warnings::Warning;
-use super::{ANSWER, Decoded, MemberResource, READ, adoption, decoded, drift, state};
+use super::{ANSWER, Decoded, MemberResource, READ, adoption, decoded, drift, far_leader, state};
 use crate::ambient::clock;
 use crate::backend::etcd::member::drift::drift;
 use crate::backend::etcd::member::observe::{self, Look, Seen};
@@ -300,7 +300,7 @@ impl MemberResource {
                 .into(),
             );
         }
-        state.set(MEMBER.running_version(), status.version);
+        state.set(MEMBER.running_version(), status.version.as_str());
         if status.is_learner {
             // An apply that was cut off left it so; the next one makes a voter of it.
             ServiceState::Learner.set(state);
@@ -310,11 +310,8 @@ impl MemberResource {
             true => Vec::new(),
             false => answer.members,
         };
-        if let Some(damage) = copied(
-            &decoded.member.server,
-            status.member_id,
-            &looked.etcd_client.names_of(&members),
-        ) {
+        let names = looked.etcd_client.names_of(&members);
+        if let Some(damage) = copied(&decoded.member.server, status.member_id, &names) {
             drift::note_damage(state, &damage);
             diagnostics.push(looked.of_damage(&damage).await);
             return diagnostics;
@@ -325,6 +322,8 @@ impl MemberResource {
             .await;
         diagnostics.extend(split);
         diagnostics.extend(looked.of_cluster().of_strangers(&members));
+        let session = looked.connections.session(cluster.token());
+        diagnostics.extend(far_leader::warning(&session, &decoded.member, &status, &names));
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
         let wanted = decoded
             .topology

@@ -8,8 +8,11 @@ use time::format_description::well_known::Rfc3339;
 use crate::backend::etcd::member::outcome::Up;
 use crate::backend::etcd::member::revoked;
 use crate::config::model::service_state::ServiceState;
+use crate::config::schema::cluster::MEASURED;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
+use crate::core::reconcile::session::Session;
 use crate::etcd::certificates::parse;
+use crate::plugin::declare::object;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
@@ -44,6 +47,18 @@ pub(super) fn state_of(prior: &Value, planned: Value, up: &Up) -> Value {
         );
     }
     state.unknown_as_null()
+}
+
+/// Measurements cause no update, and a leader's delete has only its own state to choose a successor by.
+pub(super) fn remember_measurements(state: &mut Value, session: &Session) {
+    if let Some(preference) = session.measured.leader_preference() {
+        let each = preference.to_majority.into_iter();
+        let majority_round_trip_ms = Value::Map(each.map(|(server, ms)| (server, i64::from(ms).into())).collect());
+        state.set(
+            MEMBER.cluster().measured(),
+            object!(MEASURED { majority_round_trip_ms }),
+        );
+    }
 }
 
 fn expiry(ends: &BTreeMap<&'static str, OffsetDateTime>) -> Value {

@@ -1,5 +1,7 @@
 //! The warnings of a member. `docs/guides/codes.md` says what each means.
 
+use std::collections::BTreeSet;
+
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::health::Remark;
 use crate::etcd::release::Arch;
@@ -12,6 +14,14 @@ pub(crate) enum Warning<'a> {
     FolderResetAtBoot {
         server: &'a str,
         reset: crate::host::tmpfiles::Reset,
+    },
+    /// Both servers have their round trips to a majority. `networks` is `None` if the cluster has leader networks already.
+    LeaderFar {
+        cluster: &'a str,
+        leader: (&'a str, u32),
+        nearer: (&'a str, u32),
+        id: u64,
+        networks: Option<BTreeSet<&'a str>>,
     },
     CipherSuitesOnlyRsa {
         line: String,
@@ -278,6 +288,34 @@ impl From<Warning<'_>> for Diagnostic {
                     to.minor()
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} will be downgraded"), detail).at(MEMBER.version())
+            }
+            Warning::LeaderFar {
+                cluster,
+                leader: (leader, far),
+                nearer: (nearer, near),
+                id,
+                networks,
+            } => {
+                let lasting = match networks {
+                    Some(networks) => format!(
+                        "To have the leadership return by itself after reboots and crashes, add this line to the etcd_cluster:\n\n  leader_networks = {:?}",
+                        Vec::from_iter(networks)
+                    ),
+                    None => format!(
+                        "Once `leader_networks` is applied, a timer moves the leadership while all members are healthy, at most once in five minutes. \
+                         The log of etcd-leader@{cluster}.service on {leader} says what it waits for."
+                    ),
+                };
+                let detail = format!(
+                    "Every write waits for the leader's round trip to a majority. That takes {far} ms from {leader}, which leads, and {near} ms from \
+                     {nearer}. A move fails the writes in flight. To move the leadership now, run as root on {leader}:\n\n  \
+                     etcdctl-{cluster} move-leader {id:x}\n\n{lasting}"
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("The leader of cluster {cluster} is far from the majority"),
+                    detail,
+                )
             }
             Warning::DowngradeUnfinished { cluster, target } => {
                 let detail = format!(

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::locked;
+use crate::core::membership::leadership::Preference;
 
 #[derive(Default)]
 pub struct Measurements {
@@ -14,11 +15,21 @@ pub struct Measurements {
 #[derive(Default)]
 struct Facts {
     round_trip: Option<Duration>,
+    leader_preference: Option<Preference>,
     /// The round trips that preflights measured, in ms, by who dials whom.
     pairs: BTreeMap<(String, String), f64>,
 }
 
 impl Measurements {
+    pub fn note_leader_preference(&self, preference: Preference) {
+        locked(&self.facts).leader_preference = Some(preference);
+    }
+
+    /// As the cluster's refresh or plan has it, which is newer than the states of its members.
+    pub fn leader_preference(&self) -> Option<Preference> {
+        locked(&self.facts).leader_preference.clone()
+    }
+
     /// Notes the longest round trip between servers of the cluster.
     pub fn note_round_trip(&self, round_trip: Duration) {
         locked(&self.facts).round_trip = Some(round_trip);

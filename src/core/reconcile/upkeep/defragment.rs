@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 
 use super::{Obstacle, take_turn};
+use crate::core::membership::leadership::Preference;
 use crate::core::membership::upkeep::{self, Member, Next};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
@@ -15,6 +16,9 @@ use crate::core::reconcile::session::Session;
 pub trait Backend: Admin {
     /// The members of the list, and the leader's ID.
     fn members(&self, survey: &Self::Survey) -> (Vec<Member>, u64);
+    fn leader_preference(&self) -> Preference {
+        Preference::default()
+    }
     /// Moves the leadership to this member. If that fails, clients wait while the leader is defragmented.
     async fn move_leader_to(&self, survey: &Self::Survey, id: u64);
     /// The member's server, the bytes in use in its database, and those that are free on its disk. `None` if they are not known.
@@ -45,7 +49,7 @@ pub async fn defragment<B: Backend>(
             Next::Refuse(why) => Err(Obstacle::Unsafe(why.clone())),
             Next::MoveLeader(_) => {
                 moved = true;
-                if let Ok(Some(id)) = upkeep::successor(&members, leader, None) {
+                if let Ok(Some(id)) = upkeep::successor(&members, leader, None, &backend.leader_preference()) {
                     backend.move_leader_to(&survey, id).await;
                 }
                 Ok(())

@@ -1,0 +1,61 @@
+//! Installs the timer for the cluster's `leader_networks`.
+
+use super::difference::{Drift, Kind};
+use super::file::WantedFile;
+use super::model::MemberModel;
+use super::observe::Seen;
+use crate::etcd::layout::Layout;
+use crate::etcd::leader_timer::{paths, texts, timer_name};
+use crate::fleet::scripts::LEADER_TIMER;
+use crate::host::Script;
+
+/// The key of a timer that does nothing, in `drift`.
+const TIMER: &str = "leader timer";
+
+fn wanted(member: &MemberModel, layout: &Layout) -> Option<Vec<WantedFile>> {
+    let networks = Some(member.cluster.leader_networks()).filter(|networks| !networks.is_empty())?;
+    let texts = texts(layout, &networks, &member.cluster.leader_preference().servers);
+    let files = paths(layout).into_iter().zip(texts).map(|(path, text)| WantedFile {
+        path,
+        mode: 0o644,
+        contents: text.into(),
+    });
+    Some(files.collect())
+}
+
+/// How the server differs from what is wanted, by file or part.
+pub(super) fn differences(member: &MemberModel, layout: &Layout, seen: &Seen) -> Drift {
+    let mut found = Drift::default();
+    let Some(files) = wanted(member, layout) else {
+        for path in paths(layout).iter().filter(|path| seen.files.contains_key(*path)) {
+            found.note(path, Kind::NotWanted);
+        }
+        return found;
+    };
+    for file in files {
+        if let Some(kind) = file.difference(seen) {
+            found.note(&file.path, kind);
+        }
+    }
+    if let Some(kind) = seen.leader_timer_fault {
+        found.note(TIMER, kind);
+    }
+    found
+}
+
+/// Brings it into place, or takes it away. The old one goes first, since a run that is under way has the old list of servers.
+pub(super) fn put(script: Script, member: &MemberModel, layout: &Layout) -> Script {
+    let script = script
+        .set("cluster", layout.cluster().as_str())
+        .include(LEADER_TIMER)
+        .line("remove_leader_timer \"$cluster\"");
+    let Some(files) = wanted(member, layout) else {
+        return script;
+    };
+    files
+        .iter()
+        .fold(script, |script, file| file.put(script, layout))
+        .set("leader_timer", timer_name(layout.cluster()))
+        .line("service_enable \"$leader_timer\"")
+        .line("service_do start \"$leader_timer\"")
+}

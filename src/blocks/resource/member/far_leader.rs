@@ -1,0 +1,35 @@
+//! Warns of a leader that is far from the majority.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::model::MemberModel;
+use super::warnings::Warning;
+use crate::core::reconcile::session::Session;
+use crate::etcd::api::Status;
+use crate::plugin::diagnostics::Diagnostic;
+
+/// The refresh of the nearer member warns, so the command names a member that has just answered.
+pub(super) fn warning(
+    session: &Session,
+    member: &MemberModel,
+    status: &Status,
+    names: &BTreeMap<u64, String>,
+) -> Option<Diagnostic> {
+    let cluster = &member.cluster;
+    let preference = session
+        .measured
+        .leader_preference()
+        .unwrap_or_else(|| cluster.leader_preference());
+    let leader = names.get(&status.leader).filter(|_| !status.is_learner)?;
+    let (far, near) = preference.far_leader(leader, &member.server)?;
+    let near_servers = cluster.servers.iter().filter(|(name, _)| preference.is_near(name));
+    let networks: BTreeSet<&str> = near_servers.map(|(_, server)| server.network.as_str()).collect();
+    let warning = Warning::LeaderFar {
+        cluster: &cluster.name,
+        leader: (leader, far),
+        nearer: (&member.server, near),
+        id: status.member_id,
+        networks: preference.servers.is_empty().then_some(networks),
+    };
+    session.once.claim_message("leader far").then(|| warning.into())
+}

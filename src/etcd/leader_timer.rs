@@ -1,0 +1,56 @@
+//! The timer that returns the leadership to `leader_networks` between applies. etcd has no setting for that.
+//!
+//! A move to a dead or lagging member stops all writes, and a move to a member that is cut from a peer cuts that peer off. So the leader moves only on the
+//! followers' offers, which are leased keys: the servers need no client port of each other. The kernel says whether a peer is heard, since
+//! `etcd_network_active_peers` goes on counting a dead one.
+
+use std::collections::BTreeSet;
+
+use super::command;
+use super::layout::Layout;
+use crate::core::topology::ClusterName;
+use crate::host::hosts_file;
+use crate::host::sandbox::{Sandbox, Writes};
+use crate::host::shell::quote;
+use crate::host::unit::{MANAGED, Started, Unit, unit_path};
+
+pub fn timer_name(cluster: &ClusterName) -> String {
+    format!("etcd-leader@{cluster}.timer")
+}
+
+/// The script, the service and the timer.
+pub fn paths(layout: &Layout) -> [String; 3] {
+    let cluster = layout.cluster();
+    [
+        format!("{}/return-leader", layout.etc_dir()),
+        unit_path(&format!("etcd-leader@{cluster}.service")),
+        unit_path(&timer_name(cluster)),
+    ]
+}
+
+/// The contents of [`paths`]. An import reads the networks back from the script's comment, where JSON keeps them on one line.
+pub fn texts(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<String>) -> [String; 3] {
+    let (cluster, [file, ..]) = (layout.cluster(), paths(layout));
+    let script = format!(
+        "#!/bin/sh\n{MANAGED}\n#leader_networks={}\ncluster={cluster}\npreferred={}\netcdctl={}\nhosts_file={}\n{}",
+        serde_json::json!(networks),
+        quote(&Vec::from_iter(servers.iter().map(String::as_str)).join(" ")),
+        command::file(layout),
+        hosts_file::PATH,
+        include_str!("leader_timer.sh")
+    );
+    let description = format!("Returns the leadership of the etcd cluster {cluster} to its leader_networks");
+    let service = Unit::service(&description, Started::Finished)
+        .without_start_limit()
+        .run(format!("/bin/sh {file}"))
+        .log_name("etcd-leader")
+        .quiet()
+        .without_proxies()
+        .sandbox(&Sandbox {
+            writes: Writes::Runtime,
+            sockets: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
+            ..Sandbox::default()
+        });
+    let timer = Unit::timer(description).repeats("10", "10").accuracy("1");
+    [script, service.to_string(), timer.to_string()]
+}
