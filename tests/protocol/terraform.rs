@@ -249,10 +249,10 @@ async fn lines(servers: usize) -> Option<(usize, usize)> {
         .map(|block| block.split("\n    }\n").next().unwrap_or_default().lines().count())
         .collect();
     assert_eq!(members.len(), servers, "{plan}");
-    // The cluster lists each member's address for every other one, and the endpoints for each network.
+    // The cluster lists each member's address for every other one, and both kinds of endpoints for each network.
     let cluster = plan.split("\n  # ").filter(|block| block.starts_with("etcd_cluster."));
     let cluster: usize = cluster.map(|block| block.lines().count()).sum();
-    assert!(cluster < 120 + servers * (20 + 3 * servers), "{cluster}");
+    assert!(cluster < 120 + servers * (20 + 4 * servers), "{cluster}");
     Some((members.iter().sum(), plan.lines().count() - cluster))
 }
 

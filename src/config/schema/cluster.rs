@@ -318,7 +318,7 @@ pub fn inputs_of_leadership() -> Vec<Attribute> {
         .input("The networks in which the leader should be.");
     let measured = CLUSTER.measured().input("The network measurements of the cluster.");
     vec![
-        networks.of_type(Type::List(Box::new(Type::String))),
+        networks,
         measured.nested(vec![MEASURED.majority_round_trip_ms().as_input()]),
     ]
 }
