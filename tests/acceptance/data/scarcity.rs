@@ -1,22 +1,23 @@
-//! A line that is too slow for a join, and a disk that is too small for a defragmentation.
+//! A line that is too slow for a transfer of the database, and a disk that is too small for a defragmentation.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use etcd_lab::{Builder, FileSystem};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::{ctl, on};
+use crate::harness::outside::{ctl, eventually, on, started, to_lead};
 use crate::harness::scene::{Scene, VERSION};
 use crate::prefix;
 
+/// With a short log the leader sends its database.
+const SHORT_LOG: &str = r#"{ "snapshot-count" = "5", "snapshot-catchup-entries" = "5" }"#;
 const FILL: &str = "version; head -c 1000000 /dev/urandom >/tmp/value; for at in $(seq 40); do etcdctl put large/$at </tmp/value; done";
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_join_that_outlasts_its_timeout_says_how_far_it_is() -> Result<()> {
     let lab = Builder::standard(&prefix("slow-join")).only(&["a1", "b1"]).up()?;
-    // With a short log the leader sends its database.
-    let short = r#"{ "snapshot-count" = "5", "snapshot-catchup-entries" = "5" }"#;
-    let of = |hosts: &[&str]| Ok::<_, anyhow::Error>(Configuration::new(&lab, hosts, VERSION)?.member("config", short));
+    let of =
+        |hosts: &[&str]| Ok::<_, anyhow::Error>(Configuration::new(&lab, hosts, VERSION)?.member("config", SHORT_LOG));
     let scene = Scene::found_as(&lab, &["a1"], &of(&["a1"])?)?;
     ctl(&lab, "a1", FILL)?;
     on(
@@ -34,6 +35,39 @@ fn a_join_that_outlasts_its_timeout_says_how_far_it_is() -> Result<()> {
         "tc class change dev eth0 parent 1: classid 1:1 htb rate 1gbit",
     )?;
     scene.terraform.converge(&hasty.render()).map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_plan_says_that_a_member_receives_the_database() -> Result<()> {
+    let hosts = ["a1", "b1", "c1"];
+    let lab = Builder::standard(&prefix("slow-return")).only(&hosts).up()?;
+    let configuration = Configuration::new(&lab, &hosts, VERSION)?.member("config", SHORT_LOG);
+    let scene = Scene::found_as(&lab, &hosts, &configuration)?;
+    to_lead(&lab, &hosts, "a1")?;
+    on(&lab, "c1", "systemctl stop etcd-main")?;
+    ctl(&lab, "a1", FILL)?;
+    // Only the line to c1 is slow, so that the others keep their leader.
+    let far = lab.public_address("c1")?.context("no address")?;
+    let slow = format!(
+        "set -e; tc qdisc add dev eth0 root handle 1: htb; tc class add dev eth0 parent 1: classid 1:1 htb rate 2mbit
+        tc filter add dev eth0 parent 1: protocol ip u32 match ip dst {far} flowid 1:1"
+    );
+    on(&lab, "a1", &slow)?;
+    on(&lab, "c1", "systemctl start --no-block etcd-main")?;
+    eventually("the transfer begins", || {
+        Ok(!on(&lab, "c1", "find /var/lib/etcd -path '*/snap/tmp*'")?.is_empty())
+    })?;
+    let said = scene
+        .terraform
+        .coded("plan", &[])?
+        .warned("member-receiving-database", &["MB have arrived"])?;
+    ensure!(!said.warnings.contains("member-unresponsive"), "{said}");
+    let before = started(&lab, &hosts)?;
+    on(&lab, "a1", "tc qdisc del dev eth0 root")?;
+    scene.terraform.converge(&configuration.render())?;
+    ensure!(started(&lab, &hosts)? == before, "a member was restarted");
+    Ok(())
 }
 
 #[test]

@@ -31,7 +31,7 @@ pub(crate) mod revoked;
 mod scheduled;
 mod service_files;
 mod textfile;
-mod transfer;
+pub(crate) mod transfer;
 pub(crate) mod verify;
 pub(crate) mod versions;
 mod waiting;

@@ -123,7 +123,7 @@ impl BringUp<'_> {
     }
 
     pub(super) async fn no_health(&self, host: &Host, waited: Duration, last: EtcdClientError) -> BringUpError {
-        if let Some(arrived) = self.arrived(host).await {
+        if let Some(arrived) = super::transfer::arrived(host, &self.member.cluster.name).await {
             let server = self.member.server.clone();
             return BringUpError::StillJoining {
                 server,

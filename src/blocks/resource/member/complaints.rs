@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::Decoded;
 use super::warnings::Warning;
-use crate::backend::etcd::member::copied;
 use crate::backend::etcd::member::observe::{self, Look, Seen};
+use crate::backend::etcd::member::{copied, transfer};
 use crate::config::kind::Kind;
 use crate::config::model::service_state::ServiceState;
 use crate::core::membership::damage::Damage;
@@ -82,12 +82,13 @@ impl Complaints<'_> {
             return (None, of_cluster.lack(&standing).await.into_iter().collect());
         }
         let server = &self.decoded.member.server;
-        let found = log::read(host, &self.decoded.layout.unit_name()).await;
-        let (log, has_quorum_without) = (found.lines, has_quorum.is_some());
-        let warning = Diagnostic::from(Warning::MemberSilent {
-            server,
-            has_quorum_without,
-            log,
+        let warning = Diagnostic::from(match transfer::arrived(host, &self.decoded.member.cluster.name).await {
+            Some(arrived) => Warning::MemberReceivingDatabase { server, arrived },
+            None => Warning::MemberSilent {
+                server,
+                has_quorum_without: has_quorum.is_some(),
+                log: log::read(host, &self.decoded.layout.unit_name()).await.lines,
+            },
         });
         // A member may be silent for lack of a quorum, and then nothing is wrong with it.
         (has_quorum.map(|_| ServiceState::Silent), warning.into())

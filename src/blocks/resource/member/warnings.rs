@@ -92,6 +92,10 @@ pub(crate) enum Warning<'a> {
         has_quorum_without: bool,
         log: String,
     },
+    MemberReceivingDatabase {
+        server: &'a str,
+        arrived: u64,
+    },
     #[strum(serialize = "member-data-invalid")]
     MemberNotItself {
         server: &'a str,
@@ -358,6 +362,15 @@ impl From<Warning<'_>> for Diagnostic {
                     "{others} `terraform apply` waits for the member and reports more details. The last lines of its log:\n{log}"
                 );
                 let summary = format!("The member on server {server} is running but does not respond");
+                Diagnostic::warning(code, summary, detail).at(MEMBER.server())
+            }
+            Warning::MemberReceivingDatabase { server, arrived } => {
+                let detail = format!(
+                    "{} MB have arrived, and the member responds when it has the rest. Don't restart the member or the leader: the transfer would \
+                     start again. The transfer continues without Terraform, and `terraform apply` waits for it.",
+                    arrived / 1_000_000
+                );
+                let summary = format!("The member on server {server} is still receiving the leader's database");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             Warning::MemberNotItself { server, advice } => {
