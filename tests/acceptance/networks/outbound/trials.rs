@@ -68,10 +68,10 @@ fn two_homes_outlast_their_lines() -> Result<()> {
     ["A", "C"].iter().try_for_each(|other| lab.heal("B", other))?;
     recovers(&lab, "a cut")?;
     lab.forget_connections("B")?;
-    recovers(&lab, "a NAT that forgets")?;
+    recovers(&lab, "a NAT that forgets, while another home leads")?;
     Lab::attach(lab.prefix())?.egress("b1", Some([203, 0, 113, 29].into()))?;
     lab.forget_connections("B")?;
-    recovers(&lab, "another line")?;
+    recovers(&lab, "another line, while another home leads")?;
     HOSTS
         .iter()
         .try_for_each(|host| lab.exec(host, "pkill -9 -u etcd-link").map(drop))?;
@@ -85,6 +85,45 @@ fn two_homes_outlast_their_lines() -> Result<()> {
     writer.stop()?.nothing_lost()?;
     terraform.destroy()?;
     nothing_left(&lab)
+}
+
+/// A home dials a server that accepts connections outside its link. So with the leader there, a new link is not enough: etcd waits for Linux.
+fn forgotten_while_a_cloud_leads(name: &str, retries: &str) -> Result<()> {
+    let hosts = ["a1", "b1", "c1"];
+    let lab = Builder::standard(&prefix(name))
+        .only(&["a1"])
+        .host(home("b1", "B", 11))
+        .host(office())
+        .up()?;
+    lab.wan("A", "C", Delay::ms(5.0))?;
+    ["A", "C"]
+        .iter()
+        .try_for_each(|cloud| lab.wan("B", cloud, Delay::ms(75.0)))?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.configure(&cluster(&lab, &hosts, &["b1"])?.member("tcp_retries2", retries).render())?;
+    terraform.apply()?;
+    to_lead(&lab, &hosts, "a1")?;
+    let writer = Writer::start(&lab, &["a1", "c1"])?;
+    let writes = || ctl(&lab, "b1", "--command-timeout=2s put back yes").map(|_| true);
+    eventually("the home writes", writes)?;
+    lab.forget_connections("B")?;
+    let began = Instant::now();
+    within("the home writes again", Duration::from_secs(1200), writes)?;
+    let (took, written) = (began.elapsed(), writer.stop()?);
+    eprintln!("a NAT that forgets, tcp_retries2 = {retries}: the home writes after {took:.0?}; {written}");
+    written.nothing_lost()
+}
+
+#[test]
+#[ignore = "by name: tests/slow silence"]
+fn a_home_is_forgotten_as_linux_has_it() -> Result<()> {
+    forgotten_while_a_cloud_leads("forgotten", "null")
+}
+
+#[test]
+#[ignore = "by name: tests/slow silence"]
+fn a_home_is_forgotten_with_few_retries() -> Result<()> {
+    forgotten_while_a_cloud_leads("forgotten-5", "5")
 }
 
 #[test]
