@@ -30,6 +30,8 @@ pub(super) enum Change {
     Snapshot,
     Restore,
     Access(bool),
+    /// The value of `leader_networks` from now on, if any.
+    LeaderNetworks(Option<&'static [&'static str]>),
 }
 
 /// The last snapshot, and what its cluster had.
@@ -101,6 +103,7 @@ impl Change {
             one_of(&has_own_address),
         );
         let key = chance.one_of(&[HostKey::Kept, HostKey::New]);
+        let networks = chance.one_of(&[&["A", "B"][..], &["A"], &["C"]]);
         let possible = [
             absent.map(Self::Grow),
             member.filter(|_| wanted.hosts.len() > 3).map(Self::Shrink),
@@ -117,6 +120,9 @@ impl Change {
             Some(Self::Snapshot),
             has_snapshot.then_some(Self::Restore),
             Some(Self::Access(!wanted.access)),
+            Some(Self::LeaderNetworks(
+                networks.filter(|_| wanted.leader_networks.is_none()),
+            )),
         ];
         let possible: Vec<Self> = possible.into_iter().flatten().collect();
         chance.one_of(&possible).unwrap_or(Self::Option)
@@ -127,7 +133,7 @@ impl Change {
         Duration::from_secs(match self {
             Self::Option | Self::Upgrade | Self::GoBack | Self::Rotate => 25,
             Self::Grow(_) | Self::Link(_) | Self::Replace(..) | Self::Restore => 15,
-            Self::Shrink(_) | Self::Move(_) | Self::Snapshot | Self::Access(_) => 8,
+            Self::Shrink(_) | Self::Move(_) | Self::Snapshot | Self::Access(_) | Self::LeaderNetworks(_) => 8,
         })
     }
 }
@@ -157,6 +163,7 @@ impl Life<'_> {
             Change::Snapshot => self.begin_snapshot()?,
             Change::Restore => self.begin_restore()?,
             Change::Access(on) => wanted.access = on,
+            Change::LeaderNetworks(networks) => wanted.leader_networks = networks,
         }
         Ok(())
     }

@@ -31,6 +31,7 @@ pub(super) struct Wanted {
     /// How often each machine was replaced.
     pub instances: BTreeMap<&'static str, u32>,
     pub access: bool,
+    pub leader_networks: Option<&'static [&'static str]>,
     pub snapshot: Option<PathBuf>,
     pub restore: Option<PathBuf>,
 }
@@ -62,6 +63,9 @@ impl Wanted {
                     .server(host, "outbound_only", "true")
                     .server(host, "peer_port", "2390");
             }
+        }
+        if let Some(networks) = self.leader_networks {
+            configuration = configuration.cluster("leader_networks", serde_json::to_string(networks)?);
         }
         if let Some(file) = &self.restore {
             configuration = configuration.cluster("restore", restore::restore(file, ""));
