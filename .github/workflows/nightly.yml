@@ -34,6 +34,7 @@ jobs:
           - versions
           - cuts
           - at-a-distance
+          - far-member
           - silence
           - preflight
           - gibibyte

@@ -1,6 +1,7 @@
 //! Firewalls, names, and servers that accept no connections.
 
 mod dynamic_dns;
+mod far_member;
 pub(crate) mod firewalls;
 mod hosts_file;
 mod leader;

@@ -72,7 +72,7 @@ impl Client {
         &self.host
     }
 
-    pub(super) async fn put(&mut self, key: &str, patience: Duration) -> Result<()> {
+    pub(crate) async fn put(&mut self, key: &str, patience: Duration) -> Result<()> {
         let put = self.ask(patience, |mut etcd| async move { etcd.put(key, key, None).await });
         put.await.map(drop)
     }
