@@ -29,6 +29,7 @@ jobs:
           - kube-proxy
           - survivors-log
           - rare-cases
+          - saved-plans
           - opentofu
           - distributions
           - versions

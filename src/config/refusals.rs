@@ -12,6 +12,7 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Code {
     AccessNoQuorum,
+    AccessOtherCluster,
     AccessCertificateExpired,
     ActionAlarmStays,
     ActionNoSuccessor,

@@ -12,6 +12,7 @@ struct Command {
     skips_refresh: bool,
     plans_once: bool,
     replaces_k3s_server: bool,
+    replaces_cluster: bool,
 }
 
 /// `None` if the system does not tell.
@@ -41,13 +42,14 @@ impl Command {
                 (name == wanted).then_some(matches!(value, "1" | "t" | "T" | "true" | "True" | "TRUE"))
             })
         };
+        let replaces = |block: &str| switch("replace").is_some() && all.iter().any(|word| word.contains(block));
         let destroys = name == Some("destroy") || switch("destroy") == Some(true);
         Self {
             destroys,
             skips_refresh: switch("refresh") == Some(false),
             plans_once: matches!(name, Some("plan" | "apply")) && !destroys,
-            replaces_k3s_server: switch("replace").is_some()
-                && all.iter().any(|word| word.contains("etcd_k3s_server.")),
+            replaces_k3s_server: replaces("etcd_k3s_server."),
+            replaces_cluster: replaces("etcd_cluster."),
         }
     }
 }
@@ -65,6 +67,11 @@ pub fn is_told_to_destroy() -> bool {
 /// Whether the command has `-replace` for a k3s server. A block does not know its address, so it can't tell whether it is that one.
 pub(crate) fn replaces_k3s_server() -> bool {
     COMMAND.is_some_and(|command| command.replaces_k3s_server)
+}
+
+/// The same for an `etcd_cluster`.
+pub(crate) fn replaces_cluster() -> bool {
+    COMMAND.is_some_and(|command| command.replaces_cluster)
 }
 
 /// Whether Terraform plans each block once in a process. `terraform test` may keep one process for all its runs.

@@ -66,6 +66,7 @@ impl AccessError {
         match self {
             Self::Refused(refusal) => Some(refusal.into()),
             Self::NoQuorum(_) => Some(Code::AccessNoQuorum.into()),
+            Self::OtherCluster(_) => Some(Code::AccessOtherCluster.into()),
             Self::Expired => Some(Code::AccessCertificateExpired.into()),
             _ => None,
         }

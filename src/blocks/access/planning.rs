@@ -1,6 +1,7 @@
 //! The plans of keys, users, roles and access control.
 
 use super::objects::{Thing, note_object};
+use super::responses::lasting;
 use super::warnings::Warning;
 use crate::blocks::ownership::cluster_fate;
 use crate::config::model::private_state::{Note, PrivateState};
@@ -60,9 +61,8 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     if stays {
         diagnostics.append(before.refuse_twice(connections, &request.private, false));
         // With its private state the object has lost its identity, so its update takes the thing again.
-        private = private
-            .with(Note::Planned)
-            .with_if(request.private.is_empty(), Note::OtherObject);
+        let is_others = request.private.is_empty() || private.has(Note::OtherObject);
+        private = private.with(Note::Planned).with_if(is_others, Note::OtherObject);
     } else if goes {
         // A replacement, whose delete gets this, is no deposed object.
         diagnostics.append(refuse_moved(
@@ -152,7 +152,7 @@ pub async fn plan_destroy(
     {
         connections.session(token).plans.await_cluster_plan().await;
     }
-    let own = PrivateState::of(PrivateState::read(private).object);
+    let own = lasting(PrivateState::read(private));
     let own = cluster_fate::remember(connections, prior.get(AUTH.cluster()), own);
     note_object(own.object.as_ref(), Event::Goes);
     let thing = Thing::of(kind, prior);

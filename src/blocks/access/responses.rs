@@ -4,7 +4,7 @@ use super::warnings::Warning;
 use super::{AccessError, QUESTION, by_hand};
 use crate::blocks::ownership::cluster_fate;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::private_state::PrivateState;
+use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::schema::access::{AUTH, name_of};
 use crate::config::warnings;
 use crate::core::membership::leaving::ClusterPlan;
@@ -98,36 +98,70 @@ pub(super) fn changed(
 const REPAIR: &str = " etcd itself stores keys, users and roles, so the cluster needs a quorum. Bring the members back, and run the command again.";
 const ORDER: &str = " If this apply creates the members, check that the block has `depends_on = [etcd_member.<name>]`.";
 
-/// Builds the response to a delete. If the cluster does not answer, the resource is forgotten only if the cluster goes too, or may go.
-pub fn deleted((kind, what): (&str, &str), request: ApplyRequest, outcome: Result<(), AccessError>) -> ApplyResponse {
+/// Builds the response to a delete. One that did not happen fails, unless the cluster goes too.
+pub async fn deleted(
+    connections: &Connections,
+    thing: (&str, &str),
+    request: ApplyRequest,
+    outcome: Result<(), AccessError>,
+) -> ApplyResponse {
     let private = PrivateState::read(&request.private);
-    let said = outcome.err().map(|error| {
-        let (prior, why) = (&request.prior, sentence(&error));
-        let cluster = prior.known(AUTH.cluster().name()).unwrap_or_default();
-        if let AccessError::OtherCluster(servers) = &error {
+    let allowed = private.has(Note::AllowsUnreachable) || connections.allows_unreachable();
+    let mut said = Diagnostics::new();
+    if let Err(error) = outcome {
+        let cluster = request.prior.get(AUTH.cluster());
+        let unreached = blind::refuse_delete(connections, cluster, allowed).await;
+        let fate = (cluster_fate::of(cluster, &private), allowed);
+        said.push(
+            unreached
+                .unwrap_or_else(|| not_deleted(thing, &request.prior, fate, &error))
+                .at(AUTH.cluster()),
+        );
+    }
+    ApplyResponse::deleted(request.prior, lasting(private).write(), said)
+}
+
+/// The part of a private state that outlasts a failed delete.
+pub(super) fn lasting(private: PrivateState) -> PrivateState {
+    let notes = [Note::ExactValue, Note::Base64]
+        .into_iter()
+        .filter(|note| private.has(*note));
+    notes.fold(PrivateState::of(private.object.clone()), PrivateState::with)
+}
+
+fn not_deleted(
+    (kind, what): (&str, &str),
+    prior: &Value,
+    (plan, allows_unreachable): (ClusterPlan, bool),
+    error: &AccessError,
+) -> Diagnostic {
+    let (cluster, why) = (prior.known(AUTH.cluster().name()).unwrap_or_default(), sentence(error));
+    let command = by_hand::remove(cluster, kind, name_of(prior).as_str().unwrap_or_default());
+    let mut failed = failure(&format!("{what} could not be removed"), error);
+    let repair = match (error, plan) {
+        (AccessError::OtherCluster(servers), ClusterPlan::Goes) => {
             return warnings::Warning::NotDeletedFromOtherCluster { what, servers }.into();
         }
-        let mut failed = failure(&format!("{what} could not be removed"), &error);
-        if !is_outage(&error) {
-            return failed.at(AUTH.cluster());
+        (AccessError::OtherCluster(_), _) => {
+            "Its state has the cluster's token from before a recovery or a restore. Put the block back with the current `cluster`, and apply. Then \
+             remove the block, and apply again."
         }
-        let command = by_hand::remove(cluster, kind, name_of(prior).as_str().unwrap_or_default());
-        let said = match cluster_fate::of(prior.get(AUTH.cluster()), &private) {
-            ClusterPlan::Goes => Warning::Left { what, why }.into(),
-            ClusterPlan::Unknown => Warning::MayRemain { what, why, command }.into(),
-            ClusterPlan::Stays => {
-                failed.detail += &format!(
-                    " This run does not destroy the cluster {cluster}, so the resource stays in the state. Bring a majority of the members back, and \
-                     run the command again.\n\nTo stop managing the resource instead, run `terraform state rm` with its address. It then remains in \
-                     etcd until you run this on a server of the cluster:\n\n  {command}"
-                );
-                failed
-            }
-        };
-        said.at(AUTH.cluster())
-    });
-    let private = PrivateState::of(private.object).write();
-    ApplyResponse::deleted(request.prior, private, said.into_iter().collect())
+        _ if !is_outage(error) => return failed,
+        (_, ClusterPlan::Goes) => return Warning::Left { what, why }.into(),
+        _ => "Bring a majority of the members back, and run the command again.",
+    };
+    let if_destroyed = match plan {
+        ClusterPlan::Unknown if allows_unreachable => return Warning::MayRemain { what, why, command }.into(),
+        ClusterPlan::Unknown => {
+            "\n\nThe provider can't tell whether this run destroys the cluster too. If it does, plan and apply again with ETCD_ALLOW_UNREACHABLE=true."
+        }
+        ClusterPlan::Goes | ClusterPlan::Stays => "",
+    };
+    failed.detail += &format!(
+        " The resource stays in the state. {repair}{if_destroyed}\n\nTo stop managing the resource instead, run `terraform state rm` with its address. \
+         It then remains in etcd until you run this on a server of the cluster:\n\n  {command}"
+    );
+    failed
 }
 
 /// Whether the cluster could not be asked, or lost its quorum meanwhile.

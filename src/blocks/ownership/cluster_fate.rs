@@ -37,7 +37,9 @@ pub fn remember(connections: &Connections, cluster: &Value, mut private: Private
     private.run = this_run();
     let token = cluster.known(CLUSTER.token());
     let stays = token.is_some_and(|token| connections.session(token).plans.cluster_stays());
-    private.with_if(stays, Note::ClusterStays)
+    private
+        .with_if(stays, Note::ClusterStays)
+        .with_if(connections.allows_unreachable(), Note::AllowsUnreachable)
 }
 
 /// The fate of the cluster in the plan that made this private state.

@@ -26,7 +26,9 @@ impl Members {
     /// The private state and the refusals of a plan that creates or keeps a member.
     pub fn comes_or_stays(&self, connections: &Connections, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         if prior.is_null() {
-            return (PrivateState::of_create(&private).write(), Diagnostics::new());
+            let private =
+                PrivateState::of_create(&private).with_if(connections.allows_unreachable(), Note::AllowsUnreachable);
+            return (private.write(), Diagnostics::new());
         }
         let twice = self.refuse_twice(connections, prior, &private, false);
         // Only what is to stay is planned so: a deposed object never is.
@@ -51,7 +53,8 @@ impl Members {
             }
             None => ClusterPlan::Goes,
         };
-        (PrivateState::read(private).with_cluster(plan), twice)
+        let private = PrivateState::read(private).with_if(connections.allows_unreachable(), Note::AllowsUnreachable);
+        (private.with_cluster(plan), twice)
     }
 
     fn token<'a>(&self, prior: &'a Value) -> Option<&'a str> {

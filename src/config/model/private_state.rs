@@ -45,10 +45,14 @@ pub enum Note {
     Base64,
     /// The k3s server that is to be created has `keep_data`. The delete of the one that it replaces has only its own state.
     KeepsData,
+    /// The plan of the object's delete had `allow_unreachable`. The job that applies it may have another environment.
+    AllowsUnreachable,
+    /// The last refresh found that the certificate is to be renewed.
+    Due,
 }
 
 impl Note {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 16] = [
         Self::Unverified,
         Self::Created,
         Self::ClusterStays,
@@ -63,6 +67,8 @@ impl Note {
         Self::ExactValue,
         Self::Base64,
         Self::KeepsData,
+        Self::AllowsUnreachable,
+        Self::Due,
     ];
 
     /// Its code, in both forms. Never changed: it is in the states of users.
@@ -82,6 +88,8 @@ impl Note {
             Self::ExactValue => "exact-value",
             Self::Base64 => "base64",
             Self::KeepsData => "keeps-data",
+            Self::AllowsUnreachable => "allows-unreachable",
+            Self::Due => "due",
         }
     }
 
@@ -178,9 +186,9 @@ impl PrivateState {
         self
     }
 
-    /// The same with this note if `add` is true.
-    pub fn with_if(self, add: bool, note: Note) -> Self {
-        if add { self.with(note) } else { self }
+    /// The same with this note exactly if it `holds`. A failed delete keeps its private state, so an earlier plan's note may be there.
+    pub fn with_if(self, holds: bool, note: Note) -> Self {
+        if holds { self.with(note) } else { self.without(note) }
     }
 
     pub fn without(mut self, note: Note) -> Self {
@@ -211,6 +219,9 @@ pub struct ClusterPrivateState {
     version: u32,
     /// The servers that could not be reached when their view of the others changed.
     pub unwritten: BTreeSet<String>,
+    /// As [`Note::AllowsUnreachable`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allows_unreachable: bool,
 }
 
 impl ClusterPrivateState {
@@ -218,7 +229,18 @@ impl ClusterPrivateState {
         Self {
             version: VERSION,
             unwritten,
+            allows_unreachable: false,
         }
+    }
+
+    /// The bytes that a plan passes on. A delete gets them from its own plan, or from that of the create that replaces it.
+    pub fn planned(private: &[u8], allows_unreachable: bool) -> Vec<u8> {
+        let unwritten = Self::read(private).unwritten;
+        Self {
+            allows_unreachable,
+            ..Self::of(unwritten)
+        }
+        .write()
     }
 
     /// Reads both forms. The words of the earlier one are the names of the servers.
@@ -231,7 +253,7 @@ impl ClusterPrivateState {
 
     /// The bytes for Terraform: none if there is nothing to keep.
     pub fn write(&self) -> Vec<u8> {
-        if self.unwritten.is_empty() {
+        if self.unwritten.is_empty() && !self.allows_unreachable {
             return Vec::new();
         }
         serde_json::to_vec(self).unwrap_or_default()

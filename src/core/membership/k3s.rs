@@ -100,7 +100,8 @@ impl fmt::Display for K3sRefusal {
             Self::Unreached(why) => write!(f, "could not be reached, and may hold the cluster's data: {why}"),
             Self::OtherCluster { name, id } => write!(
                 f,
-                "belongs to the k3s cluster {name} with the ID {id}. If that is a different cluster, use a different server"
+                "belongs to the k3s cluster {name} with the ID {id}. First check that Terraform uses the right backend and workspace. If that is \
+                 a different cluster, use a different server"
             ),
             Self::Data => f.write_str(
                 "holds etcd data in /var/lib/rancher/k3s/server/db, and nothing on the server says which cluster the data belongs to. If the data is on \

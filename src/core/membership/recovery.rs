@@ -77,8 +77,8 @@ impl fmt::Display for RecoveryRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RecoveryRefusal::Answers => f.write_str(
-                "is named in `lost`, but the server responds. If only its data is gone, remove the server from `lost` and keep it in `servers`: its \
-                 member then joins again",
+                "is named in `lost`, but the server responds. If the lost servers are back, remove `recovery` and put them back into `servers`. \
+                 If only this server's data is gone, remove it from `lost` and keep it in `servers`: its member then joins again",
             ),
             RecoveryRefusal::Unreached(why) => write!(
                 f,

@@ -1,4 +1,4 @@
-//! A refresh that reached no server of a cluster knows nothing of it, and says so.
+//! A refresh or a delete that reached no server of a cluster knows nothing of it, and says so.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -130,4 +130,23 @@ pub async fn refuse_alone(
     });
     let errors: BTreeMap<&str, String> = join_all(all).await.into_iter().flatten().collect();
     refuse(connections, cluster, servers, &errors)
+}
+
+/// The same before a delete in this cluster, of etcd or k3s. Its plan may be hours old, and from a job with other credentials.
+pub async fn refuse_delete(
+    connections: &Connections,
+    cluster: &Value,
+    plan_allows_unreachable: bool,
+) -> Option<Diagnostic> {
+    if plan_allows_unreachable || connections.allows_unreachable() {
+        return None;
+    }
+    let servers = from_value(cluster.get(CLUSTER.servers())).ok()?;
+    refuse_alone(
+        connections,
+        cluster.known(CLUSTER.name())?,
+        &servers,
+        Duration::from_secs(15),
+    )
+    .await
 }

@@ -64,7 +64,8 @@ fn a_lost_cluster_with_a_token_of_its_own_is_restored_or_destroyed() -> Result<(
     let refusal = terraform.coded("apply", &[REPLACE])?;
     refusal.refused("cluster-token-reused", &["`token`"])?;
     terraform.write("main.tf", &restored.cluster("token", quoted("second")).render())?;
-    terraform.coded("apply", &[REPLACE])?.ok()?;
+    let applied = terraform.coded("apply", &[REPLACE])?.ok()?;
+    ensure!(!applied.warnings.contains("restore-ignored"), "{applied}");
     ensure!(ctl(&lab, "a1", "get kept --print-value-only")?.trim() == "yes");
     ensure!(one_cluster(&lab, hosts)? != cluster, "the new cluster has the old ID");
 

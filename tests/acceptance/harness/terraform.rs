@@ -144,10 +144,8 @@ impl<'a> Terraform<'a> {
 
     /// Runs Terraform to its end. The judge looks after an apply or destroy that succeeds.
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<Output> {
-        match judge::is_judged(arguments) {
-            true => self
-                .logged(self.terraform(arguments), arguments)
-                .map(|coded| coded.output),
+        match judge::is_judged(arguments) || is_split(arguments) {
+            true => self.judged(arguments).map(|coded| coded.output),
             false => self.start(arguments)?.wait(),
         }
     }
@@ -157,7 +155,43 @@ impl<'a> Terraform<'a> {
         let mut all = vec![command, "-input=false", "-no-color"];
         all.extend((command != "plan").then_some("-auto-approve"));
         all.extend(arguments);
-        self.logged(self.terraform(&all), &all)
+        self.judged(&all)
+    }
+
+    /// Applies a saved plan as another job would: without the temporary files of the plan.
+    pub(crate) fn apply_elsewhere(&self, plan: &str) -> Result<Coded> {
+        let arguments = ["apply", "-input=false", "-no-color", plan];
+        self.elsewhere(&arguments, &arguments)
+    }
+
+    fn elsewhere(&self, arguments: &[&str], judged_as: &[&str]) -> Result<Coded> {
+        let (mut command, fresh) = (self.terraform(arguments), tempfile::tempdir()?);
+        command.env("TMPDIR", fresh.path()).env("XDG_RUNTIME_DIR", fresh.path());
+        self.logged(command, judged_as)
+    }
+
+    /// With `ACCEPTANCE_SAVED_PLANS`, an apply or a destroy is a saved plan and its apply. The result has the output and the codes of both.
+    fn judged(&self, arguments: &[&str]) -> Result<Coded> {
+        if !is_split(arguments) {
+            return self.logged(self.terraform(arguments), arguments);
+        }
+        let file = self.folder.path().join("saved-plan").display().to_string();
+        let options = || arguments[1..].iter().copied().filter(|one| *one != "-auto-approve");
+        let mut plan = vec!["plan", "-out", &file];
+        plan.extend(options().chain((arguments[0] == "destroy").then_some("-destroy")));
+        let planned = self.logged(self.terraform(&plan), &plan)?;
+        if !planned.output.success() {
+            return Ok(planned);
+        }
+        let of_both = ["-input", "-no-color", "-json", "-parallelism", "-lock", "-var"];
+        let mut apply = vec!["apply"];
+        apply.extend(options().filter(|one| of_both.iter().any(|option| one.starts_with(option))));
+        apply.push(&file);
+        let before = judge::clusters(&self.work());
+        let mut applied = self.elsewhere(&apply, &[])?;
+        applied.output.stdout.insert_str(0, &planned.output.stdout);
+        applied.warnings.extend(planned.warnings);
+        self.have_judged(applied, arguments, &before)
     }
 
     /// Runs a command with the provider's log, which has the codes. `arguments` are those of Terraform in it.
@@ -176,11 +210,14 @@ impl<'a> Terraform<'a> {
         let lines = fs::read(log).unwrap_or_default();
         let lines = String::from_utf8_lossy(lines.get(usize::try_from(logged)?..).unwrap_or_default());
         let lines = lines.into_owned() + &output.stderr;
-        let coded = Coded::new(output, &lines);
+        self.have_judged(Coded::new(output, &lines), arguments, &before)
+    }
+
+    fn have_judged(&self, coded: Coded, arguments: &[&str], before: &[judge::Cluster]) -> Result<Coded> {
         if coded.output.success() && judge::is_judged(arguments) {
             let run = judge::Run {
                 arguments,
-                before: &before,
+                before,
                 warnings: &coded.warnings,
             };
             self.judge.after(self.lab, &self.work(), &run)?;
@@ -357,6 +394,12 @@ impl<'a> Terraform<'a> {
             .stderr(Stdio::piped());
         command
     }
+}
+
+/// Whether this command is run as a saved plan and its apply. One that names a saved plan is that already.
+fn is_split(arguments: &[&str]) -> bool {
+    std::env::var_os("ACCEPTANCE_SAVED_PLANS").is_some()
+        && matches!(arguments, ["apply" | "destroy", options @ ..] if options.iter().all(|one| one.starts_with('-')))
 }
 
 /// A script in `folder` that starts the provider. Each Terraform command hashes the plugin, which would take half of its time.

@@ -88,3 +88,14 @@ fn a_lost_cluster_is_replaced_at_other_addresses_and_again_for_its_token() -> Re
     }
     on(&lab, "a2", "grep of-the-snapshot /var/lib/rancher/k3s/server/token").map(drop)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_destroy_that_reaches_no_k3s_server_keeps_the_state() -> Result<()> {
+    let lab = lab("k3s-job", &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let text = K3s::new(&lab, &["a1"])?.render();
+    terraform.converge(&text)?;
+    crate::usage::pipelines::destroy_without_a_key_fails(&terraform, &text)?;
+    terraform.destroy().map(drop)
+}

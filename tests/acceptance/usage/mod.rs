@@ -9,6 +9,7 @@ pub(crate) mod kubernetes;
 mod mocks;
 mod modules;
 pub(crate) mod patroni;
+pub(crate) mod pipelines;
 mod production;
 mod teams;
 mod test_runs;

@@ -160,6 +160,6 @@ impl Resource for AuthResource {
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.switch_off(&request.prior, &request.private).await;
-        deleted((KIND, "Access control"), request, outcome)
+        deleted(&self.connections, (KIND, "Access control"), request, outcome).await
     }
 }

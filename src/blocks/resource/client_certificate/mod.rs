@@ -9,6 +9,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::ambient::clock;
 use crate::blocks::client_certificate::{issue, model};
+use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::reference::remember_cluster;
 use crate::config::schema::certificate::{CERTIFICATE, resource_attributes};
 use crate::etcd::certificates::parse;
@@ -40,10 +41,10 @@ impl ClientCertificateResource {
     }
 
     fn issue(&self, request: ApplyRequest) -> ApplyResponse {
-        if !request.planned.get(CERTIFICATE.certificate_pem()).is_unknown() {
-            // Only how long before its end it is renewed is another.
+        let is_open = request.planned.get(CERTIFICATE.certificate_pem()).is_unknown();
+        if !is_open || !is_due(&request.prior, &request.planned, clock::now()) {
             return ApplyResponse {
-                state: request.planned,
+                state: with_same_certificate(&request.prior, request.planned),
                 private: Vec::new(),
                 diagnostics: Diagnostics::new(),
             };
@@ -63,17 +64,35 @@ impl ClientCertificateResource {
     }
 }
 
+fn with_same_certificate(prior: &Value, mut planned: Value) -> Value {
+    for name in ISSUED {
+        planned.set(name, prior.get(name).clone());
+    }
+    // During a rotation, the authorities that clients must trust change with the cluster.
+    let trusted = planned
+        .get(CERTIFICATE.cluster().certificate_authorities().client().trusted())
+        .clone();
+    if !trusted.is_null() {
+        planned.set(CERTIFICATE.ca_pem(), trusted);
+    }
+    planned
+}
+
+fn authority(block: &Value) -> &Value {
+    block.get(CERTIFICATE.cluster().certificate_authorities().client().certificate())
+}
+
+/// Whether the configuration asks for another certificate than the state has.
+fn is_another(prior: &Value, planned: &Value) -> bool {
+    let arguments = [CERTIFICATE.common_name(), CERTIFICATE.lifetime()];
+    prior.is_null()
+        || arguments.iter().any(|name| prior.get(name) != planned.get(name))
+        || authority(prior) != authority(planned)
+}
+
 /// Whether the one of the state is to be followed by another.
 fn is_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool {
-    let authority = |value: &Value| {
-        value
-            .get(CERTIFICATE.cluster().certificate_authorities().client().certificate())
-            .clone()
-    };
-    let another = [CERTIFICATE.common_name(), CERTIFICATE.lifetime()]
-        .iter()
-        .any(|name| prior.get(name) != planned.get(name));
-    if prior.is_null() || another || authority(prior) != authority(planned) {
+    if is_another(prior, planned) {
         return true;
     }
     let end = prior
@@ -108,33 +127,25 @@ impl Resource for ClientCertificateResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        // There is nothing outside of the state that could be looked at.
+        // The plan reads no clock: Terraform repeats it at the apply, perhaps hours later, and wants the same result.
+        let due = is_due(&request.state, &request.state, clock::now());
         ReadResponse {
             state: request.state,
-            private: request.private,
+            private: PrivateState::default().with_if(due, Note::Due).write(),
             diagnostics: Diagnostics::new(),
         }
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let mut planned = request.planned;
-        let due = is_due(&request.prior, &planned, clock::now());
-        for name in ISSUED {
-            let value = if due {
-                Value::Unknown
-            } else {
-                request.prior.get(name).clone()
-            };
-            planned.set(name, value);
-        }
-        if !due {
-            // During a rotation, the authorities that clients must trust change with the cluster.
-            let trusted = planned
-                .get(CERTIFICATE.cluster().certificate_authorities().client().trusted())
-                .clone();
-            if trusted.is_unknown() || trusted.as_str().is_some() {
-                planned.set(CERTIFICATE.ca_pem(), trusted);
+        let (prior, mut planned) = (&request.prior, request.planned);
+        let renews_earlier = planned.get(CERTIFICATE.renew_before()).is_unknown()
+            || model::renew_before(&planned).ok() > model::renew_before(prior).ok();
+        if is_another(prior, &planned) || renews_earlier || PrivateState::read(&request.private).has(Note::Due) {
+            for name in ISSUED {
+                planned.set(name, Value::Unknown);
             }
+        } else {
+            planned = with_same_certificate(prior, planned);
         }
         PlanResponse {
             planned,

@@ -98,10 +98,11 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
     if restarts_all {
         diagnostics.push(Warning::AllRestarted.into());
     }
-    if let Some(step) = rotation.as_str() {
-        let issuing = step == ISSUING;
-        diagnostics.push(Warning::AuthoritiesReplaced { issuing }.into());
-    }
+    let step = match rotation.as_str() {
+        Some(step) => Some(if step == ISSUING { 2 } else { 1 }),
+        None => (prior.known(CLUSTER.rotation()) == Some(ISSUED)).then_some(3),
+    };
+    diagnostics.extend(step.map(|step| Warning::AuthoritiesReplaced { step }.into()));
     planned.set(CLUSTER.certificate_authorities(), Value::of_fields(authorities));
     planned.set(CLUSTER.rotation(), rotation);
 }
@@ -343,6 +344,9 @@ mod tests {
         );
 
         second.set("rotation", ISSUED);
+        let mut said = Diagnostics::new();
+        refine(&second, &mut second.clone(), &mut said);
+        assert!(said.iter().any(|one| one.detail.starts_with("Step 3 of 3")), "{said:?}");
         let third = plan(&second, "2");
         assert!(third.get("rotation").is_null());
         assert_eq!(third.at(&peer).get("trusted").as_str(), Some(next.as_str()));

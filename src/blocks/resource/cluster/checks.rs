@@ -11,6 +11,7 @@ use crate::blocks::ownership::older_state::note_servers;
 use crate::blocks::ownership::{cluster_fate, refounding, replacing};
 use crate::blocks::snapshot::planned::note_restore;
 use crate::config::model::authority_checks;
+use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
 use crate::core::membership::intent::Intent::{self, Adopt, Bootstrap, Change, Destroy, NotYetKnown, Recover, Restore};
 use crate::core::membership::intent::{Asked, Existence};
@@ -67,7 +68,10 @@ impl ClusterResource {
         PlanResponse {
             requires_replace,
             planned,
-            private: request.private,
+            private: ClusterPrivateState::planned(
+                &request.private,
+                prior.is_null() && self.connections.allows_unreachable(),
+            ),
             diagnostics,
         }
     }

@@ -302,6 +302,7 @@ impl Resource for ClusterResource {
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         cluster_fate::note_destroy(prior);
+        let private = ClusterPrivateState::planned(&private, self.connections.allows_unreachable());
         (private, refounding::goes(&self.connections, refounding::ETCD, prior))
     }
 
@@ -346,6 +347,10 @@ impl Resource for ClusterResource {
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let within = timeouts::get(&request.prior, CLUSTER.timeouts().delete(), READ);
+        let allowed = ClusterPrivateState::read(&request.private).allows_unreachable;
+        if let Some(refusal) = blind::refuse_delete(&self.connections, &request.prior, allowed).await {
+            return ApplyResponse::refused(request.prior, request.private, refusal.into());
+        }
         refounding::done(refounding::ETCD, &request.prior);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.prior, &Path::root(), &mut diagnostics);

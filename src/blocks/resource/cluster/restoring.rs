@@ -12,6 +12,7 @@ use crate::core::membership::intent::Intent;
 use crate::core::reconcile::establish::Obstacle;
 use crate::core::reconcile::session::Restore;
 use crate::etcd::snapshot::Facts;
+use crate::fleet::command;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -38,7 +39,7 @@ pub(super) async fn refine(
 ) -> (Option<Restore>, bool) {
     match prior.is_null() {
         true => (of_new(&connections.stores(), intent, planned, diagnostics).await, false),
-        false => of_existing(connections, prior, planned, diagnostics),
+        false => of_existing(connections, intent, prior, planned, diagnostics),
     }
 }
 
@@ -73,6 +74,7 @@ async fn of_new(
 
 fn of_existing(
     connections: &Connections,
+    intent: Intent,
     prior: &Value,
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
@@ -82,8 +84,12 @@ fn of_existing(
     }
     let (before, after) = (prior.get(CLUSTER.restore()), planned.get(CLUSTER.restore()));
     if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
-        if before != after && !after.is_null() {
-            diagnostics.push(Warning::NothingRestored.into());
+        // Terraform plans a replacement as a change first. Only a cluster whose data is lost may be replaced.
+        let is_lost = intent == Intent::NotYetKnown;
+        let is_replaced =
+            is_lost && (command::replaces_cluster() || prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()));
+        if before != after && !after.is_null() && !is_replaced {
+            diagnostics.push(Warning::NothingRestored { is_lost }.into());
         }
         return (None, false);
     }

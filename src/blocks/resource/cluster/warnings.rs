@@ -18,7 +18,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "all-members-restart")]
     AllRestarted,
     AuthoritiesReplaced {
-        issuing: bool,
+        step: u8,
     },
     /// `new` is `None` while the names of the networks are unknown.
     TimingMayChange {
@@ -30,7 +30,9 @@ pub(crate) enum Warning<'a> {
         advised: u32,
     },
     #[strum(serialize = "restore-ignored")]
-    NothingRestored,
+    NothingRestored {
+        is_lost: bool,
+    },
     #[strum(serialize = "preflight-warnings")]
     Preflight {
         cluster: &'a str,
@@ -122,8 +124,11 @@ impl From<Warning<'_>> for Diagnostic {
                     Apply when your clients can tolerate that pause.";
                 Diagnostic::warning(code, "All members are restarted at once", detail)
             }
-            Warning::AuthoritiesReplaced { issuing } => {
-                let detail = if issuing {
+            Warning::AuthoritiesReplaced { step } => {
+                let detail = if step == 3 {
+                    "Step 3 of 3: a rolling restart removes the old CAs. A client whose certificate is from the old client CA can't connect after this \
+                     step. Any apply takes this step, even an apply for a different change. Apply only when all clients have their new certificates."
+                } else if step == 2 {
                     "Step 2 of 3: the new CAs issue the members' certificates, without a restart. A client that trusts only the old CA can't connect \
                      after this step. Next, give your clients certificates from the new client CA. Then apply once more, to remove the old CAs."
                 } else {
@@ -156,7 +161,13 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The election timeout is short for this network", detail)
                     .at(CLUSTER.election_timeout())
             }
-            Warning::NothingRestored => {
+            Warning::NothingRestored { is_lost: true } => {
+                let detail = "`restore` takes effect only when a cluster is created. If this plan updates the etcd_cluster in place, it restores \
+                    nothing: plan again with `-replace=etcd_cluster.<name>`.";
+                Diagnostic::warning(code, "Only a replacement of the cluster restores the snapshot", detail)
+                    .at(CLUSTER.restore())
+            }
+            Warning::NothingRestored { is_lost: false } => {
                 let detail = "The cluster is already bootstrapped, and keeps its current data. `restore` takes effect only when a cluster is \
                     created. To replace the data with a snapshot, see \"Roll back to a snapshot\" in the guide \"Disaster recovery\".";
                 Diagnostic::warning(code, "Nothing is restored", detail).at(CLUSTER.restore())

@@ -384,12 +384,13 @@ impl Resource for K3sClusterResource {
         PlanResponse {
             planned,
             requires_replace,
-            private,
+            private: ClusterPrivateState::planned(&private, prior.is_null() && self.connections.allows_unreachable()),
             diagnostics,
         }
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        let private = ClusterPrivateState::planned(&private, self.connections.allows_unreachable());
         (private, refounding::goes(&self.connections, refounding::K3S, prior))
     }
 
@@ -416,6 +417,10 @@ impl Resource for K3sClusterResource {
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let within = timeouts::get(&request.prior, K3S_CLUSTER.timeouts().delete(), READ);
+        let allowed = ClusterPrivateState::read(&request.private).allows_unreachable;
+        if let Some(refusal) = blind::refuse_delete(&self.connections, &request.prior, allowed).await {
+            return ApplyResponse::refused(request.prior, request.private, refusal.into());
+        }
         refounding::done(refounding::K3S, &request.prior);
         let diagnostics = match to_model(&request.prior) {
             Ok(cluster) => match in_use(&self.connections, &cluster, within).await {

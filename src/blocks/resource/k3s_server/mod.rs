@@ -440,7 +440,13 @@ impl Resource for K3sServerResource {
         let within = timeouts::get(&request.prior, K3S_SERVER.timeouts().delete(), DELETE);
         let (plan, private) = PrivateState::read(&request.private).take_cluster();
         let mut diagnostics = Diagnostics::new();
-        if let Some(mut decoded) = decoded(&request.prior, &mut diagnostics) {
+        let (cluster, allowed) = (
+            request.prior.get(K3S_SERVER.cluster()),
+            private.has(Note::AllowsUnreachable),
+        );
+        if let Some(refusal) = blind::refuse_delete(&self.connections, cluster, allowed).await {
+            diagnostics.push(refusal);
+        } else if let Some(mut decoded) = decoded(&request.prior, &mut diagnostics) {
             if private.has(Note::KeepsData) {
                 decoded.server.on_destroy = None;
             }

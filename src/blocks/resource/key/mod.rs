@@ -173,6 +173,6 @@ impl Resource for KeyResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.take_away(&request.prior, &request.private).await;
         let what = format!("The key {}", key(&request.prior));
-        deleted((KIND, &what), request, outcome)
+        deleted(&self.connections, (KIND, &what), request, outcome).await
     }
 }

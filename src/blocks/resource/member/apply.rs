@@ -99,6 +99,10 @@ impl<'a> Change<'a> {
                 return Err(Box::new(ApplyResponse::refused(prior, private, diagnostics)));
             }
         };
+        if !planned.get(MEMBER.certificate_serials()).is_unknown() {
+            // A certificate that has become due since the plan waits for the next one, unless it has expired.
+            decoded.member.renew_before = Some("0s".to_owned());
+        }
         snapshots::add_secret(&mut decoded.member, &config);
         if let Some(binary) = &mut decoded.member.binary {
             download_password::add(&mut binary.url, config.get(MEMBER.binary()));

@@ -43,6 +43,7 @@ use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::timeouts;
 use crate::etcd::version::Version;
+use crate::fleet::servers::blind;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -231,7 +232,12 @@ impl Resource for MemberResource {
         let within = timeouts::get(&request.prior, MEMBER.timeouts().delete(), DELETE);
         let (plan, private) = PrivateState::read(&request.private).take_cluster();
         let replaced = private.has(Note::Created);
-        let diagnostics = match decoded(&request.prior) {
+        let (cluster, allowed) = (
+            request.prior.get(MEMBER.cluster()),
+            private.has(Note::AllowsUnreachable),
+        );
+        let unreached = blind::refuse_delete(&self.connections, cluster, allowed).await;
+        let diagnostics = match unreached.map_or_else(|| decoded(&request.prior), |refusal| Err(refusal.into())) {
             Ok(decoded) if drift::is_to_be_adopted(&request.prior) => {
                 let name = &decoded.member.server;
                 let service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();

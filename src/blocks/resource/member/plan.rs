@@ -2,23 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
-
 use super::model::{self, MemberModel};
 use super::refusals::{MemberBlockRefusal, of_version};
 use super::warnings::Warning;
 use super::{drift, etcd_3_4, metrics};
-use crate::ambient::clock;
 use crate::backend::etcd::member::model::default_data_dir;
 use crate::backend::etcd::member::wanted::{configurations, issued};
 use crate::config::model::service_state::ServiceState;
 use crate::config::model::{another_server, authority_checks, cluster, reference, server};
-use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER};
-use crate::config::schema::member::{BINARY, CERTIFICATES, MEMBER};
+use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
+use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::{ClusterName, ServerName, Topology};
-use crate::etcd::certificates::parse;
 use crate::etcd::config::restarting;
 use crate::etcd::layout::Layout;
 use crate::etcd::release::{Arch, carried_sum};
@@ -76,7 +71,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
             || elsewhere
             || drift::issues_certificates(prior)
             || other_certificates(prior, &planned)
-            || expires_soon(prior, &planned)
+            || renews_earlier(prior, &planned)
         {
             let certificates = if prior.get(MEMBER.certificate_expiry()).is_null() && !(adopts && secured) {
                 Value::Null
@@ -347,28 +342,9 @@ fn other_certificates(prior: &Value, planned: &Value) -> bool {
         }
 }
 
-/// Whether a certificate ends soon that a new one would outlive: none outlives its authority.
-fn expires_soon(state: &Value, planned: &Value) -> bool {
-    let Some(window) = model::renew_before(planned) else {
-        return true;
-    };
-    let lifetime = planned
-        .known(MEMBER.cluster().tls().certificate_lifetime())
-        .and_then(cluster::certificate_lifetime);
-    let soon = clock::now() + lifetime.map_or(window, |lifetime| window.min(lifetime / 2));
-    [
-        (CERTIFICATES.peer(), AUTHORITIES.peer()),
-        (CERTIFICATES.peer_client(), AUTHORITIES.peer()),
-        (CERTIFICATES.client(), AUTHORITIES.client()),
-    ]
-    .into_iter()
-    .any(|(kind, authority)| {
-        let end = state.get(MEMBER.certificate_expiry()).known(kind);
-        let end = end.and_then(|end| OffsetDateTime::parse(end, &Rfc3339).ok());
-        let authority = state.get(MEMBER.cluster().certificate_authorities()).get(authority);
-        let authority = authority.known(AUTHORITY.certificate()).and_then(|pem| parse(pem).ok());
-        end.is_some_and(|end| end < soon && authority.is_none_or(|authority| end < authority.not_after))
-    })
+/// Whether more certificates may be due than the refresh found. A plan reads no clock for that: Terraform repeats it at the apply, hours later.
+fn renews_earlier(prior: &Value, planned: &Value) -> bool {
+    model::renew_before(planned).is_none_or(|window| model::renew_before(prior).is_some_and(|before| before < window))
 }
 
 #[cfg(test)]

@@ -202,8 +202,9 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::LeavingNotLost { name } => {
                 let detail = format!(
-                    "Server {name} responds, but the cluster's `recovery` lists it as lost. If only its data is gone, remove the server from `lost` and \
-                     keep it in the configuration. If you want to give the server up, shut the machine down, and apply again. Nothing was changed."
+                    "Server {name} responds, but the cluster's `recovery` lists it as lost. Nothing was changed. If the lost servers are back, \
+                     remove `recovery`, put them back into the configuration, and apply. If only this server's data is gone, remove the server from \
+                     `lost` and keep it in the configuration. To give the server up, shut the machine down, and apply again."
                 );
                 Diagnostic::error(format!("Member {name} is not lost"), detail).at(MEMBER.server())
             }

@@ -176,6 +176,6 @@ impl Resource for RoleResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.take_away(&request.prior, &request.private).await;
         let what = format!("The role {}", name(&request.prior));
-        deleted((KIND, &what), request, outcome)
+        deleted(&self.connections, (KIND, &what), request, outcome).await
     }
 }

@@ -69,8 +69,9 @@ impl fmt::Display for FoundingRefusal {
             FoundingRefusal::Unmounted(point) => write!(f, "can't bootstrap the cluster: {}", unmounted::advice(point)),
             FoundingRefusal::OtherCluster(token) => write!(
                 f,
-                "belongs to a cluster of the same name with the token {token:?}. If that is the cluster that you are configuring, import it. If it is a \
-                 different cluster, choose a different name for the new cluster"
+                "belongs to a cluster of the same name with the token {token:?}. That cluster may be in production. First check that Terraform \
+                 uses the right backend and workspace. If it does, and no state has that cluster, import it. For a second cluster, choose a different \
+                 name"
             ),
             FoundingRefusal::PortTaken(port, process) => f.write_str(&port_taken(*port, process)),
             FoundingRefusal::HalfFounded { started, founders } => write!(

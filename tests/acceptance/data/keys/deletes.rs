@@ -105,7 +105,10 @@ fn no_other_delete_is_forgotten_in_silence() -> Result<()> {
     on_another_machine(&mut other);
     other
         .coded("apply", &["saved"])?
-        .warned("access-may-remain", &[REMOVE])?;
+        .refused("access-no-quorum", &["ETCD_ALLOW_UNREACHABLE=true"])?;
+    other.coded("plan", &["-destroy", "-out=saved"])?.ok()?;
+    other.set_environment("ETCD_ALLOW_UNREACHABLE", "true");
+    other.apply_elsewhere("saved")?.warned("access-may-remain", &[REMOVE])?;
     on(&lab, "a1", "systemctl start etcd-main")?;
     eventually("the user is still there", || {
         Ok(ctl(&lab, "a1", "user list")?.contains("app"))
