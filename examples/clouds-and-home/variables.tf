@@ -2,12 +2,14 @@ variable "hcloud_token" {
   description = "The token of a project at Hetzner Cloud."
   type        = string
   sensitive   = true
+  ephemeral   = true
 }
 
 variable "digitalocean_token" {
   description = "A token of DigitalOcean."
   type        = string
   sensitive   = true
+  ephemeral   = true
 }
 
 variable "admin_range" {

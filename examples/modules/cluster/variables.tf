@@ -65,7 +65,7 @@ variable "restore" {
 }
 
 variable "s3_secret_key" {
-  description = "The secret key of the bucket in `snapshots.s3`. The key is stored in neither the plan nor the state."
+  description = "The secret key of the bucket in `snapshots.s3`. The key is not stored in the state. Pass an ephemeral value, so that no saved plan has it either."
   type        = string
   sensitive   = true
   ephemeral   = true
