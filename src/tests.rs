@@ -53,7 +53,7 @@ const CODES: &[&[&str]] = &[
     config::refusals::Code::VARIANTS,
     config::refusals::SharedRefusal::VARIANTS,
     fleet::members::warnings::Finding::VARIANTS,
-    backend::etcd::member::errors::JoinCode::VARIANTS,
+    backend::etcd::member::errors::StepCode::VARIANTS,
     fleet::servers::clock::Code::VARIANTS,
     config::warnings::Warning::VARIANTS,
     core::topology::FailureDomainWarning::VARIANTS,

@@ -20,7 +20,7 @@ attributes! {
     pub struct Provider as PROVIDER {
         /// The SSH settings with which the provider connects to the servers.
         ssh: SshConfig [nested(provider_attributes())],
-        /// Whether a refresh continues if no server of a cluster can be reached, as after the loss of all machines, and whether a plan continues if a
+        /// Whether a refresh or a delete continues if no server of a cluster can be reached, as after the loss of all machines, and whether a plan continues if a
         /// server refuses the login. By default both fail, since the provider would know nothing about the cluster or that server. Environment:
         /// `ETCD_ALLOW_UNREACHABLE`. Default: false.
         allow_unreachable: bool,

@@ -81,6 +81,10 @@ pub(crate) enum SharedRefusal<'a> {
         name: &'a str,
         error: &'a str,
     },
+    QuorumUnreached {
+        cluster: &'a str,
+        servers: Vec<&'a str>,
+    },
     /// `errors` is by server.
     ClusterUnreached {
         cluster: &'a str,
@@ -190,6 +194,15 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                      this command."
                 );
                 Diagnostic::error(format!("No access to server {name}"), detail).at(SERVER.ssh())
+            }
+            SharedRefusal::QuorumUnreached { cluster, servers } => {
+                let detail = format!(
+                    "The cluster has a quorum, and these servers were not reached: {}. Their members would go on accepting writes after the destroy. \
+                     This member was not changed. Restore SSH access to those servers, and run the command again. To leave them running instead, set \
+                     ETCD_ALLOW_UNREACHABLE=true.",
+                    servers.join(", ")
+                );
+                Diagnostic::error(format!("The destroy would leave the cluster {cluster} running"), detail)
             }
             SharedRefusal::ClusterUnreached { cluster, errors } => {
                 let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();

@@ -181,7 +181,7 @@ attributes! {
         pub folder: Option<String> [default(FOLDER), check(|value| part(value, Part::Folder))],
         /// The S3 access key ID. Default: the instance profile of a server on Amazon EC2.
         pub access_key: Option<String> [check(|value| part(value, Part::AccessKey))],
-        /// The S3 secret access key. It is in neither plan nor state. On the servers only root can read it.
+        /// The S3 secret access key. It is not in the state, and an ephemeral value is not in the plan. On the servers only root can read it.
         secret_key_wo: String [sensitive, write_only],
         /// The version of `secret_key_wo`. Raise it when the key changes, since Terraform can't detect that change. Default: 1.
         secret_key_wo_version: i64 [default(1)],

@@ -16,10 +16,12 @@ use super::survey::{QUESTION, Survey, survey_as};
 use super::turn::take_lock;
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
+use crate::config::refusals::SharedRefusal;
 use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
 use crate::core::membership::member_list::MemberList;
+use crate::core::membership::quorum;
 use crate::core::reconcile::leave::{self, Backend, DesiredState, Obstacle};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember, UnusedServers};
@@ -28,6 +30,7 @@ use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::fleet::members::claim::InCluster;
 use crate::fleet::members::comparison;
+use crate::fleet::servers::blind;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::{Host, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -81,6 +84,7 @@ pub(crate) trait Steps: Sync {
 pub(crate) struct Delete {
     pub fate: Fate,
     pub plan: ClusterPlan,
+    pub plan_allows_unreachable: bool,
     pub object: Option<Incarnation>,
     pub within: Duration,
 }
@@ -117,6 +121,13 @@ impl Delete {
             reached: OnceLock::new(),
             etcd_client: Mutex::default(),
         };
+        let allowed = self.plan_allows_unreachable || backend.leaver.connections.allows_unreachable();
+        if (self.fate, self.plan) == (Fate::Gone, ClusterPlan::Goes)
+            && !allowed
+            && let Some(refusal) = backend.refuse_unreached_quorum().await
+        {
+            return refusal.into();
+        }
         let outcome = match backend.leaver.has_etcd {
             true => leave::leave(&backend, &session, &desired, &backend.limits).await,
             false => leave::leave_without_etcd(&backend, &session, &desired, &backend.limits).await,
@@ -284,6 +295,26 @@ impl<'a> Performer<'a> {
         let etcd_client = self.steps.etcd_client(self.host()).await.map(Arc::new);
         known().clone_from(&etcd_client);
         etcd_client
+    }
+
+    /// Dead servers don't block a destroy. But if the cluster has a quorum that needs them, they are not dead.
+    async fn refuse_unreached_quorum(&self) -> Option<Diagnostic> {
+        let leaver = &self.leaver;
+        let unreached = blind::unreached(leaver.connections, &leaver.cluster.servers, QUESTION).await;
+        let mut servers: Vec<&str> = unreached.into_keys().collect();
+        if servers.len() < 2 {
+            return None;
+        }
+        let etcd_client = self.etcd_client().await?;
+        let all: Vec<String> = leaver.cluster.servers.keys().cloned().collect();
+        let answers = etcd_client.ask_all(&all, QUESTION).await;
+        let (_, api, _) = answers.iter().find(|(.., status)| status.has_leader())?;
+        api.confirm_quorum(QUESTION).await.ok()?;
+        let mut voters = api.members(QUESTION).await.ok()?;
+        voters.retain(|one| !one.is_learner);
+        let (cluster, names) = (leaver.name, etcd_client.names_of(&voters));
+        servers.retain(|server| names.values().any(|name| name == server));
+        (servers.len() >= quorum(voters.len())).then(|| SharedRefusal::QuorumUnreached { cluster, servers }.into())
     }
 
     fn in_cluster(&self) -> InCluster<'_> {

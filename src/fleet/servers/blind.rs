@@ -124,12 +124,25 @@ pub async fn refuse_alone(
     servers: &BTreeMap<String, ServerModel>,
     within: Duration,
 ) -> Option<Diagnostic> {
+    refuse(
+        connections,
+        cluster,
+        servers,
+        &unreached(connections, servers, within).await,
+    )
+}
+
+/// The error for each of these servers that can't be logged in to.
+pub async fn unreached<'s>(
+    connections: &Connections,
+    servers: &'s BTreeMap<String, ServerModel>,
+    within: Duration,
+) -> BTreeMap<&'s str, String> {
     let all = servers.iter().map(|(name, server)| async move {
         let error = connections.connect(server, within, false).await.err()?;
         Some((name.as_str(), error.to_string()))
     });
-    let errors: BTreeMap<&str, String> = join_all(all).await.into_iter().flatten().collect();
-    refuse(connections, cluster, servers, &errors)
+    join_all(all).await.into_iter().flatten().collect()
 }
 
 /// The same before a delete in this cluster, of etcd or k3s. Its plan may be hours old, and from a job with other credentials.

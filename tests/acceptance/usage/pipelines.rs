@@ -7,7 +7,7 @@ use etcd_lab::{Builder, private_key_file};
 
 use crate::disasters::lost_quorum::recovery;
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::{ctl, eventually, on, one_cluster};
+use crate::harness::outside::{ctl, eventually, on, one_cluster, started};
 use crate::harness::scene::{Scene, VERSION};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
@@ -151,4 +151,32 @@ fn a_certificate_that_becomes_due_waits_for_the_next_plan() -> Result<()> {
     terraform.apply()?;
     ensure!(issued()? != first, "it was not renewed");
     Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn what_changed_since_the_plan_causes_no_restart_and_hides_no_quorum() -> Result<()> {
+    let lab = Builder::standard(&prefix("job-since")).only(&THREE).up()?;
+    let terraform = Scene::found(&lab, &THREE)?.terraform;
+    let text = Configuration::new(&lab, &THREE, VERSION)?
+        .member("on_destroy", "\"delete_data\"")
+        .render();
+    terraform.write("main.tf", &text)?;
+    terraform.coded("plan", &["-out=saved"])?.ok()?;
+    on(&lab, "b1", "echo 'snapshot-count: 20000' >>/etc/etcd/main/etcd.yaml")?;
+    let before = started(&lab, &THREE)?;
+    terraform
+        .apply_elsewhere("saved")?
+        .refused("member-changed-since-plan", &["terraform plan"])?;
+    ensure!(started(&lab, &THREE)? == before);
+    terraform.converge(&text)?;
+
+    terraform.coded("plan", &["-destroy", "-out=saved"])?.ok()?;
+    THREE[1..].iter().try_for_each(|host| lab.stop_sshd(host))?;
+    terraform
+        .apply_elsewhere("saved")?
+        .refused("quorum-unreached", &["b1, c1"])?;
+    one_cluster(&lab, &THREE)?;
+    THREE[1..].iter().try_for_each(|host| lab.start_sshd(host))?;
+    terraform.destroy().map(drop)
 }

@@ -46,6 +46,8 @@ pub(crate) struct BringUp<'a> {
     pub previous: Previous,
     /// Whether the state remembers it as one of a quorum of this cluster.
     pub had_quorum: bool,
+    /// Whether the plan has said that the member does not restart.
+    pub keeps_running: bool,
     /// Whether the last refresh saw that its data is another server's member's.
     pub suspect: bool,
     /// The checksum and origin of its program.

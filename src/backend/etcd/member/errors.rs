@@ -216,6 +216,11 @@ pub(crate) enum BringUpError {
     /// Some directed pairs are not connected.
     #[error("this member runs, but not all members reach each other:\n{}", .0.join("\n"))]
     Pairs(Vec<String>),
+    #[error(
+        "the member's configuration or unit on server {0} differs from what the plan saw. Correcting it needs a restart, which the plan did not show. The \
+         member was not changed. Run `terraform plan` with a refresh, and apply that plan"
+    )]
+    ChangedSincePlan(String),
     /// Terraform asked to stop. `runs`: the member's process has been started.
     #[error("stopped on request. The next apply continues from here")]
     Stopped { runs: bool },
@@ -223,8 +228,9 @@ pub(crate) enum BringUpError {
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
-pub(crate) enum JoinCode {
+pub(crate) enum StepCode {
     TransferUnfinished,
+    ChangedSincePlan,
 }
 
 impl BringUpError {
@@ -234,7 +240,8 @@ impl BringUpError {
             Self::Refused { refusal, .. } => return refusal.into(),
             Self::AsAnother { code, .. } | Self::Adoption { code: Some(code), .. } => return code,
             Self::Version { refusal, .. } => return refusal.as_ref().into(),
-            Self::StillJoining { .. } => return JoinCode::TransferUnfinished.into(),
+            Self::StillJoining { .. } => return StepCode::TransferUnfinished.into(),
+            Self::ChangedSincePlan(_) => return StepCode::ChangedSincePlan.into(),
             Self::Join { refusal, .. } => return refusal.into(),
             Self::OldForSnapshot { .. } => return "version-older-than-snapshot",
             Self::Clock(_) => return Code::ServerClockFarOff.into(),
@@ -271,6 +278,7 @@ impl BringUpError {
             | Self::Halted { .. }
             | Self::AsAnother { .. }
             | Self::Clock(_)
+            | Self::ChangedSincePlan(_)
             | Self::Version { .. }
             | Self::Scheduled { .. }
             | Self::LeaderTimer { .. }

@@ -13,7 +13,7 @@ use super::service_files::service_files;
 use super::wanted::{self, Certificates, certificates, configurations};
 use super::{leader_timer, revoked, scheduled, textfile};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
-use crate::core::membership::member::Start;
+use crate::core::membership::member::{Service, Start};
 use crate::core::topology::timing;
 use crate::etcd::command;
 use crate::etcd::config::{check, restarting};
@@ -162,6 +162,9 @@ impl BringUp<'_> {
             .is_some_and(|before| restarting::is_needed(before, &texts.standing));
         let unit = self.layout.unit_file().to_string();
         let other_unit = files.iter().any(|file| file.path == unit && !file.is_there(seen));
+        if self.keeps_running && seen.service == Service::Running && (other_configuration || other_unit) {
+            return Err(BringUpError::ChangedSincePlan(member.server.clone()));
+        }
         let restart_needed = runs_other
             || other_configuration
             || other_unit

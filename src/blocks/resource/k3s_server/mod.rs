@@ -478,6 +478,7 @@ impl Resource for K3sServerResource {
             let delete = Delete {
                 fate,
                 plan,
+                plan_allows_unreachable: private.has(Note::AllowsUnreachable),
                 object: private.object.clone(),
                 within,
             };

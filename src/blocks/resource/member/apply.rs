@@ -142,6 +142,7 @@ impl<'a> Change<'a> {
             existed: !prior.is_null(),
             previous: own_data::previous(prior, &decoded.member),
             had_quorum: self.had_quorum(),
+            keeps_running: super::restarts::is_ruled_out(prior, planned),
             suspect: drift::is_copied(prior),
             program: program::known(prior, planned),
             moved: moved::moved(&decoded.member, &decoded.topology, prior),

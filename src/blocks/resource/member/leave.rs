@@ -57,6 +57,7 @@ impl MemberResource {
         let delete = Delete {
             fate,
             plan,
+            plan_allows_unreachable: private.has(Note::AllowsUnreachable),
             object: private.object.clone(),
             within,
         };

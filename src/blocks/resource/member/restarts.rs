@@ -8,6 +8,12 @@ use crate::etcd::config::restarting;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
+const NO_RESTART: &str = "no restart";
+
+pub(super) fn is_ruled_out(prior: &Value, planned: &Value) -> bool {
+    !prior.is_null() && effect(prior, planned) == NO_RESTART
+}
+
 /// The number makes each change differ from the one before, so that Terraform shows it.
 pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) {
     let before = prior.get(MEMBER.last_change());
@@ -79,7 +85,7 @@ fn effect(prior: &Value, planned: &Value) -> String {
     match reasons.as_slice() {
         [] if differs(MEMBER.binary().any()) => "restarts if the program is another".to_owned(),
         [] if planned.get(MEMBER.member_id()).is_unknown() => "no restart, unless the machine is new".to_owned(),
-        [] => "no restart".to_owned(),
+        [] => NO_RESTART.to_owned(),
         reasons => format!("restarts: {}", reasons.join(", ")),
     }
 }
