@@ -31,11 +31,12 @@ use crate::blocks::resource::server::ServerResource;
 use crate::blocks::resource::snapshot::SnapshotResource;
 use crate::blocks::resource::user::UserResource;
 use crate::config::provider::PROVIDER;
+use crate::config::refusals::stops_destroy;
 use crate::config::ssh_settings::{ConfigError, SSH, SshConfig};
-use crate::fleet::run_notes;
 use crate::fleet::servers::connections::{AuthorityKeys, Connections};
+use crate::fleet::{command, run_notes};
 use crate::plugin::block::{Action, Context, DataSource, Deferral, Ephemeral, Function, List, Provider, Resource};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 
@@ -154,6 +155,16 @@ impl Provider for Etcd {
 
     fn refreshes(&self) {
         run_notes::note_refresh();
+    }
+
+    /// A destroy begins with a plan of the configuration, which is never applied. A refusal of that plan would only stop the destroy.
+    fn findings_of_plan(&self, findings: Diagnostics, deletes: bool) -> Diagnostics {
+        let concerns_destroy =
+            |one: &Diagnostic| one.code.is_some_and(stops_destroy) || (deletes && one.severity == Severity::Warning);
+        let kept = findings
+            .into_iter()
+            .filter(|one| !command::is_told_to_destroy() || concerns_destroy(one));
+        kept.collect()
     }
 
     fn resources(&self) -> &[Box<dyn Resource>] {

@@ -92,6 +92,16 @@ pub(crate) enum SharedRefusal<'a> {
     },
 }
 
+/// Whether a plan's refusal with this code holds for a destroy too.
+pub(crate) fn stops_destroy(code: &str) -> bool {
+    let refusals = [
+        SharedRefusal::ClusterDeletionProtected { block: "", name: "" },
+        SharedRefusal::ServerAccessDenied { name: "", error: "" },
+        SharedRefusal::NoTunnels { name: "" },
+    ];
+    refusals.iter().any(|one| <&str>::from(one) == code)
+}
+
 impl From<SharedRefusal<'_>> for Diagnostic {
     fn from(refusal: SharedRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
@@ -140,9 +150,9 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             SharedRefusal::ResourceAtTwoAddresses { block, name } => {
                 let detail = format!(
                     "The state has {name} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
-                     that would delete {name} itself. Nothing was changed. To drop only the old address, write this block. Terraform then forgets \
-                     that address, and changes no server:\n\n  removed {{\n    from = {block}.<old>\n    lifecycle {{\n      destroy = false\n    \
-                     }}\n  }}"
+                     that would delete {name} itself. Nothing was changed. Only the old address has everything, such as the keys of the CAs. Remove the \
+                     `import` block. If `terraform state list` shows the new address, run `terraform state rm` with it. Then write this block, and \
+                     apply:\n\n  moved {{\n    from = {block}.<old>\n    to   = {block}.<new>\n  }}"
                 );
                 Diagnostic::error(
                     format!("The plan would delete {name}, which is in the state twice"),
@@ -207,7 +217,10 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             SharedRefusal::ClusterUnreached { cluster, errors } => {
                 let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();
                 let detail = format!(
-                    "The provider can't check the state of the cluster. Nothing was changed. Check the user and the credentials in the provider's \
+                    "The provider can't check the state of the cluster. Nothing was changed.\n\nIf all servers have new addresses and the \
+                     configuration has them, run `terraform apply` once with ETCD_ALLOW_UNREACHABLE=true: a refresh knows only the addresses in the \
+                     state, and the apply then moves the members with their data. Do that before a destroy too.\n\nOtherwise check the user and the \
+                     credentials in the provider's \
                      `ssh`, and check that the machine that runs Terraform can reach the servers:\n\n{}\n\nIf all of these machines are permanently \
                      lost, set `allow_unreachable = true` in the provider's configuration, or ETCD_ALLOW_UNREACHABLE=true in the environment. Then \
                      run the command again.",

@@ -13,7 +13,7 @@ pub fn file(layout: &Layout) -> String {
 }
 
 /// Its text. `etcd` is the member's program, beside which the client is. Neither that nor the endpoint has a character that a shell reads, but for
-/// the brackets of an IPv6 address.
+/// the brackets of an IPv6 address. etcdctl exits if a flag is also set in the environment.
 #[must_use]
 pub fn text(layout: &Layout, etcd: &str, endpoint: &str) -> String {
     let (folder, pki) = (etcd.rsplit_once('/').map_or("", |(folder, _)| folder), layout.pki_dir());
@@ -22,7 +22,8 @@ pub fn text(layout: &Layout, etcd: &str, endpoint: &str) -> String {
         false => String::new(),
     };
     format!(
-        "#!/bin/sh\n# Managed by Terraform.\ncase \" $* \" in *' --endpoints'*) ;; *) set -- '--endpoints={endpoint}' \"$@\" ;; esac\n\
+        "#!/bin/sh\n# Managed by Terraform.\nunset ETCDCTL_API ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_ENDPOINTS ETCDCTL_KEY\n\
+         case \" $* \" in *' --endpoints'*) ;; *) set -- '--endpoints={endpoint}' \"$@\" ;; esac\n\
          exec {folder}/etcdctl{tls} \"$@\"\n"
     )
 }

@@ -17,7 +17,6 @@ use crate::config::warnings::Warning;
 use crate::core::membership::preflight::{Findings, Outcome};
 use crate::core::topology::links::{Links, Traffic, links, near_end, relays};
 use crate::core::topology::{Endpoint, ServerName, Topology};
-use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::scripts::WHOLE_KEY;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, StepError, on_each};
@@ -81,8 +80,7 @@ pub(crate) fn value(topology: &Topology) -> Value {
 
 /// Refuses a plan of a cluster that cuts Terraform off from a server.
 pub(crate) fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
-    let said = way_in::check_plan(connections, prior, planned);
-    said.into_iter().filter(|_| !is_told_to_destroy()).collect()
+    way_in::check_plan(connections, prior, planned)
 }
 
 /// The name in the folder and the units. No cluster's name has an underscore.

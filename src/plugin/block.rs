@@ -304,6 +304,11 @@ pub trait Provider: Send + Sync {
     /// This process refreshes resources. One that only plans how to destroy them does not.
     fn refreshes(&self) {}
 
+    /// The findings of a resource's plan that Terraform is to get. `deletes`: it is the plan of a delete.
+    fn findings_of_plan(&self, findings: Diagnostics, _deletes: bool) -> Diagnostics {
+        findings
+    }
+
     fn resources(&self) -> &[Box<dyn Resource>];
 
     fn data_sources(&self) -> &[Box<dyn DataSource>];

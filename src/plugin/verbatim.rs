@@ -1,6 +1,7 @@
 //! The user's data on its way to Terraform: values and names that the user stores, or that are made of them. It is never altered. A text that
 //! can't pass unchanged is withheld. [`super::text`] cleans all other text.
 
+use serde::de::IgnoredAny;
 use serde_json::Value as Json;
 
 use super::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
@@ -52,8 +53,13 @@ fn controls_terminal(text: &str) -> bool {
     if !text.trim_start().starts_with(['[', '{', '"']) || !text.contains('\\') {
         return false;
     }
-    let mut values = serde_json::Deserializer::from_str(text).into_iter::<Json>();
-    values.any(|json| match json {
+    // Skipping a value checks only its syntax.
+    let count = serde_json::Deserializer::from_str(text)
+        .into_iter::<IgnoredAny>()
+        .map_while(Result::ok)
+        .count();
+    let values = serde_json::Deserializer::from_str(text).into_iter::<Json>();
+    values.take(count).any(|json| match json {
         Ok(json) => has_control(&json),
         // Go reads more than this parser does, such as half a surrogate pair.
         Err(_) => ["\\u", "\\b", "\\f", "\\r"].iter().any(|escape| text.contains(escape)),
@@ -176,6 +182,7 @@ mod tests {
     #[test]
     fn harmless_text_passes() {
         for text in [
+            "[paths]\nroot=C:\\bin",
             r#"{"ca":"l1\nl2\r\n","path":"C:\\bin\\u001b"}"#,
             "one\r\ntwo\r\n",
             "no\u{a0}break",

@@ -54,7 +54,7 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     if stays || (prior.is_null() && !private.has(Note::Planned)) {
         diagnostics.extend(declare(connections, (kind, &now), &planned));
     }
-    if stays && name_of(&planned).is_unknown() && !command::is_told_to_destroy() {
+    if stays && name_of(&planned).is_unknown() {
         let thing = before.to_string();
         diagnostics.push(Warning::NameUnknown { thing }.into());
     }
@@ -131,7 +131,7 @@ fn refuse_moved(
     goes: bool,
     own: Option<&Incarnation>,
 ) -> Diagnostics {
-    if !thing.note_and_find_move(connections, goes, own) || command::is_told_to_destroy() {
+    if !thing.note_and_find_move(connections, goes, own) {
         return Diagnostics::new();
     }
     let thing = thing.to_string();

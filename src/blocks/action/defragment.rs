@@ -70,7 +70,10 @@ impl Backend for Members<'_> {
     async fn defragment(&self, seen: &Survey, id: u64) -> Result<u64, Diagnostic> {
         let (invocation, etcd_client, progress) = (self.invocation, &self.etcd_client, self.progress);
         let name = name_of(seen, id);
-        let failed = |why: String| invocation.trouble("was not defragmented", format!("The member on {name}: {why}."));
+        let failed = |why: String| match invocation.remaining().is_zero() {
+            true => invocation.timed_out(&format!("The member on {name} was being defragmented: {why}")),
+            false => invocation.trouble("was not defragmented", format!("The member on {name}: {why}.")),
+        };
         let api = etcd_client
             .to(&name, QUESTION)
             .await

@@ -114,11 +114,7 @@ impl<'a> Invocation<'a> {
                  of the members back, and invoke the action again.",
             ),
             Obstacle::Late(error) => self.busy(&error),
-            Obstacle::Timeout => self.trouble(
-                "has an unfinished action",
-                "The action's `timeout` ended while it asked the members. Completed steps are not undone. If `terraform plan` reports a member that \
-                 is down, repair that member. Otherwise raise `timeout`. Then invoke the action again.",
-            ),
+            Obstacle::Timeout => self.timed_out("The action was asking the members"),
             Obstacle::Stopped => self.stopped(),
             Obstacle::Refused { server, refusal, down } => {
                 let mut detail = format!("The member on {server} was not restarted: {refusal}.");
@@ -138,7 +134,8 @@ impl<'a> Invocation<'a> {
             Obstacle::Unsafe(why) => self.trouble("was not defragmented completely", format!("{why}.")),
             Obstacle::NoRoom { server, free, needed } => {
                 let detail = format!(
-                    "The member on {server} was not defragmented: its disk has {} free, but the new copy of the database needs {}. etcd would exit \
+                    "The member on {server} was not defragmented: its disk has {} free, but needs {}, for a new copy of the database and a \
+                     reserve of 61 MiB for the next WAL file. etcd would exit \
                      on a full disk. Free space on that disk or enlarge it, and run this action again. To defragment only the other members, name \
                      them in `servers`.",
                     size(free),
@@ -169,6 +166,16 @@ impl<'a> Invocation<'a> {
 
     pub(super) fn trouble(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
         Diagnostic::error(format!("Cluster {} {what}", self.model.name), detail).at(COMMON.cluster())
+    }
+
+    /// `seen` says how far the action had come.
+    pub(super) fn timed_out(&self, seen: &str) -> Diagnostic {
+        let detail = format!(
+            "The action's `timeout` ended. {seen}. Completed steps are not undone. If `terraform plan` reports a member that is down, repair that \
+             member. Otherwise raise `timeout`. Then invoke the action again."
+        );
+        self.trouble("has an unfinished action", detail)
+            .coded(Some(Obstacle::<Diagnostic>::Timeout.code()))
     }
 
     pub(super) fn stopped(&self) -> Diagnostic {

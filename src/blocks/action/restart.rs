@@ -13,18 +13,23 @@ use super::invocation::{self, COMMON, Invocation, Members};
 use crate::backend::etcd::member::restart;
 use crate::config::kind::Kind;
 use crate::core::membership::consistency::Disagreement;
+use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::pairs;
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::{Admin, Fleet};
+use crate::core::reconcile::upkeep::Obstacle;
 use crate::core::reconcile::upkeep::restart::{Backend, restart};
 use crate::core::topology::Dialled;
+use crate::etcd::layout::unit_name;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
 use crate::fleet::members::closed::{self, Closed};
+use crate::fleet::members::sight;
 use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::members::{comparison, stale_connections};
 use crate::fleet::servers::connections::Connections;
+use crate::host::RunError;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -95,16 +100,7 @@ struct Restarting<'a> {
 impl Restarting<'_> {
     /// The closed peer ports between this member and those that answered `before`.
     async fn closed(&self, name: &str, before: &Survey) -> Vec<Closed> {
-        let (invocation, answering) = (self.members.invocation, before.list.answering());
-        let is_asked =
-            |from: &str, to: &str| (from == name && answering.contains(to)) || (to == name && answering.contains(from));
-        closed::find(
-            invocation.connections,
-            &invocation.model,
-            &invocation.topology,
-            is_asked,
-        )
-        .await
+        closed::around(&self.members.etcd_client, name, &before.list.answering()).await
     }
 }
 
@@ -159,19 +155,33 @@ impl Backend for Restarting<'_> {
 
     async fn restart(&self, name: &str, survey: &Survey) -> Result<(), Diagnostic> {
         let invocation = self.members.invocation;
-        if let Some(reboots) = &self.reboots {
-            self.members.progress.say(format!("{name} is being rebooted"));
-            return reboots.reboot(name, &survey.list.answering()).await;
-        }
-        self.members.progress.say(format!("{name} is being restarted"));
         let server = invocation
             .model
             .server(name)
             .map_err(|error| failed(invocation, name, &error))?;
         let host = invocation.connections.connect(server, QUESTION * 3, false).await;
         let host = host.map_err(|error| failed(invocation, name, &error))?;
+        let seen = sight::look(&host, &invocation.model, &unit_name(invocation.topology.cluster())).await;
+        let sight = seen.map_err(|error| failed(invocation, name, &error))?.sight;
+        if sight.runs && !sight.data {
+            return Err(invocation.explain(Obstacle::Refused {
+                server: name.to_owned(),
+                refusal: MemberRefusal::WalDeleted,
+                down: Vec::new(),
+            }));
+        }
+        if let Some(reboots) = &self.reboots {
+            self.members.progress.say(format!("{name} is being rebooted"));
+            return reboots.reboot(name, &survey.list.answering()).await;
+        }
+        self.members.progress.say(format!("{name} is being restarted"));
         let ran = restart::restart(&host, &invocation.model, invocation.remaining()).await;
-        ran.map_err(|error| failed(invocation, name, &error))
+        ran.map_err(|error| match error {
+            RunError::TimedOut { .. } => {
+                invocation.timed_out(&format!("The restart of the member on {name} had not finished"))
+            }
+            error => failed(invocation, name, &error),
+        })
     }
 
     async fn is_back(&self, name: &str, before: &Survey) -> Result<(), String> {
@@ -195,7 +205,6 @@ impl Backend for Restarting<'_> {
         if let Some((from, to)) = pairs::missing(&all, &reached).first() {
             return Err(format!("{from} is not connected to {to}"));
         }
-        // etcd counts a peer that has dialled it as connected, until its own dialling of that peer times out.
         let closed = self.closed(name, before).await;
         closed.first().map_or(Ok(()), |one| Err(one.to_string()))
     }
@@ -223,11 +232,9 @@ impl Backend for Restarting<'_> {
     }
 
     fn not_back_error(&self, name: &str, last: String) -> Diagnostic {
-        failed(
-            self.members.invocation,
-            name,
-            &format!("the member was restarted, and did not become healthy: {last}"),
-        )
+        self.members.invocation.timed_out(&format!(
+            "The member on {name} was restarted, and did not become healthy: {last}. No further member was restarted"
+        ))
     }
 }
 

@@ -16,7 +16,7 @@ use crate::etcd::api::keys::Listing;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, DataResponse, DataSource};
 use crate::plugin::declare::attributes;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_text;
@@ -48,7 +48,7 @@ impl Keys {
         Self { connections }
     }
 
-    async fn list(&self, config: &Value, range: &KeyRange) -> Result<Value, AccessError> {
+    async fn list(&self, config: &Value, range: &KeyRange) -> Result<(Value, Diagnostics), AccessError> {
         let api = Cluster::of(&self.connections, config)?
             .enter(Instant::now() + READ)
             .await?;
@@ -65,11 +65,18 @@ impl Keys {
             values.insert(name.to_owned(), Value::from(as_text(&stored.value).ok()));
             encoded.insert(name.to_owned(), Value::from(STANDARD.encode(&stored.value)));
         }
+        let withheld: Vec<&String> = values.keys().filter(|name| values[*name].is_null()).collect();
+        let warning = withheld.first().map(|first| {
+let detail = format!(
+                "`values` is null for {} of the keys, such as {first:?}. Such a value is binary, is not in Unicode's normal form C, or would control a \
+                 terminal. Read it from `values_base64`.", withheld.len());
+Diagnostic::warning(ProtocolCode::TextWithheld.into(), "Some values are only in values_base64", detail)
+});
         let mut state = config.clone();
         state.set(KEYS.values(), values);
         state.set(KEYS.values_base64(), encoded);
         state.set(KEYS.revision(), revision);
-        Ok(state)
+        Ok((state, warning.into_iter().collect()))
     }
 }
 
@@ -117,8 +124,7 @@ impl DataSource for Keys {
                 .map_err(|error| unread("The keys", &error)),
             Err(error) => Err(error),
         };
-        let (state, diagnostics) =
-            read.map_or_else(|error| (config, error.into()), |state| (state, Diagnostics::new()));
+        let (state, diagnostics) = read.unwrap_or_else(|error| (config, error.into()));
         DataResponse { state, diagnostics }
     }
 }

@@ -1,5 +1,6 @@
 //! Keeps one object of Terraform's from deleting or replacing the things of another one.
 
+pub mod change;
 pub mod cluster_fate;
 pub mod founded;
 pub mod objects;

@@ -7,7 +7,6 @@ use crate::config::schema::member::MEMBER;
 use crate::core::membership::ordering::{Size, is_deadlock};
 use crate::core::reconcile::session::Session;
 use crate::etcd::version::Version;
-use crate::fleet::command::is_told_to_destroy;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -36,7 +35,7 @@ pub(crate) fn size(prior: &Value, planned: &Value) -> Size {
 /// Refuses to swap servers of a small cluster while `change` restarts its members, if new members can join only after that. Once for a cluster.
 pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, change: &str) -> Option<Diagnostic> {
     let (before, after) = (servers(prior), servers(planned));
-    if !is_deadlock(&before, &after) || is_told_to_destroy() || !session.once.claim_message("two applies") {
+    if !is_deadlock(&before, &after) || !session.once.claim_message("two applies") {
         return None;
     }
     let list = |one: &BTreeSet<&String>, other| {
@@ -66,7 +65,7 @@ pub(crate) fn refuse_join(session: &Session, prior: &Value, planned: &Value, cha
         "A new member joins on {coming}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. Nothing was \
          changed. Revert {change} and apply, so that {coming} joins. Then make the change in the next apply."
     );
-    (!is_told_to_destroy() && session.once.claim_message("two applies")).then(|| two_applies(detail))
+    session.once.claim_message("two applies").then(|| two_applies(detail))
 }
 
 /// Refuses to replace a member by one of a minor version that none of the `others` runs, if they can't restart without it.

@@ -30,6 +30,8 @@ pub enum Data {
     Member,
     /// The data of a member that k3s has marked as removed.
     Removed,
+    /// The member runs, and its write-ahead log is gone. It has its data until it stops.
+    Deleted,
     Other,
 }
 
@@ -209,6 +211,7 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
     // A permit is consumed before etcd first runs: data beside an unused permit was there before, unless it was made of a snapshot.
     let permitted = observed.permit.as_deref() == Some(desired.token.as_str());
     match observed.data {
+        Data::Deleted => return Step::Refuse(MemberRefusal::WalDeleted),
         Data::Other | Data::Removed => return Step::Refuse(MemberRefusal::ForeignData),
         Data::Member if permitted && !observed.restored => return Step::Refuse(MemberRefusal::ForeignData),
         Data::Member if observed.token.is_some() && !ours => return Step::Refuse(MemberRefusal::ForeignData),

@@ -12,6 +12,8 @@ pub struct Entry {
     pub server: Option<String>,
     /// Whether the state has that server.
     pub known: bool,
+    /// Whether it is listed at a peer URL that the other servers have no address for, as after a start by hand.
+    pub has_foreign_url: bool,
     pub voter: bool,
     /// Whether it has said its name to the others.
     pub started: bool,
@@ -113,7 +115,8 @@ impl MemberList {
                 false => OtherLearner::Down,
             }),
             given_up: self.given_up().is_some(),
-            unnamed: self.others().next().is_some() && self.others().all(|one| one.server.is_none()),
+            unnamed: self.others().next().is_some()
+                && self.others().all(|one| one.server.is_none() || one.has_foreign_url),
             peer_url,
         }
     }
@@ -139,6 +142,7 @@ mod tests {
             id,
             server: server.map(str::to_owned),
             known: true,
+            has_foreign_url: false,
             voter: true,
             started: true,
             healthy: true,
@@ -178,6 +182,7 @@ mod tests {
         };
         let given_up = Entry {
             known: false,
+            has_foreign_url: false,
             started: false,
             ..entry(3, Some("c1"))
         };

@@ -21,6 +21,7 @@
 //! * [`consent`]: the sentence that allows a recovery.
 //! * [`refounding`]: whether a plan makes a cluster in a founded one's place.
 //! * [`standing`]: whether a member takes part in its cluster, and why not.
+//! * [`voters`]: who votes in a cluster without a leader.
 //! * [`remedy`]: the ways out of refusals.
 //! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
 //! * [`upkeep`]: defragmentation, and how much history is kept.
@@ -59,6 +60,7 @@ pub mod standing;
 pub mod unmounted;
 pub mod upkeep;
 pub mod vacating;
+pub mod voters;
 pub mod whereabouts;
 
 /// How many voters a cluster of `voters` needs to commit: more than half.

@@ -9,6 +9,7 @@ use std::fmt;
 use super::quorum;
 use super::remedy::Remedy;
 use super::standing::{Cause, Sight, Standing};
+use super::voters::{self, Says};
 
 /// The observed state of one of the cluster's servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +17,8 @@ pub enum Seen {
     /// It could not be observed; the text says why.
     Unreached(String),
     Reached(Holding),
+    /// The state lacks it, and its member accepts connections.
+    Stranger,
 }
 
 /// The cluster's state on a reachable server.
@@ -24,6 +27,8 @@ pub struct Holding {
     pub sight: Sight,
     /// Whether its data was made for the cluster that is to be: an earlier run has come that far.
     pub recovered: bool,
+    /// `None` if its member does not answer.
+    pub says: Option<Says>,
 }
 
 /// The recovery that the user asks for.
@@ -55,6 +60,9 @@ pub enum RecoveryRefusal {
     Answers,
     /// It is not said to be lost, and does not answer.
     Unreached(String),
+    /// It is named in `lost`, and neither the state nor a member knows it.
+    UnknownServer,
+    UnknownVoterAnswers,
     /// Its member knows a leader.
     #[strum(serialize = "leader-exists")]
     Leader,
@@ -85,6 +93,11 @@ impl fmt::Display for RecoveryRefusal {
                 "could not be inspected, and is not named in `lost`. Its member may still be running and form a quorum with other members. Bring the \
                  server back, or name it in `lost` if it is gone for good. Then apply again. The error was: {why}"
             ),
+            RecoveryRefusal::UnknownServer => f.write_str("was not a server of the cluster. Correct the name in `lost`"),
+            RecoveryRefusal::UnknownVoterAnswers => f.write_str(
+                "is not in the state, but its member votes and accepts connections at its peer port. Remove `recovery`, and import the cluster into an \
+                 empty state together with this server. To give the server up instead, shut it down and name it in `lost`",
+            ),
             RecoveryRefusal::Leader => f.write_str(
                 "has a member that has a leader, so the cluster has a quorum, and there is nothing to recover. Remove `recovery` from the configuration, \
                  and apply",
@@ -103,7 +116,7 @@ impl fmt::Display for RecoveryRefusal {
             RecoveryRefusal::Quorum { with_data, members, remedy } => {
                 write!(
                     f,
-                    "holds data. In all, {with_data} of {members} servers answer and hold data that is not known to be damaged, and a quorum is {}. \
+                    "holds data. In all, {with_data} of {members} voting members were reached and hold data that is not known to be damaged, and a quorum is {}. \
                      Nothing is lost. Remove `recovery` from the configuration, and apply: the apply starts the members on these servers. ",
                     quorum(*members)
                 )?;
@@ -111,26 +124,31 @@ impl fmt::Display for RecoveryRefusal {
                     write!(f, "The member on {server} can't start yet. {cause} {remedy} ")?;
                 }
                 f.write_str(
-                    "If a member can't be repaired, stop its service, move the directory `member` out of its data directory, and apply with `recovery`",
+                    "If a member other than the survivor can't be repaired, stop its service, move the directory `member` out of its data directory, \
+                     and apply with `recovery`",
                 )
             }
         }
     }
 }
 
-/// Decides. `servers` are all that the cluster had.
+/// Decides. `servers` are those of the state, and the voters that the state lacks.
 pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
     let mut refused: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
-    let mut standings = BTreeMap::new();
+    let (mut standings, mut said) = (BTreeMap::new(), BTreeMap::new());
     for (name, seen) in servers {
-        let (Holding { sight, recovered }, is_survivor) = match seen {
+        let (Holding { sight, recovered, says }, is_survivor) = match seen {
             Seen::Unreached(_) if wanted.lost.contains(name) => {
                 standings.insert(name.clone(), Standing::NotReached);
                 continue;
             }
             Seen::Unreached(why) => {
                 refuse(name, RecoveryRefusal::Unreached(why.clone()));
+                continue;
+            }
+            Seen::Stranger => {
+                refuse(name, RecoveryRefusal::UnknownVoterAnswers);
                 continue;
             }
             Seen::Reached(_) if wanted.lost.contains(name) => {
@@ -154,6 +172,7 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
             _ => {}
         }
         standings.insert(name.clone(), standing);
+        said.extend(says.clone().map(|says| (name.clone(), says)));
     }
     let survivor = match servers.get(&wanted.survivor) {
         Some(Seen::Reached(holding)) => Some(holding),
@@ -163,11 +182,22 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
         refuse(&wanted.survivor, RecoveryRefusal::NoData);
     }
     let votes = standings.iter().filter(|(_, standing)| standing.has_vote());
-    let votes: Vec<&String> = votes.map(|(name, _)| name).collect();
-    if !survivor.is_some_and(|holding| holding.recovered) && votes.len() >= quorum(servers.len()) {
+    let with_data: BTreeSet<String> = votes.map(|(name, _)| name.clone()).collect();
+    let voters = voters::count(servers.keys().cloned().collect(), &with_data, &said);
+    let votes: Vec<&String> = voters.intersection(&with_data).collect();
+    standings.retain(|name, _| voters.contains(name));
+    let is_recovered = survivor.is_some_and(|holding| holding.recovered);
+    for name in wanted
+        .lost
+        .iter()
+        .filter(|name| !is_recovered && !servers.contains_key(*name))
+    {
+        refuse(name, RecoveryRefusal::UnknownServer);
+    }
+    if !is_recovered && votes.len() >= quorum(voters.len()) {
         let quorum = RecoveryRefusal::Quorum {
             with_data: votes.len(),
-            members: servers.len(),
+            members: voters.len(),
             // A quorum of votes needs no remedy that names the cluster or a folder.
             remedy: Remedy::for_quorum("", "", &standings),
         };
@@ -245,6 +275,7 @@ mod tests {
         Seen::Reached(Holding {
             sight,
             recovered: false,
+            says: None,
         })
     }
 
@@ -342,6 +373,7 @@ mod tests {
                 ..sight("u", true)
             },
             recovered: true,
+            says: None,
         });
         let fenced = reached(sight("u", false));
         let seen = [("a", done), ("b", fenced), ("c", gone())];

@@ -195,7 +195,7 @@ impl fmt::Display for Remedy {
                  -replace='etcd_member.<name>[\"{suspect}\"]'"
             ),
             Self::Recover { cluster, survivors, lost } => {
-                let survivor = survivors.first().map_or("", String::as_str);
+                let survivor = if let [only] = survivors.as_slice() { only } else { "<survivor>" };
                 write!(
                     f,
                     "Too few members have whole data for a quorum. Recover the cluster from one that has: add this to the etcd_cluster, and apply. \
@@ -205,7 +205,7 @@ impl fmt::Display for Remedy {
                     acknowledgement(cluster, survivor, lost)
                 )?;
                 if survivors.len() > 1 {
-                    write!(f, "First choose the survivor with the newest data among {}. ", survivors.join(", "))?;
+                    write!(f, "For both <survivor>, write the one with the newest data among {}. ", survivors.join(", "))?;
                 }
                 if !lost.is_empty() {
                     f.write_str("Remove the lost servers from `servers`. ")?;
@@ -280,6 +280,12 @@ mod tests {
             remedy([damaged(), NoData, NoData]),
             Remedy::RestoreDatabase { .. }
         ));
+        let choice = Remedy::Recover {
+            cluster: "main".into(),
+            survivors: vec!["a".into(), "b".into()],
+            lost: BTreeSet::new(),
+        };
+        assert!(choice.to_string().contains("Recover main from <survivor>,"));
         assert_eq!(remedy([NoData, NoData, NoData]), Remedy::Restore);
     }
 }

@@ -8,7 +8,7 @@ tell_cause() {
     *'permission denied'*) ;;
     *panic*go.etcd.io/bbolt* | *'invalid database'* | *'crc mismatch'* | *'snap: the specified'*) tell cause files ;;
     *'failed to recover v3 backend'* | *'failed to find database snapshot file'* | *'cannot be repaired'*) tell cause files ;;
-    *'wal: max entry size limit exceeded'* | *'wal: snapshot not found'* | *'wal: slice bounds out of range'*) tell cause files ;;
+    *'max entry size limit exceeded'* | *'wal: snapshot not found'* | *'wal: slice bounds out of range'*) tell cause files ;;
     *)
       cause_exit=$(printf '%s\n' "$1" | grep -E 'Main process exited|ended with status' | tail -n 1)
       case $cause_exit in

@@ -1,12 +1,12 @@
 //! The connections between members that can't be opened. Dialling takes seconds, so it is for members that show a sign of it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use futures::future::join_all;
 
-use crate::config::model::cluster::ClusterModel;
-use crate::core::topology::{Dialled, Topology};
-use crate::fleet::servers::connections::Connections;
+use super::etcd_client::EtcdClient;
+use crate::core::topology::Dialled;
 use crate::fleet::servers::dialling::{self, Target};
 
 /// How many connections a message lists.
@@ -31,12 +31,8 @@ impl fmt::Display for Closed {
 }
 
 /// Dials from each server to each peer for which `is_asked(from, to)` holds. A server that can't be asked reports nothing.
-pub async fn find(
-    connections: &Connections,
-    cluster: &ClusterModel,
-    topology: &Topology,
-    is_asked: impl Fn(&str, &str) -> bool,
-) -> Vec<Closed> {
+pub async fn find(etcd_client: &EtcdClient<'_>, is_asked: impl Fn(&str, &str) -> bool) -> Vec<Closed> {
+    let (connections, cluster, topology) = (etcd_client.connections, etcd_client.cluster, etcd_client.topology());
     let dialled = cluster.servers.iter().map(|(from, server)| {
         let peers = cluster.servers.keys().filter(|to| *to != from && is_asked(from, to));
         let targets = peers.filter_map(|to| {
@@ -61,6 +57,15 @@ pub async fn find(
         }
     });
     join_all(dialled).await.into_iter().flatten().collect()
+}
+
+/// The closed ports between a member that has restarted and these others, in both directions. The metrics can't tell: etcd counts a peer that has
+/// dialled it as connected, until its own dialling of that peer times out.
+pub async fn around(etcd_client: &EtcdClient<'_>, own: &str, others: &BTreeSet<String>) -> Vec<Closed> {
+    find(etcd_client, |from, to| {
+        (from == own && others.contains(to)) || (to == own && others.contains(from))
+    })
+    .await
 }
 
 /// The connections and their repair, as paragraphs at the end of a message; nothing if none is closed.

@@ -7,11 +7,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use time::OffsetDateTime;
 
-use super::closed::{self, Closed};
+use super::closed;
 use super::comparison;
 use super::down::{Standings, lines, who_is_down};
 use super::etcd_client::EtcdClient;
-use super::log;
+use super::sight;
+use super::survey::{Survey, survey_as};
 use super::warnings::Finding;
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
@@ -45,6 +46,15 @@ impl ClusterComplaints<'_> {
         who_is_down(Some(self.etcd_client), self.connections, self.cluster, &self.unit).await
     }
 
+    /// Surveys the cluster for a member that does not run, and may have been the leader a moment ago.
+    pub async fn survey_after_election(&self, server: &str, id: Option<u64>) -> Option<Survey> {
+        let survey = || survey_as(self.etcd_client, server, id, self.etcd_client.topology());
+        match survey().await {
+            None if self.standing().await.has_quorum() == Some(true) => survey().await,
+            found => found,
+        }
+    }
+
     /// A warning if the cluster has no quorum.
     pub async fn quorum(&self) -> Option<Diagnostic> {
         self.lack(&self.standing().await).await
@@ -63,7 +73,7 @@ impl ClusterComplaints<'_> {
                 .iter()
                 .all(|one| one.server != server || one.standing.runs())
         };
-        let closed = self.closed(|from, to| runs(from) && runs(to)).await;
+        let closed = closed::find(self.etcd_client, |from, to| runs(from) && runs(to)).await;
         let down = lines(&standing.down) + &closed::paragraphs(&closed) + &self.dialled_names();
         let (kind, name) = (self.kind, self.name);
         Some(
@@ -79,14 +89,10 @@ impl ClusterComplaints<'_> {
         )
     }
 
-    async fn closed(&self, is_asked: impl Fn(&str, &str) -> bool) -> Vec<Closed> {
-        closed::find(self.connections, self.cluster, self.etcd_client.topology(), is_asked).await
-    }
-
     /// Of a member to which no peer has a connection: a warning if its peer port is closed to them.
     pub async fn of_undialled(&self, server: &str, members: &[Member]) -> Option<Diagnostic> {
         let listed: BTreeSet<String> = self.etcd_client.names_of(members).into_values().collect();
-        let closed = self.closed(|from, to| to == server && listed.contains(from)).await;
+        let closed = closed::find(self.etcd_client, |from, to| to == server && listed.contains(from)).await;
         (!closed.is_empty()).then(|| Finding::PeerPortClosed { server, closed }.into())
     }
 
@@ -181,13 +187,11 @@ impl ClusterComplaints<'_> {
 
     /// A warning if this member and another one each have a quorum of their own, as after `--force-new-cluster`. Once for a cluster and run.
     /// Only the servers that `members` lacks are asked, so a healthy cluster costs nothing.
-    pub async fn of_split(&self, server: &str, api: &Api, members: &[Member]) -> Option<Diagnostic> {
+    pub async fn of_split(&self, api: &Api, members: &[Member]) -> Option<Diagnostic> {
         if members.is_empty() {
             return None;
         }
-        // A member that was started by hand may list itself at a peer URL that names no server.
-        let listed = self.etcd_client.names_of(members).into_values();
-        let listed: BTreeSet<String> = listed.chain([server.to_owned()]).collect();
+        let listed: BTreeSet<String> = self.etcd_client.names_of(members).into_values().collect();
         let unlisted = self.cluster.servers.keys().filter(|name| !listed.contains(*name));
         let asked = unlisted.map(|name| async move {
             let answer = self.etcd_client.ask(name, QUESTION).await.ok();
@@ -257,7 +261,7 @@ impl ClusterComplaints<'_> {
 
     /// Of a server whose process ends again and again.
     pub async fn of_end(&self, host: &Host, server: &str) -> Diagnostic {
-        let found = log::read(host, &self.unit).await;
+        let found = sight::log(host, &self.unit).await;
         let advice = match found.damage {
             Some(damage) => Some(self.replacing(server, &damage).await),
             None => None,

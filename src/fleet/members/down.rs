@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures::future::join_all;
+use tokio::time::Instant;
 
 use super::etcd_client::{EtcdClient, EtcdClientError};
 use super::sight;
@@ -14,6 +15,7 @@ use crate::config::model::server::ServerModel;
 use crate::core::membership::damage::{Damage, copied};
 use crate::core::membership::remedy::Remedy;
 use crate::core::membership::standing::{Cause, Standing};
+use crate::core::membership::voters::{self, Says};
 use crate::core::membership::{SeenVoters, quorum};
 use crate::etcd::api::{Alarm, Api, Status};
 use crate::fleet::servers::clock::FarOff;
@@ -21,6 +23,7 @@ use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::by_hand;
 
 const QUESTION: Duration = Duration::from_secs(5);
+const LONGEST_ELECTION: Duration = Duration::from_secs(15);
 
 /// A member that takes no part.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,10 +142,37 @@ impl Standings {
         voters.have_quorum()
     }
 
-    /// Whether enough members answer to elect a leader.
-    pub fn may_elect(&self) -> bool {
-        let (all, well) = self.voters();
-        well + self.down.iter().filter(|one| one.answers).count() >= quorum(all)
+    /// Whether there is no leader, and enough voters answer to elect one.
+    fn may_elect(&self) -> bool {
+        let answering = self
+            .down
+            .iter()
+            .filter(|one| one.answers && self.voters.contains(&Some(one.server.clone())));
+        !self.led && answering.count() >= quorum(self.voters.len())
+    }
+
+    /// The standings if no member knows a leader.
+    fn leaderless(servers: BTreeSet<String>, said: &BTreeMap<String, Says>, mut down: Vec<Down>) -> Self {
+        let has_data = |name: &&String| down.iter().all(|one| one.server != **name || one.standing.has_vote());
+        let voters = voters::count(
+            servers.clone(),
+            &servers.iter().filter(has_data).cloned().collect(),
+            said,
+        );
+        down.retain(|one| voters.contains(&one.server) || one.standing != Standing::NoData);
+        let strangers = voters.difference(&servers);
+        down.extend(strangers.map(|name| {
+            Down::new(
+                name,
+                Standing::NotReached,
+                "it votes, and the state does not have its server",
+            )
+        }));
+        Self {
+            down,
+            voters: voters.into_iter().map(Some).collect(),
+            ..Self::default()
+        }
     }
 
     /// How many vote, and how many of them take part.
@@ -211,8 +241,7 @@ impl Standings {
 
 /// Whether a member takes part.
 enum Part {
-    /// It answers.
-    Yes(String, Box<(Api, Status)>),
+    Answers(String, Box<(Api, Status)>),
     /// It runs, and could not be asked.
     Runs,
     No(Down),
@@ -231,8 +260,7 @@ async fn part_of(
         None => None,
     };
     let status_error = match answered {
-        Some(Ok(answer)) if answer.1.has_leader() => return Part::Yes(name.to_owned(), Box::new(answer)),
-        Some(Ok(_)) => return Part::No(Down::leaderless(name)),
+        Some(Ok(answer)) => return Part::Answers(name.to_owned(), Box::new(answer)),
         Some(Err(EtcdClientError::Connections(error @ ConnectionError::Connect(_)))) => {
             return Part::No(Down::unreached(name, error));
         }
@@ -273,8 +301,60 @@ async fn part_of(
     })
 }
 
-/// Asks every server of the cluster at once. Without a way to talk to etcd, the services alone are looked at.
+/// What one member says of the membership, which needs no quorum.
+pub(crate) struct Told {
+    pub says: Says,
+    /// Of the voters in its list.
+    pub peer_ports: BTreeMap<String, u16>,
+}
+
+pub(crate) async fn tells(etcd_client: &EtcdClient<'_>, api: &Api, status: &Status) -> Option<Told> {
+    if status.is_learner {
+        return Some(Told {
+            says: Says::Learner,
+            peer_ports: BTreeMap::new(),
+        });
+    }
+    let members = api.members(QUESTION).await.ok()?;
+    let names = etcd_client.names_of(&members);
+    let voters = members.iter().filter(|one| !one.is_learner).map(|one| {
+        let name = names.get(&one.id).or(one.has_started().then_some(&one.name));
+        let port = one
+            .peer_urls
+            .iter()
+            .find_map(|url| url.rsplit_once(':')?.1.parse().ok());
+        (
+            name.cloned().unwrap_or_else(|| format!("{:x}", one.id)),
+            port.unwrap_or_default(),
+        )
+    });
+    let peer_ports: BTreeMap<String, u16> = voters.collect();
+    let says = Says::Voters(peer_ports.keys().cloned().collect());
+    (!peer_ports.is_empty()).then_some(Told { says, peer_ports })
+}
+
+/// Asks every server of the cluster at once. Without a way to talk to etcd, the services alone are looked at. A leader that has just stopped leaves
+/// an election behind, which this waits for.
 pub(crate) async fn who_is_down(
+    etcd_client: Option<&EtcdClient<'_>>,
+    connections: &Connections,
+    cluster: &ClusterModel,
+    unit: &str,
+) -> Standings {
+    let election = Duration::from_millis(cluster.election_timeout.unwrap_or(5000).into());
+    let until = Instant::now() + (election * 5).min(LONGEST_ELECTION);
+    loop {
+        let standings = Box::pin(look(etcd_client, connections, cluster, unit)).await;
+        if !standings.may_elect()
+            || Instant::now() >= until
+            || connections.pause(Duration::from_millis(300)).await.is_err()
+        {
+            return standings;
+        }
+    }
+}
+
+async fn look(
     etcd_client: Option<&EtcdClient<'_>>,
     connections: &Connections,
     cluster: &ClusterModel,
@@ -285,23 +365,25 @@ pub(crate) async fn who_is_down(
     let (mut answers, mut down) = (Vec::new(), Vec::new());
     for part in join_all(asked).await {
         match part {
-            Part::Yes(name, answer) => answers.push((name, answer.0, answer.1)),
+            Part::Answers(name, answer) => answers.push((name, answer.0, answer.1)),
             Part::No(one) => down.push(one),
             Part::Runs => {}
         }
     }
-    if let Some(etcd_client) = etcd_client {
-        etcd_client.know(answers.iter().map(|(name, _, status)| (status.member_id, name)));
-    }
-    let led = !answers.is_empty();
-    let members = match answers.first() {
-        Some((_, api, _)) => api.members(QUESTION).await.ok(),
-        None => None,
+    let (answers, leaderless): (Vec<_>, Vec<_>) = answers.into_iter().partition(|(.., status)| status.has_leader());
+    down.extend(leaderless.iter().map(|(name, ..)| Down::leaderless(name)));
+    down.sort_by(|one, other| one.server.cmp(&other.server));
+    let Some((etcd_client, (_, api, _))) = etcd_client.zip(answers.first()) else {
+        let asked = leaderless.iter().map(|(name, api, status)| async move {
+            Some((name.clone(), tells(etcd_client?, api, status).await?.says))
+        });
+        let said = join_all(asked).await.into_iter().flatten().collect();
+        return Standings::leaderless(cluster.servers.keys().cloned().collect(), &said, down);
     };
-    let names = etcd_client
-        .zip(members.as_ref())
-        .map(|(etcd_client, members)| etcd_client.names_of(members));
-    let names = names.unwrap_or_default();
+    // A learner gives no list.
+    let voter = answers.iter().find(|(.., status)| !status.is_learner);
+    let members = voter.map_or(api, |(_, api, _)| api).members(QUESTION).await.ok();
+    let names = etcd_client.names_of(members.as_deref().unwrap_or_default());
     let alarms = match answers.iter().find(|(_, _, status)| !status.errors.is_empty()) {
         Some((_, api, _)) => api.alarms(QUESTION).await.unwrap_or_default(),
         None => BTreeSet::new(),
@@ -317,20 +399,12 @@ pub(crate) async fn who_is_down(
         Some(Down::new(server, Standing::CannotStart(cause), seen))
     }));
     down.sort_by(|one, other| one.server.cmp(&other.server));
-    // A member that was started by hand may be listed at a peer URL that names no server.
-    let answers_as = |id: u64| {
-        let answer = answers.iter().find(|(_, _, status)| status.member_id == id);
-        answer
-            .map(|(server, ..)| server)
-            .filter(|server| names.values().all(|name| name != *server))
-    };
     let listed = members.map(|members| {
-        let server_of = |id: u64| names.get(&id).or_else(|| answers_as(id)).cloned();
-        let listed = members.iter().map(|one| (server_of(one.id), !one.is_learner));
+        let listed = members.iter().map(|one| (names.get(&one.id).cloned(), !one.is_learner));
         listed.collect()
     });
     Standings {
-        led,
+        led: true,
         suspect,
         ..Standings::new(cluster.servers.keys().cloned().collect(), listed, down)
     }

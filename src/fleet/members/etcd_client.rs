@@ -98,16 +98,16 @@ impl Patience {
 
 /// The client for the members of one cluster.
 pub struct EtcdClient<'a> {
-    connections: &'a Connections,
-    cluster: &'a ClusterModel,
+    pub(super) connections: &'a Connections,
+    pub(super) cluster: &'a ClusterModel,
     topology: &'a Topology,
     tls: Option<TlsMaterial>,
     open: Mutex<BTreeMap<String, Arc<OpenApis>>>,
     identity: MemberIdentity,
     /// The names of the servers by the peer URLs of their members.
     peer_urls: BTreeMap<String, String>,
-    /// The names of the servers by the IDs that their members gave themselves.
-    known: Mutex<BTreeMap<u64, String>>,
+    /// The ID with which the member on each server has last answered.
+    known: Mutex<BTreeMap<String, u64>>,
     in_doubt: AtomicBool,
 }
 
@@ -230,6 +230,10 @@ impl<'a> EtcdClient<'a> {
         let asked = async {
             let api = self.to(name, patience.left()).await?;
             let status = api.status(patience.left()).await?;
+            self.known
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .insert(name.to_owned(), status.member_id);
             Ok((api, status))
         };
         match asked.await {
@@ -367,28 +371,27 @@ impl<'a> EtcdClient<'a> {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// The names of the servers by the IDs of their members.
+    /// The names of the servers by the IDs of their members. A member that was made or started by other means may be listed at a peer URL that names
+    /// no server. It is known by where it answers, or else by its name.
     pub fn names_of(&self, members: &[Member]) -> BTreeMap<u64, String> {
         let mut names = named(&self.peer_urls, members);
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        for (id, name) in &*known {
-            if members.iter().any(|member| member.id == *id) {
-                names.entry(*id).or_insert_with(|| name.clone());
+        let by_answer = known.iter().filter(|(_, id)| members.iter().any(|one| one.id == **id));
+        let by_name = members
+            .iter()
+            .filter(|one| self.topology.find(&one.name).is_ok())
+            .map(|one| (&one.name, &one.id));
+        for (server, id) in by_answer.chain(by_name) {
+            if !names.values().any(|taken| taken == server) {
+                names.entry(*id).or_insert_with(|| server.clone());
             }
         }
         names
     }
 
-    /// Keeps what the members on these servers said of themselves: in a cluster that was made by other means the member list does not
-    /// have their names yet.
-    pub fn know<'n>(&self, members: impl IntoIterator<Item = (u64, &'n String)>) {
-        if self.identity != MemberIdentity::Name {
-            let members = members.into_iter().map(|(id, name)| (id, name.clone()));
-            self.known
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .extend(members);
-        }
+    /// Whether the members of this cluster dial each other by the provider's names alone.
+    pub(super) fn dials_by_name(&self) -> bool {
+        self.identity == MemberIdentity::Name
     }
 }
 

@@ -15,7 +15,6 @@ pub mod hand_over;
 pub(crate) mod leave;
 pub mod leaving;
 pub mod list_changes;
-pub mod log;
 pub mod room;
 pub mod sight;
 pub mod stale_connections;

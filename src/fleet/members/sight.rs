@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::log;
 use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::damage::Damage;
 use crate::core::membership::standing::{Cause, Sight, Standing, Strangers};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::wal::HAS_LOG;
@@ -13,9 +13,10 @@ use crate::fleet::scripts::TOKEN;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount};
 
+const CAUSE: Fragment = Fragment::functions(include_str!("cause.sh"), &[]);
 const SIGHT: Fragment = Fragment::steps(
     include_str!("sight.sh"),
-    &[log::CAUSE, TOKEN, CONFIG_VALUE, HAS_LOG, missing_mount::SCRIPT],
+    &[CAUSE, TOKEN, CONFIG_VALUE, HAS_LOG, missing_mount::SCRIPT],
 );
 const REACH: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_secs(20);
@@ -29,13 +30,46 @@ pub(crate) struct Seen {
     pub folder: Option<String>,
 }
 
-pub(crate) async fn look(host: &Host, cluster: &ClusterModel, unit: &str) -> Result<Seen, RunError> {
+/// The log of a service's last start.
+pub(crate) struct Log {
+    /// The lines that say most.
+    pub lines: String,
+    /// The damage to the data, if that made it exit.
+    pub damage: Option<Damage>,
+}
+
+async fn run(host: &Host, cluster: &str, unit: &str) -> Result<Output, RunError> {
     let script = Script::new("looking whether the member runs")
         .timeout(LOOK)
         .set("unit", unit)
-        .set("cluster", &cluster.name)
-        .include(SIGHT);
-    let mut seen = read(&host.run_checked(&script).await?);
+        .set("cluster", cluster);
+    host.run_checked(&script.include(SIGHT)).await
+}
+
+pub(crate) async fn log(host: &Host, unit: &str) -> Log {
+    let (text, cause) = match run(host, "", unit).await {
+        Ok(output) => (output.text("log").unwrap_or_default().to_owned(), cause(&output)),
+        Err(error) => (format!("(the log could not be read: {error})"), None),
+    };
+    let lines: String = text.lines().map(|line| format!("  {line}\n")).collect();
+    let (lines, damage) = match cause {
+        Some(Cause::Damaged(damage)) => (lines, Some(damage)),
+        Some(cause) => (format!("{lines}{cause}\n"), None),
+        None => (lines, None),
+    };
+    Log { lines, damage }
+}
+
+fn cause(output: &Output) -> Option<Cause> {
+    match output.value("cause") {
+        Some("full") => Some(Cause::DiskFull),
+        Some(code) => Damage::of_log(code).map(Cause::Damaged),
+        None => output.value("signal")?.parse().ok().map(Cause::Killed),
+    }
+}
+
+pub(crate) async fn look(host: &Host, cluster: &ClusterModel, unit: &str) -> Result<Seen, RunError> {
+    let mut seen = read(&run(host, &cluster.name, unit).await?);
     // Until its adoption, a member has its data elsewhere.
     seen.sight.data |= cluster.adopted_from.is_some() && seen.sight.token.is_none();
     Ok(seen)
@@ -44,7 +78,7 @@ pub(crate) async fn look(host: &Host, cluster: &ClusterModel, unit: &str) -> Res
 fn read(output: &Output) -> Seen {
     let service = ServiceState::of(output);
     let has_ended = !service.runs() && (service.has_failed() || service.is_starting());
-    let failure = match log::cause(output) {
+    let failure = match cause(output) {
         // The user who stopped the service may have repaired any other cause since.
         Some(damaged @ Cause::Damaged(_)) => Some(damaged),
         cause => has_ended.then(|| cause.unwrap_or(Cause::Exits)),
@@ -88,10 +122,9 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::core::membership::damage::Damage;
     use crate::host::{ANSWERS, shells};
 
-    const STARTS: &str = r#"{"level":"info","msg":"starting an etcd server"}"#;
+    const STARTS: &str = "Starting u.service - etcd...";
     const PANIC: &str = "panic: failed to recover v3 backend from snapshot";
     const EXITS: &str = "u.service: Main process exited, code=exited, status=2/INVALIDARGUMENT";
     const KILLED: &str = "u.service: Main process exited, code=killed, status=9/KILL";
@@ -99,7 +132,8 @@ mod tests {
     #[test]
     fn only_the_last_end_says_why_a_member_can_not_start() {
         let script = format!(
-            r#"service_value() {{ case $1 in ActiveState) echo "$given" ;; *) echo 0 ;; esac; }}
+            r#"service_values() {{ printf '%s\n' MainPID=0 "ActiveState=$given" NRestarts=4; }}
+            file_setting() {{ sed -n "s/^$1=//p" "$2"; }}
             service_log() {{ echo "$log"; }}
             {ANSWERS}{}{}"#,
             include_str!("cause.sh"),
@@ -107,10 +141,23 @@ mod tests {
         );
         let files = Some(Cause::Damaged(Damage::Files));
         let full = "panic: go.etcd.io/bbolt: no space left on device";
+        let set_back = "panic: tocommit(30) is out of range [lastIndex(9)]";
         let denied = "panic: go.etcd.io/bbolt: permission denied";
         for (state, log, failure) in [
             ("activating", &[STARTS, PANIC, EXITS, STARTS][..], files.clone()),
-            ("inactive", &[STARTS, PANIC, EXITS], files),
+            ("inactive", &[STARTS, PANIC, EXITS, "Stopped u.service"], files.clone()),
+            ("failed", &[STARTS, "[wal] max entry size limit exceeded", EXITS], files),
+            ("inactive", &[STARTS, "crc mismatch", r#"{"level":"info"}"#], None),
+            (
+                "activating",
+                &[set_back, STARTS, r#"{"level":"warn"}"#],
+                Some(Cause::Damaged(Damage::SetBack)),
+            ),
+            (
+                "activating",
+                &[set_back, STARTS, r#"{"level":"fatal"}"#],
+                Some(Cause::Exits),
+            ),
             ("inactive", &[PANIC, EXITS, STARTS, "Stopped u.service"], None),
             ("activating", &[PANIC, EXITS, STARTS, KILLED], Some(Cause::Killed(9))),
             (

@@ -1,20 +1,25 @@
-# What this server shows of its member. Changes nothing. Given: unit, cluster.
-process=$(service_value MainPID "$unit" 2>/dev/null) || process=0
+# What this server shows of its member. Changes nothing. Given: unit, cluster (empty to get the log, also of a member that runs).
+shown=$(service_values MainPID,ActiveState,NRestarts "$unit" 2>/dev/null) || shown=
+shown() { printf '%s\n' "$shown" | file_setting "$1" -; }
+process=$(shown MainPID) state=$(shown ActiveState) restarts=$(shown NRestarts)
 # A process that keeps exiting is judged between two starts.
-case ${process:-0}:$(service_value NRestarts "$unit" 2>/dev/null || :) in
-  0:* | *: | *:0) ;;
-  *) for _ in 1 2 3 4 5 6 7 8 9 10; do if [ -d "/proc/$process" ]; then sleep 0.2; else process=0; break; fi; done ;;
-esac
-state=$(service_value ActiveState "$unit" 2>/dev/null) || state=
-if [ "${process:-0}" = 0 ]; then
-  # The next start may have begun by now.
-  if [ "$state" = active ]; then state=activating; fi
-  # Only what follows the last ordinary line is about the end. Earlier starts may have failed for a cause that is repaired.
-  tell_cause "$(service_log "$unit" 300 | awk -v state="$state" '
-    /"level":"info"/ { text = ""; next }
+if [ "${process:-0}" != 0 ] && [ "${restarts:-0}" != 0 ]; then
+  for _ in 1 2 3 4 5 6 7 8 9 10; do if [ -d "/proc/$process" ]; then sleep 0.2; else process=0; break; fi; done
+fi
+if [ "${process:-0}:$state" = 0:active ]; then state=activating; fi
+if [ "${process:-0}" = 0 ] || [ -z "$cluster" ]; then
+  fatal='"level":"(dpanic|panic|fatal)"|^(panic|fatal error):|level=(fatal|panic) |is not started'
+  # Earlier starts may have failed for a cause that is repaired. The one before counts only while the init system tries again.
+  recent=$(service_log "$unit" 300 | awk -v fatal="$fatal" -v state="$state:${restarts:-0}" '
+    /^Starting / { before = text; text = ""; ended = 0; next }
     { text = text $0 "\n" }
-    /Main process exited|ended with status/ { ended = text }
-    END { printf "%s", (state == "activating" ? ended : text) }')"
+    $0 ~ fatal || /Main process exited|ended with status/ { ended = 1 }
+    END { printf "%s", (!ended && state ~ /^activ.*:[1-9]/ && before != "" ? before : text) }')
+  telling=$(printf '%s\n' "$recent" | grep -E "\"level\":\"error\"|$fatal" | tail -n 6)
+  if [ -z "$telling" ]; then telling=$(printf '%s\n' "$recent" | grep -F '"level":"warn"' | tail -n 6); fi
+  tell log "${telling:-$(printf '%s\n' "$recent" | tail -n 8)}"
+  # Only what follows the last ordinary line is about the end.
+  tell_cause "$(printf '%s\n' "$recent" | awk '/"level":"info"/ { text = ""; next } { text = text $0 "\n" } END { printf "%s", text }')"
 fi
 tell unit.ActiveState "$state"
 tell unit.MainPID "${process:-0}"

@@ -76,16 +76,18 @@ fn entries(
     names: &BTreeMap<u64, String>,
     healthy: &BTreeMap<u64, Status>,
     connected: &BTreeSet<u64>,
-    topology: &Topology,
+    etcd_client: &EtcdClient<'_>,
 ) -> Vec<Entry> {
     let minor = |status: &Status| Some(Version::parse(&status.version).ok()?.number().1);
     let entry = |one: &Member| {
         let name = names.get(&one.id).cloned();
+        let by_url = server_of(one, etcd_client.topology().domain().as_ref());
         Entry {
             id: one.id,
             known: name.is_some(),
             // Of a server that the state does not know too: it came with an apply that failed for this member.
-            server: name.or_else(|| server_of(one, topology.domain().as_ref()).map(str::to_owned)),
+            server: name.or_else(|| by_url.map(str::to_owned)),
+            has_foreign_url: by_url.is_none() && etcd_client.dials_by_name(),
             voter: !one.is_learner,
             started: one.has_started(),
             healthy: healthy.contains_key(&one.id) || connected.contains(&one.id),
@@ -125,7 +127,6 @@ pub async fn survey_as(
     let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
     let mut answers = etcd_client.ask_all(&servers, QUESTION).await;
     answers.retain(|(_, _, status)| status.has_leader());
-    etcd_client.know(answers.iter().map(|(name, _, status)| (status.member_id, name)));
     // A member's own list may be old; one that a quorum confirms is not.
     let mut voters: Vec<_> = answers
         .iter()
@@ -168,12 +169,7 @@ pub async fn survey_as(
         .find(|(_, name)| **name == server)
         .map(|(id, _)| *id)
         // One that was not adopted yet, and is down, is known by its ID alone.
-        .or_else(|| members.iter().map(|one| one.id).find(|one| Some(*one) == id))
-        // A member that was made by hand may be listed by another URL.
-        .or_else(|| {
-            let named = members.iter().find(|one| !server.is_empty() && one.name == server);
-            named.map(|one| one.id)
-        });
+        .or_else(|| members.iter().map(|one| one.id).find(|one| Some(*one) == id));
     let listed = members.iter().filter(|one| !one.is_learner);
     let hosts = listed.clone().filter_map(|one| names.get(&one.id));
     let hosts = join_all(hosts.map(|name| etcd_client.host(name, QUESTION))).await;
@@ -183,7 +179,7 @@ pub async fn survey_as(
         cluster: topology.cluster().to_string(),
     };
     let list = MemberList {
-        entries: entries(&members, &names, &healthy, &connected, topology),
+        entries: entries(&members, &names, &healthy, &connected, etcd_client),
         own,
         leader: Some(leader),
     };

@@ -1,6 +1,7 @@
 //! The warnings about members that contradict each other or the state. `docs/guides/codes.md` says what each means.
 
 use super::closed::{self, Closed};
+use crate::core::membership::member::MemberRefusal;
 use crate::etcd::api::Member;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -11,6 +12,8 @@ pub(crate) const NEWER_STATE: &str = "Use the newest state and configuration. If
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Finding<'a> {
+    MemberWalDeleted { server: &'a str },
+    ConnectionsNotVerified { servers: &'a [String] },
     MembersDiffer { name: &'a str, found: String },
     PeerPortClosed { server: &'a str, closed: Vec<Closed> },
     UnknownLearner { name: &'a str, learner: &'a Member },
@@ -21,6 +24,18 @@ impl From<Finding<'_>> for Diagnostic {
     fn from(finding: Finding<'_>) -> Self {
         let code: &'static str = (&finding).into();
         match finding {
+            Finding::MemberWalDeleted { server } => {
+                let detail = format!("On server {server}, {}.", MemberRefusal::WalDeleted);
+                Diagnostic::warning(code, "A running member has lost its WAL", detail)
+            }
+            Finding::ConnectionsNotVerified { servers } => {
+                let detail = format!(
+                    "etcd gave no metrics on these servers, so the provider could not verify that it is connected to all other members: {}. Run \
+                     `terraform plan`, which warns of a member that is cut off.",
+                    servers.join(", ")
+                );
+                Diagnostic::warning(code, "Some connections were not verified", detail)
+            }
             Finding::MembersDiffer { name, found } => {
                 let detail = format!("An apply neither restarts nor adds a member while {found}.");
                 Diagnostic::warning(

@@ -17,6 +17,8 @@ use crate::host::RunError;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
+const REACH: Duration = Duration::from_secs(20);
+
 /// A server that a refresh could not observe.
 pub struct Unseen<'a> {
     pub connections: &'a Connections,
@@ -155,11 +157,31 @@ pub async fn refuse_delete(
         return None;
     }
     let servers = from_value(cluster.get(CLUSTER.servers())).ok()?;
-    refuse_alone(
+    refuse_alone(connections, cluster.known(CLUSTER.name())?, &servers, REACH).await
+}
+
+/// What the refresh of a member says if its server is not reached. Its cluster is given by name, token and servers.
+pub async fn of_member(
+    connections: &Connections,
+    (cluster, token, servers): (&str, &str, &BTreeMap<String, ServerModel>),
+    name: &str,
+    error: &ConnectionError,
+) -> Diagnostics {
+    // The cluster's state may have new machines already, which its own refresh has reached.
+    if connections.session(token).seen.absent().is_none()
+        && let Some(blind) = refuse_alone(connections, cluster, servers, REACH).await
+    {
+        return blind.into();
+    }
+    let (server, what) = (
+        servers.get(name),
+        "Keeping the last known state of its member.".to_owned(),
+    );
+    Unseen {
         connections,
-        cluster.known(CLUSTER.name())?,
-        &servers,
-        Duration::from_secs(15),
-    )
-    .await
+        name,
+        server,
+        what,
+    }
+    .explain(error)
 }

@@ -97,8 +97,8 @@ rc_log_after() {
     $2 == mark && $3 + 0 <= time + 0 { count = 0 }
     END { for (i = 1; i <= count; i++) print lines[i] }'
 }
-service_log() { rc_log "$1" | sed '/^-- /d' | tail -n "$2"; }
-service_output() { service_log "$1" $(($2 * 2)) | sed '/ ended with status [0-9]*$/d' | tail -n "$2"; }
+service_log() { rc_log "$1" | sed "s/^-- started .*/Starting $1/; /^-- /d" | tail -n "$2"; }
+service_output() { service_log "$1" $(($2 * 3)) | sed '/^Starting /d; / ended with status [0-9]*$/d' | tail -n "$2"; }
 service_log_since() { rc_log_after "$1" until $(($(date +%s) - $2)); }
 service_log_of_start() { rc_log_after "$1" started 99999999999 | tail -n "$2"; }
 timer_forget() { :; }

@@ -260,7 +260,7 @@ impl Service {
             return Ok(plan_resource_change::Response {
                 planned_state: request.proposed_new_state,
                 planned_private: remembered::seal(&saved, &private).into(),
-                diagnostics: wire::diagnostics(diagnostics),
+                diagnostics: wire::diagnostics(self.provider.findings_of_plan(diagnostics, true)),
                 ..Default::default()
             });
         }
@@ -325,7 +325,7 @@ impl Service {
                 .collect(),
             planned_private: remembered::seal(&saved, &answer.private).into(),
             planned_identity,
-            diagnostics: wire::diagnostics(answer.diagnostics),
+            diagnostics: wire::diagnostics(self.provider.findings_of_plan(answer.diagnostics, false)),
             deferred: None,
         })
     }

@@ -12,7 +12,9 @@ if [ -f "$etc/founding.yaml" ]; then
   tell founding "$(config_value initial-cluster "$etc/founding.yaml")"
 fi
 held=
-if has_log "$data"; then tell data "$data"; held=yes; else tell_missing_mount "$data/member"; fi
+if has_log "$data"; then held=yes; else tell_missing_mount "$data/member"; fi
+if [ -z "$held" ] && [ -f "$etc/etcd.yaml" ] && runs_without_log "etcd-$cluster.service" "$data"; then held=yes; fi
+if [ -n "$held" ]; then tell data "$data"; fi
 # A warning advises to delete these folders, and other users can make such names. So only root's links are followed.
 # With a line break in a name, the first line could name another user's link.
 find_aside() { find "$@" ! -name '*[!A-Za-z0-9.-]*' 2>/dev/null | sort | head -n 20; }

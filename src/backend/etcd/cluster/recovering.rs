@@ -3,35 +3,76 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
+use futures::future::join_all;
 
 use super::servers::observe;
 use super::survivor::{self, QUESTION, Recovering};
 use crate::core::membership::recovery::{Holding, Seen, Wanted};
-use crate::core::membership::standing::{Cause, Sight};
+use crate::core::membership::standing::Cause;
 use crate::core::membership::unmounted;
 use crate::core::reconcile::clear::Failure;
 use crate::core::reconcile::recover::Backend;
+use crate::core::topology::{Dialled, ServerName};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::unit_name;
 use crate::etcd::restoring;
 use crate::etcd::restoring::MADE_FOR;
 use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::down::{Told, tells};
 use crate::fleet::members::sight;
+use crate::fleet::servers::dialling::{Target, dial_peers};
 use crate::fleet::servers::each::{on_each, root_file, stamp};
 use crate::host::{Fragment, Host, PRIVILEGE, RunError, Script};
 
 const FENCE: Fragment = Fragment::steps(include_str!("fence.sh"), &[PRIVILEGE, CONFIG_VALUE]);
 
 impl Recovering<'_> {
-    /// The servers whose members say that they know a leader.
-    async fn knowing_a_leader(&self) -> BTreeSet<String> {
-        let Ok(etcd_client) = borrow(self.connections, self.before, self.topology, QUESTION * 2).await else {
-            return BTreeSet::new();
+    /// The members that answer: whether each knows a leader, and what it says of the membership.
+    async fn ask(&self) -> BTreeMap<String, (bool, Option<Told>)> {
+        let Ok(etcd_client) = &borrow(self.connections, self.before, self.topology, QUESTION * 2).await else {
+            return BTreeMap::new();
         };
         let servers: Vec<String> = self.before.servers.keys().cloned().collect();
-        let mut answers = etcd_client.ask_all(&servers, QUESTION).await;
-        answers.retain(|(_, _, status)| status.has_leader());
-        answers.into_iter().map(|(name, ..)| name).collect()
+        let answers = etcd_client.ask_all(&servers, QUESTION).await.into_iter();
+        let asked = answers.map(|(name, api, status)| async move {
+            (name, (status.has_leader(), tells(etcd_client, &api, &status).await))
+        });
+        join_all(asked).await.into_iter().collect()
+    }
+
+    /// The voters that the state lacks. There is no login for them, so the survivor dials them at the `addresses` of its hosts file. If no member
+    /// gives a list, each name there counts as a voter.
+    async fn dial_strangers(
+        &self,
+        survivor: &str,
+        mut ports: BTreeMap<String, u16>,
+        addresses: &BTreeMap<String, String>,
+    ) -> BTreeMap<String, Seen> {
+        let (domain, Ok(from)) = (
+            format!(".{}", self.topology.domain().as_str()),
+            self.before.server(survivor),
+        ) else {
+            return BTreeMap::new();
+        };
+        if ports.is_empty() {
+            let names = addresses.keys().filter_map(|name| name.strip_suffix(&domain));
+            ports.extend(names.map(|name| (name.to_owned(), from.peer_port)));
+        }
+        ports.retain(|name, _| !self.before.servers.contains_key(name));
+        let targets = ports.iter().filter_map(|(name, &port)| {
+            let address = addresses.get(&format!("{name}{domain}"))?.parse().ok()?;
+            let name = ServerName::parse(name).ok()?.to_string();
+            Some(Target { name, address, port })
+        });
+        let dialled = dial_peers(self.connections, from, &targets.collect::<Vec<_>>()).await;
+        let seen = ports.into_keys().map(|name| match dialled.get(&name) {
+            Some(Dialled::Open(_)) => (name, Seen::Stranger),
+            _ => (
+                name,
+                Seen::Unreached("it is a voting member, and the state does not have its server".to_owned()),
+            ),
+        });
+        seen.collect()
     }
 }
 
@@ -49,27 +90,43 @@ impl Backend for Recovering<'_> {
             false,
             |name, host| async move {
                 // Only this look waits for a first start, and knows the token of a server whose file is damaged.
-                let holding = observe(&host, topology, name, None).await?.holding;
-                let sight = Sight {
-                    token: holding.token,
-                    data: holding.data.is_some(),
-                    ..sight::look(&host, self.before, unit).await?.sight
-                };
+                let observed = observe(&host, topology, name, None).await?;
+                let holding = observed.holding;
+                let mut sight = sight::look(&host, self.before, unit).await?.sight;
+                sight.token = holding.token;
+                sight.data &= holding.data.is_some();
                 let recovered = match &holding.data {
                     Some(data) => made_for(&host, unit, data, after).await?,
                     None => false,
                 };
-                Ok(Holding { sight, recovered })
+                Ok((
+                    Holding {
+                        sight,
+                        recovered,
+                        says: None,
+                    },
+                    observed.addresses,
+                ))
             },
         );
-        let (observed, leaders) = tokio::join!(observed, self.knowing_a_leader());
+        let (observed, mut answers) = tokio::join!(observed, self.ask());
+        let ports = answers
+            .values()
+            .flat_map(|(_, told)| told)
+            .flat_map(|told| told.peer_ports.clone())
+            .collect();
+        let strangers = match observed.get(&wanted.survivor) {
+            Some(Ok((_, addresses))) => self.dial_strangers(&wanted.survivor, ports, addresses).await,
+            _ => BTreeMap::new(),
+        };
         let seen = observed.into_iter().map(|(name, outcome)| {
             let seen = match outcome {
-                Ok(mut holding) => match &holding.sight.failure {
+                Ok((mut holding, _)) => match &holding.sight.failure {
                     // Its data is not lost unless the user says so, and it can't be set aside.
                     Some(Cause::Unmounted(point)) => Seen::Unreached(unmounted::advice(point)),
                     _ => {
-                        holding.sight.has_leader = leaders.contains(&name);
+                        let (has_leader, told) = answers.remove(&name).unwrap_or_default();
+                        (holding.sight.has_leader, holding.says) = (has_leader, told.map(|told| told.says));
                         Seen::Reached(holding)
                     }
                 },
@@ -77,7 +134,7 @@ impl Backend for Recovering<'_> {
             };
             (name, seen)
         });
-        seen.collect()
+        seen.chain(strangers).collect()
     }
 
     async fn fence(&self, wanted: &Wanted, fenced: &BTreeSet<String>) -> BTreeMap<String, Failure> {

@@ -101,11 +101,11 @@ pub(crate) enum BringUpError {
         log: String,
     },
     #[error(
-        "the member on server {server} runs, but did not become part of a cluster with a leader within {}: {last}\nUsually a peer port is blocked. Check \
-         that the servers reach each other at their peer ports, and apply again.\nThe last lines of its log:\n{log}",
+        "the member on server {server} runs, but did not become part of a cluster with a leader within {}: {last}\n{advice}\nThe last lines of its log:\n{log}",
         humantime::format_duration(Duration::from_secs(.waited.as_secs()))
     )]
     NoHealth {
+        advice: String,
         server: String,
         waited: Duration,
         last: Box<EtcdClientError>,

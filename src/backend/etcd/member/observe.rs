@@ -409,6 +409,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
         data: match output.value("data") {
             Some("member") => Data::Member,
             Some("other") => Data::Other,
+            Some("deleted") if service == Service::Running && missing_mount::read(output).is_none() => Data::Deleted,
             _ => Data::Empty,
         },
         service,

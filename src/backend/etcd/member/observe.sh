@@ -27,7 +27,7 @@ if ! has_command "$cluster"; then tell lacks-command yes; fi
 content=empty
 other=$(find "$data/" -mindepth 1 -maxdepth 1 ! -name member ! -name restoring ! -name 'member.incomplete.*' ! -name 'member.before-*' ! -name 'member.removed-*' ! -name 'lost+found' -print -quit 2>/dev/null) || other=
 if [ -n "$other" ]; then content=other; fi
-if has_log "$data"; then content=member; fi
+if has_log "$data"; then content=member; elif [ -f "$etc/etcd.yaml" ] && runs_without_log "$unit" "$data"; then content=deleted; fi
 tell data "$content"
 # Its files may be for another data directory, which has its data: with this one it would go on without that.
 read_data_dir "$etc"

@@ -33,7 +33,7 @@ use crate::etcd::release::Arch;
 use crate::fleet::members::comparison;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::leaving::try_to_hand_over;
-use crate::fleet::members::log;
+use crate::fleet::members::sight;
 use crate::fleet::members::survey::{Survey, survey_as};
 use crate::fleet::members::turn::{TurnError, take_lock};
 use crate::host::Host;
@@ -377,7 +377,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn was_set_back(&self) -> bool {
-        log::read(self.host, &self.member.layout.unit_name()).await.damage == Some(Damage::SetBack)
+        sight::log(self.host, &self.member.layout.unit_name()).await.damage == Some(Damage::SetBack)
     }
 
     async fn is_quorum_blocked(&self, mending: &BTreeSet<String>) -> bool {

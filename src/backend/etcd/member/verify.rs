@@ -17,13 +17,15 @@ use crate::core::membership::member::Service;
 use crate::core::membership::pairs;
 use crate::core::membership::remedy::Remedy;
 use crate::core::reconcile::bring_up::Pairs;
-use crate::core::topology::timing;
+use crate::core::topology::{Dialled, timing};
 use crate::etcd::api::{ApiError, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::metrics::active_peers;
 use crate::etcd::wal::HAS_LOG;
+use crate::fleet::members::closed;
+use crate::fleet::members::down::not_well;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
-use crate::fleet::members::log;
+use crate::fleet::members::sight;
 use crate::fleet::scripts::AWAIT_START;
 use crate::fleet::servers::each::{on_each, root_file};
 use crate::fleet::servers::round_trips;
@@ -136,8 +138,16 @@ impl BringUp<'_> {
             let server = self.member.server.clone();
             return BringUpError::OthersCannotStart { server, down };
         }
-        let log = self.log(host).await;
+        let (log, all) = tokio::join!(self.log(host), self.who_is_down());
+        let advice = match all.has_quorum() {
+            Some(false) => {
+                let way = all.way_to_quorum(Kind::Etcd, &self.member.cluster.name, None);
+                format!("The cluster has no quorum.{}\n{way}", not_well(&all.down))
+            }
+            _ => "Usually a peer port is blocked. Check that the servers reach each other at their peer ports, and apply again.".to_owned(),
+        };
         BringUpError::NoHealth {
+            advice,
             server: self.member.server.clone(),
             waited,
             last: Box::new(last),
@@ -193,6 +203,16 @@ impl BringUp<'_> {
         let mut lacking = pairs::missing(&asked, &reached);
         let moving = self.still_to_move(&members, &names);
         lacking.retain(|(from, to)| !moving.contains(to) || !reached.contains_key(from));
+        if lacking.is_empty() && self.existed {
+            let (own, others) = (
+                &self.member.server,
+                &asked.iter().cloned().collect::<BTreeSet<_>>() - &moving,
+            );
+            let closed = closed::around(etcd_client, own, &others).await.into_iter();
+            // Another member may listen at its new address only after its own restart, which checks that.
+            let closed = closed.filter(|one| one.to.name == *own || one.outcome != Dialled::Refused);
+            lacking.extend(closed.map(|one| (one.from, one.to.name)));
+        }
         if lacking.is_empty() {
             let own = metrics.get(&self.member.server);
             let fsyncs = own.and_then(|own| own.fsyncs(None)).map(Fsyncs::from);
@@ -314,7 +334,7 @@ impl BringUp<'_> {
 
     /// The member's log, and what can be done if its data is damaged.
     pub(crate) async fn log(&self, host: &Host) -> String {
-        let found = log::read(host, &self.layout.unit_name()).await;
+        let found = sight::log(host, &self.layout.unit_name()).await;
         let Some(damage) = found.damage else {
             return found.lines;
         };

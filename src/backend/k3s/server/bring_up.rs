@@ -63,6 +63,8 @@ pub(crate) enum Restart {
 pub(crate) struct Up {
     pub installed: Installed,
     pub program: Program,
+    /// The servers whose connections could not be verified.
+    pub unverified: Vec<String>,
 }
 
 impl BringUp<'_> {

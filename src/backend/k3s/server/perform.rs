@@ -20,6 +20,7 @@ use crate::core::membership::damage::Damage;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::{Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start};
 use crate::core::membership::member_list::MemberList;
+use crate::core::membership::pairs;
 use crate::core::reconcile::bring_up::k3s::bring_up;
 use crate::core::reconcile::bring_up::{Backend, DesiredState, Pairs};
 use crate::core::reconcile::limits::Limits;
@@ -29,6 +30,7 @@ use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
 use crate::fleet::members::claim::InCluster;
+use crate::fleet::members::closed;
 use crate::fleet::members::comparison;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::leaving::try_to_hand_over;
@@ -89,10 +91,12 @@ impl BringUp<'_> {
             },
         };
         let limits = self.connections.limits(self.deadline)?;
-        if let Err(obstacle) = Box::pin(bring_up(&backend, &session, &desired, &limits)).await {
-            return Err(self.explain(obstacle).await);
-        }
+        let unverified = match Box::pin(bring_up(&backend, &session, &desired, &limits)).await {
+            Ok(up) => up.verified.unwrap_or_default(),
+            Err(obstacle) => return Err(self.explain(obstacle).await),
+        };
         Ok(Up {
+            unverified,
             installed: backend.observe().await?,
             program: backend.program().await?.clone(),
         })
@@ -225,7 +229,8 @@ impl Backend for Reached<'_, '_> {
     type Seen = Installed;
     type Status = Answer;
     type NoAnswer = ();
-    type Verified = ();
+    /// The servers that gave no metrics.
+    type Verified = Vec<String>;
     type MissingPairs = Vec<String>;
 
     async fn observe(&self) -> Result<Installed, BringUpError> {
@@ -396,19 +401,34 @@ impl Backend for Reached<'_, '_> {
         &self,
         _: Option<&BTreeSet<String>>,
         _: Option<Vec<String>>,
-    ) -> Result<Pairs<(), Vec<String>>, BringUpError> {
+    ) -> Result<Pairs<Vec<String>, Vec<String>>, BringUpError> {
         let servers: Vec<String> = self.last().answering.iter().cloned().collect();
         let connected =
             active_peers(&etcd_client::metrics_of(self.up.connections, &self.up.server.cluster, &servers).await);
-        let mut missing = Vec::new();
-        for (id, name) in self.last().names.iter().filter(|(_, name)| servers.contains(name)) {
-            let without = connected
-                .iter()
-                .filter(|(from, peers)| *from != name && !peers.contains(id));
-            missing.extend(without.map(|(from, _)| format!("{from} is not connected to {name}")));
+        let reached = pairs::by_name(&connected, &self.last().names);
+        let missing = pairs::missing(&servers, &reached)
+            .into_iter()
+            .filter(|(from, _)| reached.contains_key(from));
+        let mut missing: Vec<String> = missing
+            .map(|(from, to)| format!("{from} is not connected to {to}"))
+            .collect();
+        // All connections of an `outbound_only` server go through its links, and meet no firewall.
+        let is_direct = |name: &str| self.up.topology.find(name).is_ok_and(|(_, one)| !one.outbound_only);
+        if missing.is_empty()
+            && self.up.previous.is_some()
+            && is_direct(self.name())
+            && let Some(etcd_client) = self.etcd_client().await
+        {
+            let others = servers.iter().filter(|name| is_direct(name)).cloned().collect();
+            missing.extend(
+                closed::around(&etcd_client, self.name(), &others)
+                    .await
+                    .iter()
+                    .map(ToString::to_string),
+            );
         }
         Ok(if missing.is_empty() {
-            Pairs::Connected(())
+            Pairs::Connected(servers.into_iter().filter(|name| !reached.contains_key(name)).collect())
         } else {
             Pairs::Missing(missing)
         })

@@ -57,10 +57,9 @@ impl Reboots<'_> {
                 Err(_) => "it does not respond".clone_into(&mut last),
             }
         }
-        Err(self.failed(
-            name,
-            &format!("it was told to reboot, but did not come back in time: {last}"),
-        ))
+        Err(invocation.timed_out(&format!(
+            "Server {name} was told to reboot, but did not come back in time: {last}. No further server was rebooted"
+        )))
     }
 
     async fn allowed(&self, name: &str, answering: &BTreeSet<String>) -> Result<(Host, Machine), Diagnostic> {

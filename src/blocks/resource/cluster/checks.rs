@@ -23,8 +23,6 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 const ALL: &[Intent] = &[Bootstrap, Restore, Change, Adopt, Recover, NotYetKnown, Destroy];
-/// The plan before a destroy is never applied, and a refusal of it would only stop the destroy.
-const APPLIED: &[Intent] = &[Bootstrap, Restore, Change, Adopt, Recover, NotYetKnown];
 const FOUNDED: &[Intent] = &[Change, Adopt, Recover, NotYetKnown];
 const NEW: &[Intent] = &[Bootstrap, Restore];
 
@@ -113,15 +111,15 @@ impl ClusterResource {
         let connections = &*self.connections;
         #[rustfmt::skip]
         let checks: [(&[Intent], BoxFuture<'_, Diagnostics>); 10] = [
-            (APPLIED,          ready(of_values).boxed()),
+            (ALL,              ready(of_values).boxed()),
             (FOUNDED,          async { plan::refuse_refounding(prior, planned, intent == NotYetKnown) }.boxed()),
             (FOUNDED,          self.check_replaced_machines(prior, planned).boxed()),
             (NEW,              async { self.refuse_token_of_lost(prior, planned) }.boxed()),
-            (APPLIED,          async { self.check_authority_keys(planned) }.boxed()),
+            (ALL,              async { self.check_authority_keys(planned) }.boxed()),
             (ALL,              async { self.check_logins(prior, planned) }.boxed()),
-            (APPLIED,          async { links::check_plan(connections, prior, planned) }.boxed()),
+            (ALL,              async { links::check_plan(connections, prior, planned) }.boxed()),
             (&[Change, Adopt], async { older::check_plan(connections, prior, planned).into_iter().collect() }.boxed()),
-            (APPLIED,          ready(conflicts).boxed()),
+            (ALL,              ready(conflicts).boxed()),
             (FOUNDED,          async { renaming::refuse(connections, known, planned).await.into_iter().collect() }.boxed()),
         ];
         let mut findings = Diagnostics::new();

@@ -135,19 +135,16 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
         let wanted = &recovery.wanted;
         // A server that is not lost may be a new machine under an old name. Nothing here knows what became of the old one.
-        let needed = quorum(before.len());
-        if before.len() > needed {
+        let all = before.union(&wanted.lost).count();
+        let needed = quorum(all);
+        if all > needed {
             let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
             let lost = (wanted.lost.len() >= needed).then(|| wanted.lost.iter().map(String::as_str).collect());
             diagnostics.push(Warning::RecoveryLeavesQuorum { cluster, lost }.into());
         }
         if !before.contains(&wanted.survivor) {
-            let (name, at) = (wanted.survivor.as_str(), CLUSTER.recovery().survivor().to_path());
-            diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name, at }.into());
-        }
-        if let Some(name) = wanted.lost.difference(&before).next() {
-            let at = CLUSTER.recovery().lost().to_path();
-            diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name, at }.into());
+            let name = wanted.survivor.as_str();
+            diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name }.into());
         }
         if let Some(name) = before.difference(&after).find(|name| !wanted.lost.contains(*name)) {
             diagnostics.push(ClusterRefusal::RecoveryLeavingServerUnnamed { name }.into());
@@ -221,7 +218,9 @@ fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> 
             text.push_str(&way);
         }
         let attribute = match reasons.first() {
-            Some(RecoveryRefusal::Answers | RecoveryRefusal::Unreached(_)) => RECOVERY.lost().any(),
+            Some(RecoveryRefusal::Answers | RecoveryRefusal::Unreached(_) | RecoveryRefusal::UnknownServer) => {
+                RECOVERY.lost().any()
+            }
             _ => RECOVERY.survivor().any(),
         };
         Diagnostic::error(format!("The recovery of cluster {cluster} was not started"), text)

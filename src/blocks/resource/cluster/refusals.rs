@@ -5,7 +5,6 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::etcd::certificates::Serial;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
-use crate::plugin::path::Path;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
@@ -51,7 +50,6 @@ pub(crate) enum ClusterRefusal<'a> {
     RecoveryAdoptedCluster,
     RecoveryUnknownServer {
         name: &'a str,
-        at: Path,
     },
     RecoveryLeavingServerUnnamed {
         name: &'a str,
@@ -179,10 +177,10 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     a snapshot from the survivor, and see \"Restore from a snapshot\" in the guide \"Disaster recovery\".";
                 unrecoverable(detail).at(CLUSTER.recovery().survivor())
             }
-            ClusterRefusal::RecoveryUnknownServer { name, at } => unrecoverable(format!(
+            ClusterRefusal::RecoveryUnknownServer { name } => unrecoverable(format!(
                 "{name:?} was not a server of the cluster. Correct the name in `recovery`."
             ))
-            .at(at),
+            .at(CLUSTER.recovery().survivor()),
             ClusterRefusal::RecoveryLeavingServerUnnamed { name } => {
                 let detail = format!(
                     "{name:?} is to leave `servers` in this plan, but is not listed in `recovery.lost`. If the server is permanently lost, add it to \

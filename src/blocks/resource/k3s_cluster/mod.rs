@@ -41,7 +41,6 @@ use crate::core::membership::k3s::tokens;
 use crate::core::reconcile::clear::{Left, clear_all, remaining};
 use crate::core::reconcile::establish::establish;
 use crate::core::topology::{FailureDomainWarning, Translation};
-use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::links;
 use crate::fleet::servers::blind;
 use crate::fleet::servers::connections::Connections;
@@ -351,11 +350,9 @@ impl Resource for K3sClusterResource {
             }
         }
         let (before, after) = (prior.known(K3S_CLUSTER.token()), planned.known(K3S_CLUSTER.token()));
-        if let (true, Some(token), Ok(cluster)) = (
-            founded && before.is_some() && before != after && !is_told_to_destroy(),
-            after,
-            to_model(&prior),
-        ) && !tokens::is_stored(token, &peers(&self.connections, &cluster).await)
+        if let (true, Some(token), Ok(cluster)) =
+            (founded && before.is_some() && before != after, after, to_model(&prior))
+            && !tokens::is_stored(token, &peers(&self.connections, &cluster).await)
         {
             diagnostics.push(refusals::of_token(&tokens::Mismatch::NotRotated));
         }

@@ -14,7 +14,6 @@ use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::damage::{Damage, copied};
 use crate::core::membership::k3s::versions::no_way_back;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::survey::survey_as;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -88,11 +87,11 @@ impl K3sServerResource {
                 }
                 diagnostics.append(of_cluster.of_status(server, &api, &status).await);
                 diagnostics.extend(of_cluster.of_strangers(&members));
-                diagnostics.extend(of_cluster.of_split(server, &api, &members).await);
+                diagnostics.extend(of_cluster.of_split(&api, &members).await);
             }
             None => {
                 if !seen.runs() && seen.data_id.is_some() {
-                    let survey = survey_as(&etcd_client, server, None, &decoded.topology).await;
+                    let survey = of_cluster.survey_after_election(server, None).await;
                     damage = survey.and_then(|survey| survey.damage((server, false), seen.data_id));
                 }
                 diagnostics.extend(of_cluster.quorum().await);

@@ -25,7 +25,7 @@ use crate::backend::k3s::server::leave::Leave;
 use crate::backend::k3s::server::model::K3sServerModel;
 use crate::backend::k3s::server::{install, model, thing};
 use crate::blocks::import::given;
-use crate::blocks::ownership::objects::Creating;
+use crate::blocks::ownership::change::Request;
 use crate::blocks::ownership::ordering;
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
@@ -40,9 +40,10 @@ use crate::core::membership::k3s::tokens::{self, Fingerprint};
 use crate::core::membership::k3s::versions::upgrades;
 use crate::core::membership::leaving::Fate;
 use crate::core::topology::{Topology, Translation};
-use crate::fleet::members::claim::{Claim, Owner};
+use crate::fleet::members::claim::Owner;
 use crate::fleet::members::leave::Delete;
-use crate::fleet::servers::blind::{self, Unseen};
+use crate::fleet::members::warnings::Finding;
+use crate::fleet::servers::blind;
 use crate::fleet::servers::clock;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Secret;
@@ -87,24 +88,18 @@ impl K3sServerResource {
     }
 
     async fn carry_out(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
-        let ApplyRequest {
-            prior,
-            planned,
-            config,
-            private,
-        } = request;
-        let claim = match Claim::new(prior.is_null(), &private) {
-            Ok(claim) => claim,
-            Err(diagnostic) => return ApplyResponse::refused(prior, private, diagnostic.into()),
+        let request = match Request::new(&self.connections, request) {
+            Ok(request) => request,
+            Err(refused) => return *refused,
         };
-        let keep = |diagnostics| ApplyResponse::refused(prior.clone(), claim.private_state().write(), diagnostics);
+        let (prior, planned, config) = (&request.prior, &request.planned, &request.config);
         let mut diagnostics = Diagnostics::new();
-        let Some(mut decoded) = decoded(&planned, &mut diagnostics) else {
+        let Some(mut decoded) = decoded(planned, &mut diagnostics) else {
             diagnostics.push(Diagnostic::error(
                 "The plan of the k3s server can't be read",
                 "A value of the k3s server is still unknown during the apply.",
             ));
-            return keep(diagnostics);
+            return request.failed(diagnostics);
         };
         if let Some(install) = &mut decoded.server.install {
             download_password::add(&mut install.url, config.get(K3S_SERVER.install()));
@@ -116,14 +111,14 @@ impl K3sServerResource {
         let token = given.iter().find_map(|token| token.as_str()).map(Secret::from);
         if token.is_none() && prior.is_null() {
             let detail = "The etcd_k3s_cluster does not store its token, so set the token in `token_wo` of this etcd_k3s_server.";
-            return keep(
+            return request.failed(
                 Diagnostic::error("The cluster's token is missing", detail)
                     .at(K3S_SERVER.token_wo())
                     .into(),
             );
         }
         let agent_token = config.known(K3S_SERVER.cluster().agent_token()).map(Secret::from);
-        let sum = [&prior, &planned]
+        let sum = [prior, planned]
             .into_iter()
             .find_map(|block| block.known(K3S_SERVER.binary_sha256()));
         let mut bring_up = BringUp {
@@ -135,31 +130,37 @@ impl K3sServerResource {
             configuration: &decoded.configuration,
             token: token.as_ref(),
             agent_token: agent_token.as_ref(),
-            size: ordering::size(&prior, &planned),
+            size: ordering::size(prior, planned),
             deadline: Instant::now() + within,
-            claim: &claim,
+            claim: &request.claim,
             previous: prior.known(K3S_SERVER.running_version()),
             left: planned.known(K3S_SERVER.binary()).zip(sum),
-            restart: plan::restart(&prior, &planned),
+            restart: plan::restart(prior, planned),
         };
         let thing = thing(decoded.server.cluster.id(), &decoded.server.server);
-        let creating = prior
-            .is_null()
-            .then(|| Creating::new(&self.connections, thing, claim.object()));
-        let outcome = bring_up.run().await;
-        if let (Some(creating), Ok(_)) = (creating, &outcome) {
-            creating.keep();
-        }
-        match outcome {
-            Ok(up) => ApplyResponse {
-                state: state_of(planned, &decoded, &up),
-                private: claim.private_state().write(),
-                diagnostics: Diagnostics::new(),
-            },
-            // A failed create returns no state on purpose, as that of a member: the next one goes on from what it finds.
-            Err(error) => self
-                .left(&decoded, (&prior, &planned), &error, &claim)
-                .unwrap_or_else(|| keep(diagnostics::not_up(&decoded.server, &error).into())),
+        let (state, diagnostics) = match request.run(thing, Box::pin(bring_up.run()), Result::is_ok).await {
+            Ok(up) => {
+                let servers = &up.unverified;
+                let warning = (!servers.is_empty()).then(|| Finding::ConnectionsNotVerified { servers }.into());
+                (state_of(planned.clone(), &decoded, &up), warning.into_iter().collect())
+            }
+            Err(error) => {
+                let may_wait = error.is_unreached() && !self.connections.stopped();
+                let Some(state) = state::unreached(prior, planned).filter(|_| may_wait) else {
+                    return request.failed(diagnostics::not_up(&decoded.server, &error).into());
+                };
+                let (server, error) = (&decoded.server.server, error.to_string());
+                let warning = Warning::MemberNotChanged { server, error }.into();
+                (
+                    state,
+                    request.postponement((decoded.server.cluster.id(), server), warning),
+                )
+            }
+        };
+        ApplyResponse {
+            state,
+            private: request.claim.private_state().write(),
+            diagnostics,
         }
     }
 
@@ -181,22 +182,8 @@ impl K3sServerResource {
             Ok(host) => host,
             Err(error) => {
                 let cluster = &decoded.server.cluster;
-                // The cluster's state may have new machines already, which its own refresh has reached.
-                if self.connections.session(cluster.id()).seen.absent().is_none()
-                    && let Some(blind) =
-                        blind::refuse_alone(&self.connections, &cluster.name, &cluster.servers, READ).await
-                {
-                    return (state, blind.into());
-                }
-                let what = "Keeping the last known state.".to_owned();
-                let (connections, server) = (&*self.connections, Some(server));
-                let unseen = Unseen {
-                    connections,
-                    name,
-                    server,
-                    what,
-                };
-                return (state, unseen.explain(&error));
+                let named = (cluster.name.as_str(), cluster.id(), &cluster.servers);
+                return (state, blind::of_member(&self.connections, named, name, &error).await);
             }
         };
         let binary = decoded.server.binary.clone().unwrap_or_default();

@@ -1,19 +1,13 @@
 //! The object of Terraform's that a k3s server belongs to.
 
-use super::state::unreached;
-use super::warnings::Warning;
 use super::{Decoded, K3sServerResource};
 use crate::backend::k3s::directory;
-use crate::backend::k3s::server::errors::BringUpError;
 use crate::backend::k3s::server::thing;
 use crate::blocks::ownership::objects::Members;
-use crate::config::model::cluster::not_written;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::incarnation::Incarnation;
-use crate::fleet::members::claim::{Claim, OnServer, Owner};
-use crate::plugin::block::ApplyResponse;
-use crate::plugin::value::Value;
+use crate::fleet::members::claim::{OnServer, Owner};
 
 /// Its servers, for what concerns all kinds of members.
 pub(super) const MEMBERS: Members = Members {
@@ -35,36 +29,6 @@ impl Decoded {
 }
 
 impl K3sServerResource {
-    /// The answer to an update whose server was not reached, if it may wait: `None` is for an error.
-    pub(super) fn left(
-        &self,
-        decoded: &Decoded,
-        (prior, planned): (&Value, &Value),
-        error: &BringUpError,
-        claim: &Claim,
-    ) -> Option<ApplyResponse> {
-        if !error.is_unreached() || self.connections.stopped() {
-            return None;
-        }
-        let (name, session) = (
-            &decoded.server.server,
-            self.connections.session(decoded.server.cluster.id()),
-        );
-        let state = unreached(prior, planned)?;
-        let warning = session.once.claim_message(&not_written(name)).then(|| {
-            Warning::MemberNotChanged {
-                server: name,
-                error: error.to_string(),
-            }
-            .into()
-        });
-        Some(ApplyResponse {
-            state,
-            private: claim.private_state().write(),
-            diagnostics: warning.into_iter().collect(),
-        })
-    }
-
     pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {
         match decoded.on_server(&directory(&decoded.server.cluster.name)) {
             Some(on_server) => on_server.owner(&self.connections, private).await,

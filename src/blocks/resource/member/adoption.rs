@@ -18,7 +18,6 @@ use crate::core::topology::{ClusterName, Server, Topology};
 use crate::etcd::foreign::{Endpoint, ForeignMember};
 use crate::etcd::installation::OtherInstallation;
 use crate::etcd::layout::PACKAGE_DATA;
-use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::members::foreign::{self, Sight};
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -34,7 +33,7 @@ impl MemberResource {
         let Some((name, service)) = cluster.known(CLUSTER.name()).zip(cluster.known(CLUSTER.adopted_from())) else {
             return Diagnostics::new();
         };
-        if !(is_new || drift::awaits_hand_over(prior)) || is_told_to_destroy() {
+        if !(is_new || drift::awaits_hand_over(prior)) {
             return Diagnostics::new();
         }
         // Both plans have to choose the same directory, so the first one asks the imported server if the planned one is not known yet.

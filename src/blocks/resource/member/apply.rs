@@ -15,20 +15,17 @@ use crate::backend::etcd::member::bring_up::BringUp;
 use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::outcome::Up;
 use crate::backend::etcd::member::{Decoded, thing};
-use crate::blocks::ownership::objects::Creating;
+use crate::blocks::ownership::change::Request;
 use crate::blocks::ownership::ordering;
-use crate::config::model::cluster;
 use crate::config::model::keys::Keys;
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::download_password;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::release::Arch;
-use crate::fleet::members::claim::Claim;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::value::Value;
 
 impl MemberResource {
     pub(super) async fn create_or_update(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
@@ -37,7 +34,7 @@ impl MemberResource {
             Err(refused) => return *refused,
         };
         change.announce();
-        let keys = self.keys(&change.config, change.member());
+        let keys = self.keys(&change.request.config, change.member());
         let mut bring_up = change.bring_up(&keys);
         match change.run(&mut bring_up).await {
             Ok(up) => {
@@ -46,7 +43,9 @@ impl MemberResource {
             }
             Err(error @ BringUpError::Stopped { runs: true }) => change.interrupted(&error),
             Err(error) if change.can_be_postponed(&error) => change.postponed(&error),
-            Err(error) => change.failed(&error),
+            Err(error) => change
+                .request
+                .failed(explain(change.member(), &change.request.prior, &error).into()),
         }
     }
 
@@ -63,13 +62,8 @@ impl MemberResource {
 
 /// A decoded request to create or update a member.
 struct Change<'a> {
-    connections: &'a Connections,
-    prior: Value,
-    planned: Value,
-    config: Value,
-    private: PrivateState,
+    request: Request<'a>,
     decoded: Decoded,
-    claim: Claim,
     deadline: Instant,
 }
 
@@ -79,42 +73,22 @@ impl<'a> Change<'a> {
         request: ApplyRequest,
         within: Duration,
     ) -> Result<Self, Box<ApplyResponse>> {
-        let ApplyRequest {
-            prior,
-            mut planned,
-            config,
-            private,
-        } = request;
-        snapshots::refine(&config, &mut planned);
-        plan::fill_data_dir(&mut planned);
-        let claim = match Claim::new(prior.is_null(), &private) {
-            Ok(claim) => claim,
-            Err(diagnostic) => return Err(Box::new(ApplyResponse::refused(prior, private, diagnostic.into()))),
-        };
-        let private = PrivateState::read(&private);
-        let mut decoded = match decoded(&planned) {
-            Ok(decoded) => decoded,
-            Err(diagnostics) => {
-                let private = claim.private_state_after_failure(&private).write();
-                return Err(Box::new(ApplyResponse::refused(prior, private, diagnostics)));
-            }
-        };
+        let mut request = Request::new(connections, request)?;
+        snapshots::refine(&request.config, &mut request.planned);
+        plan::fill_data_dir(&mut request.planned);
+        let (planned, config) = (&request.planned, &request.config);
+        let mut decoded = decoded(planned).map_err(|diagnostics| Box::new(request.failed(diagnostics)))?;
         if !planned.get(MEMBER.certificate_serials()).is_unknown() {
             // A certificate that has become due since the plan waits for the next one, unless it has expired.
             decoded.member.renew_before = Some("0s".to_owned());
         }
-        snapshots::add_secret(&mut decoded.member, &config);
+        snapshots::add_secret(&mut decoded.member, config);
         if let Some(binary) = &mut decoded.member.binary {
             download_password::add(&mut binary.url, config.get(MEMBER.binary()));
         }
         Ok(Self {
-            connections,
-            prior,
-            planned,
-            config,
-            private,
+            request,
             decoded,
-            claim,
             deadline: Instant::now() + within,
         })
     }
@@ -125,14 +99,14 @@ impl<'a> Change<'a> {
 
     /// Tells the deletes of this process that the server gets a member.
     fn announce(&self) {
-        let session = self.connections.session(self.member().cluster.token());
+        let session = self.request.connections.session(self.member().cluster.token());
         session.departures.announce_coming(&self.member().server);
     }
 
     fn bring_up<'b>(&'b self, keys: &'b Keys) -> BringUp<'b> {
-        let (prior, planned, decoded) = (&self.prior, &self.planned, &self.decoded);
+        let (prior, planned, decoded) = (&self.request.prior, &self.request.planned, &self.decoded);
         BringUp {
-            connections: self.connections,
+            connections: self.request.connections,
             member: &decoded.member,
             topology: &decoded.topology,
             layout: &decoded.layout,
@@ -148,7 +122,7 @@ impl<'a> Change<'a> {
             moved: moved::moved(&decoded.member, &decoded.topology, prior),
             size: ordering::size(prior, planned),
             deadline: self.deadline,
-            claim: &self.claim,
+            claim: &self.request.claim,
             etcd_client: OnceLock::new(),
             founding: Notify::new(),
             earlier_snapshot: OnceLock::new(),
@@ -157,28 +131,23 @@ impl<'a> Change<'a> {
 
     fn needs_verification(&self) -> bool {
         // Changing a running, verified member does not affect its connections to peers.
-        let verified = ServiceState::Running.is_in(&self.prior) && !self.private.has(Note::Unverified);
+        let verified = ServiceState::Running.is_in(&self.request.prior) && !self.request.private.has(Note::Unverified);
         // One that may have joined again is asked who it is now.
-        !verified || self.planned.get(MEMBER.member_id()).is_unknown() || drift::is_copied(&self.prior)
+        !verified || self.request.planned.get(MEMBER.member_id()).is_unknown() || drift::is_copied(&self.request.prior)
     }
 
     fn had_quorum(&self) -> bool {
-        self.private.has(Note::HadQuorum)
-            && self.prior.get(MEMBER.cluster().token()) == self.planned.get(MEMBER.cluster().token())
+        self.request.private.has(Note::HadQuorum)
+            && self.request.prior.get(MEMBER.cluster().token()) == self.request.planned.get(MEMBER.cluster().token())
     }
 
-    /// While a create runs, and once it has started the member, this process knows the member as that object's.
     async fn run(&self, bring_up: &mut BringUp<'_>) -> Result<Up, BringUpError> {
         let thing = thing(self.member().cluster.token(), &self.member().server);
-        let creating = self
-            .prior
-            .is_null()
-            .then(|| Creating::new(self.connections, thing, self.claim.object()));
-        let outcome = bring_up.run().await;
-        if let (Some(creating), Ok(_) | Err(BringUpError::Stopped { runs: true })) = (creating, &outcome) {
-            creating.keep();
-        }
-        outcome
+        self.request
+            .run(thing, Box::pin(bring_up.run()), |outcome| {
+                matches!(outcome, Ok(_) | Err(BringUpError::Stopped { runs: true }))
+            })
+            .await
     }
 
     fn succeeded(&self, bring_up: &BringUp<'_>, up: &Up, mut diagnostics: Diagnostics) -> ApplyResponse {
@@ -194,10 +163,10 @@ impl<'a> Change<'a> {
         diagnostics.append(not_dialled(member, &up.left));
         diagnostics.append(own_data::unconfirmed(&member.server, up.accepted));
         if let Some(arch) = up.arch.filter(|arch| *arch != Arch::Amd64) {
-            diagnostics.extend(plan::unknown_release(&self.prior, &self.planned, arch));
+            diagnostics.extend(plan::unknown_release(&self.request.prior, &self.request.planned, arch));
         }
         ApplyResponse {
-            state: state_of(&self.prior, self.planned.clone(), up),
+            state: state_of(&self.request.prior, self.request.planned.clone(), up),
             private: self.private_after(up.answered).write(),
             diagnostics,
         }
@@ -205,8 +174,8 @@ impl<'a> Change<'a> {
 
     /// A running member belongs in the state, and an error would make Terraform replace it.
     fn interrupted(&self, error: &BringUpError) -> ApplyResponse {
-        let mut state = self.planned.unknown_as_null();
-        let issued = self.prior.get(MEMBER.certificates_issued()).clone();
+        let mut state = self.request.planned.unknown_as_null();
+        let issued = self.request.prior.get(MEMBER.certificates_issued()).clone();
         state.set(MEMBER.certificates_issued(), issued);
         let (server, error) = (&self.member().server, error.to_string());
         ApplyResponse {
@@ -218,25 +187,25 @@ impl<'a> Change<'a> {
 
     fn can_be_postponed(&self, error: &BringUpError) -> bool {
         error.is_of_the_connection()
-            && !self.connections.stopped()
-            && plan::only_views_differ(&self.prior, &self.planned)
+            && !self.request.connections.stopped()
+            && plan::only_views_differ(&self.request.prior, &self.request.planned)
     }
 
     /// The member as it is to be once its server can be reached again. Until then, its view of the others is out of date.
     fn postponed(&self, error: &BringUpError) -> ApplyResponse {
-        let mut state = self.planned.clone();
+        let mut state = self.request.planned.clone();
         for name in [
             MEMBER.certificate_expiry().any(),
             MEMBER.certificate_serials().any(),
             MEMBER.certificates_issued().any(),
         ] {
-            state.set(name, self.prior.get(name).clone());
+            state.set(name, self.request.prior.get(name).clone());
         }
         let (server, error) = (&self.member().server, error.to_string());
-        let mut diagnostics = Diagnostics::new();
-        if self.is_first_to_say(&cluster::not_written(server)) {
-            diagnostics.push(Warning::MemberNotChanged { server, error }.into());
-        }
+        let warning = Warning::MemberNotChanged { server, error }.into();
+        let diagnostics = self
+            .request
+            .postponement((self.member().cluster.token(), server), warning);
         ApplyResponse {
             state: state.unknown_as_null(),
             private: self.private_after(false).with(Note::Unreached).write(),
@@ -244,22 +213,15 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// A failed update keeps the prior state. A failed create returns no state on purpose: Terraform would mark the member as tainted and replace it,
-    /// data and all, where the next create can go on from what it finds.
-    fn failed(&self, error: &BringUpError) -> ApplyResponse {
-        let private = self.claim.private_state_after_failure(&self.private).write();
-        let diagnostic = explain(self.member(), &self.prior, error);
-        ApplyResponse::refused(self.prior.clone(), private, diagnostic.into())
-    }
-
     fn private_after(&self, answered: bool) -> PrivateState {
-        self.claim
+        self.request
+            .claim
             .private_state()
             .with_if(self.had_quorum() || answered, Note::HadQuorum)
     }
 
     fn is_first_to_say(&self, message: &str) -> bool {
-        let session = self.connections.session(self.member().cluster.token());
+        let session = self.request.connections.session(self.member().cluster.token());
         session.once.claim_message(message)
     }
 }

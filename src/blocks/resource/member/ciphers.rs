@@ -4,7 +4,6 @@ use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::version::Version;
-use crate::fleet::command::is_told_to_destroy;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -16,7 +15,7 @@ pub(super) fn check(planned: &Value) -> Option<Diagnostic> {
     let options = planned.get(MEMBER.config());
     let suites = options.entry(SUITES).as_str()?;
     let has_tls = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
-    if !has_tls || !suites.contains("_RSA_") || suites.contains("_ECDSA_") || is_told_to_destroy() {
+    if !has_tls || !suites.contains("_RSA_") || suites.contains("_ECDSA_") {
         return None;
     }
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;

@@ -17,8 +17,7 @@ use crate::etcd::api::{Api, Status};
 use crate::fleet::members::ahead::Answer;
 use crate::fleet::members::complaints::ClusterComplaints;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::log;
-use crate::fleet::members::survey::Survey;
+use crate::fleet::members::sight;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -26,7 +25,6 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 const QUESTION: Duration = Duration::from_secs(5);
 /// How long a process that was started a moment ago may take to answer, or to end.
 const STARTING: Duration = Duration::from_secs(5);
-const LONGEST_ELECTION: Duration = Duration::from_secs(15);
 
 /// The outcome of waiting for a process that did not answer at first.
 pub(super) enum Settled {
@@ -53,20 +51,6 @@ impl Complaints<'_> {
         self.of_cluster().quorum().await.into_iter().collect()
     }
 
-    /// Surveys the cluster. A leader that has just stopped leaves an election behind, which this waits for.
-    pub(super) async fn survey_after_election(&self) -> Option<Survey> {
-        let Decoded { member, topology, .. } = self.decoded;
-        let timeout = Duration::from_millis(member.cluster.election_timeout.unwrap_or(1000).into());
-        let until = Instant::now() + (timeout * 5).min(LONGEST_ELECTION);
-        loop {
-            let survey = member.survey(self.etcd_client, topology).await;
-            if survey.is_some() || Instant::now() >= until || !self.of_cluster().standing().await.may_elect() {
-                return survey;
-            }
-            self.connections.pause(Duration::from_millis(300)).await.ok()?;
-        }
-    }
-
     pub(super) async fn of_status(&self, api: &Api, status: &Status) -> Diagnostics {
         self.of_cluster()
             .of_status(&self.decoded.member.server, api, status)
@@ -87,7 +71,7 @@ impl Complaints<'_> {
             None => Warning::MemberSilent {
                 server,
                 has_quorum_without: has_quorum.is_some(),
-                log: log::read(host, &self.decoded.layout.unit_name()).await.lines,
+                log: sight::log(host, &self.decoded.layout.unit_name()).await.lines,
             },
         });
         // A member may be silent for lack of a quorum, and then nothing is wrong with it.

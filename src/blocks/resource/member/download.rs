@@ -8,7 +8,6 @@ use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::ClusterName;
 use crate::etcd::version::Version;
-use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
@@ -22,7 +21,7 @@ pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Va
     let name = planned.known(MEMBER.server())?;
     let server = planned.get(MEMBER.cluster().servers()).entry(name);
     let is_known = server.get(SERVER.instance_id()).is_wholly_known() && server.get(SERVER.ssh()).is_wholly_known();
-    if !downloads || !is_known || !planned.get(MEMBER.binary_sha256()).is_unknown() || is_told_to_destroy() {
+    if !downloads || !is_known || !planned.get(MEMBER.binary_sha256()).is_unknown() {
         return None;
     }
     let server: ServerModel = from_value(&server.unknown_as_null())

@@ -8,7 +8,6 @@ use crate::config::schema::member::MEMBER;
 use crate::core::membership::joining::{JoinFacts, JoinRefusal, obstacle};
 use crate::core::reconcile::session::Session;
 use crate::etcd::version::Version;
-use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::members::borrowing::borrow;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -26,8 +25,7 @@ impl MemberResource {
             self.note_member(prior);
             return Diagnostics::new();
         }
-        let refusal = self.refuse_join(planned, config).await;
-        refusal.filter(|_| !is_told_to_destroy()).into_iter().collect()
+        self.refuse_join(planned, config).await.into_iter().collect()
     }
 
     async fn refuse_join(&self, planned: &Value, config: &Value) -> Option<Diagnostic> {

@@ -18,7 +18,6 @@ use crate::etcd::config::restarting;
 use crate::etcd::layout::Layout;
 use crate::etcd::release::{Arch, carried_sum};
 use crate::etcd::version::Version;
-use crate::fleet::command::is_told_to_destroy;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
@@ -59,9 +58,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     if prior.is_null() {
         etcd_3_4::refuse(&planned, &mut diagnostics);
     } else {
-        if !is_told_to_destroy() {
-            refuse(prior, &planned, &mut diagnostics);
-        }
+        refuse(prior, &planned, &mut diagnostics);
         let elsewhere = is_elsewhere(prior, &planned);
         let [version, binary] =
             [MEMBER.version().any(), MEMBER.binary().any()].map(|name| prior.get(name) != planned.get(name));

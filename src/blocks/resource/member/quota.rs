@@ -10,7 +10,6 @@ use crate::blocks::snapshot::planned;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::api::{Alarm, Status};
 use crate::etcd::version::Version;
-use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -30,10 +29,7 @@ impl MemberResource {
             true => self.for_snapshot(planned),
             false => self.lowered(prior, planned, config).await.into_iter().collect(),
         };
-        match refusals.is_empty() || is_told_to_destroy() {
-            true => Diagnostics::new(),
-            false => refusals.into_iter().map(Diagnostic::from).collect(),
-        }
+        refusals.into_iter().map(Diagnostic::from).collect()
     }
 
     fn for_snapshot(&self, block: &Value) -> Vec<MemberBlockRefusal<'static>> {

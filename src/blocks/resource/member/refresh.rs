@@ -22,8 +22,9 @@ use crate::core::membership::member_list::MemberList;
 use crate::etcd::certificates::{self, parse};
 use crate::fleet::members::ahead::{self, Answer, Asked};
 use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::warnings::Finding;
 use crate::fleet::servers;
-use crate::fleet::servers::blind::{self, Unseen};
+use crate::fleet::servers::blind;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -63,17 +64,8 @@ impl MemberResource {
                     state.set(MEMBER.drift(), drift::of_unreached());
                 }
                 let cluster = &decoded.member.cluster;
-                if let Some(blind) = blind::refuse_alone(&self.connections, &cluster.name, &cluster.servers, READ).await
-                {
-                    return (state, blind.into());
-                }
-                let unseen = Unseen {
-                    connections: &self.connections,
-                    name: server,
-                    server: Some(model),
-                    what: "Keeping the last known state of its member.".to_owned(),
-                };
-                return (state, unseen.explain(&error));
+                let named = (cluster.name.as_str(), cluster.token(), &cluster.servers);
+                return (state, blind::of_member(&self.connections, named, server, &error).await);
             }
         };
         let binary = binary::path(&decoded.member, &decoded.version);
@@ -114,9 +106,11 @@ impl MemberResource {
             return (Value::Null, warning.into_iter().collect());
         }
         let other = is_superseded(private.object.as_ref(), seen.object.as_ref());
+        let without_wal = (seen.data == Data::Deleted).then(|| Finding::MemberWalDeleted { server }.into());
         let reset = seen.reset_at_boot.clone();
         let installation = seen.installation.clone();
         let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen, asked).await;
+        diagnostics.extend(without_wal);
         if !drift::is_to_be_adopted(&state) {
             diagnostics.extend(adoption::of_installation(&installation, &state, true));
         }
@@ -202,7 +196,10 @@ impl MemberResource {
         diagnostics.extend(looked.of_ended(&ended));
         if seen.service != Service::Running {
             if seen.data == Data::Member && !awaits_adoption {
-                let survey = looked.survey_after_election().await;
+                let survey = looked
+                    .of_cluster()
+                    .survey_after_election(&decoded.member.server, decoded.member.id())
+                    .await;
                 // A member that was taken out of the cluster ends by itself, and can't come back with its data.
                 let removed = |list: &MemberList| list.own.is_none() || seen.data_id.is_some_and(|id| !list.has(id));
                 if survey.as_ref().is_some_and(|survey| removed(&survey.list)) {
@@ -316,10 +313,7 @@ impl MemberResource {
             diagnostics.push(looked.of_damage(&damage).await);
             return diagnostics;
         }
-        let split = looked
-            .of_cluster()
-            .of_split(&decoded.member.server, api, &members)
-            .await;
+        let split = looked.of_cluster().of_split(api, &members).await;
         diagnostics.extend(split);
         diagnostics.extend(looked.of_cluster().of_strangers(&members));
         let session = looked.connections.session(cluster.token());

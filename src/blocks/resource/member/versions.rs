@@ -7,7 +7,6 @@ use crate::backend::etcd::member::versions::{Examined, OldApi};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::WayBack;
 use crate::etcd::version::{Minor, Version, VersionChange, VersionRefusal};
-use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::members::borrowing::borrow;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -28,7 +27,7 @@ impl MemberResource {
             Ok(VersionChange::PreviousMinor) => true,
             _ => return Diagnostics::new(),
         };
-        let Some(decoded) = decoded(prior).ok().filter(|_| !is_told_to_destroy()) else {
+        let Ok(decoded) = decoded(prior) else {
             return Diagnostics::new();
         };
         let allowed = planned.get(MEMBER.allow_downgrade());

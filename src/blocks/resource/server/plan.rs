@@ -67,7 +67,7 @@ impl ServerResource {
             SERVER.private_address().any(),
             SERVER.ssh().any(),
         ];
-        if is_again || command::is_told_to_destroy() || way.iter().any(|part| !config.get(part).is_wholly_known()) {
+        if is_again || way.iter().any(|part| !config.get(part).is_wholly_known()) {
             return None;
         }
         let mut known = config.unknown_as_null();

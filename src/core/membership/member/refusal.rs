@@ -14,6 +14,8 @@ pub enum MemberRefusal {
     K3s(NotNow),
     /// The data directory holds files that are not this member's.
     ForeignData,
+    /// It runs, and would not start again.
+    WalDeleted,
     /// Nothing is mounted at this mount point, which is for its data.
     #[strum(serialize = "disk-not-mounted")]
     Unmounted(String),
@@ -138,6 +140,12 @@ impl MemberRefusal {
 impl fmt::Display for MemberRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            MemberRefusal::WalDeleted => f.write_str(
+                "the member runs, but its write-ahead log (WAL) was deleted, so it can't start again. Take a snapshot now, and don't restart or reboot \
+                 several members. With three healthy voting members or more, restart the service of one such member and apply: it joins again. Apply \
+                 until all members are healthy, and repeat that with the next one. With fewer, restore that snapshot. See \"A running member has lost \
+                 its WAL\" in the guide \"Disaster recovery\"",
+            ),
             MemberRefusal::K3s(why) => why.fmt(f),
             MemberRefusal::ForeignData => f.write_str(
                 "the data directory is not empty, and its files are not this member's. Move the files out of the data directory, and apply again",

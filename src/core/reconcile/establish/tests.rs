@@ -90,6 +90,7 @@ impl Admin for Scripted {
             id,
             server: Some(server),
             known: true,
+            has_foreign_url: false,
             voter: true,
             started: true,
             healthy: true,

@@ -76,6 +76,7 @@ impl Survey {
             id: u64::from(*id),
             server: Some(name(one.server)),
             known: servers.contains(&one.server),
+            has_foreign_url: false,
             voter: one.voter,
             started: one.started,
             healthy: self.healthy.contains_key(id) || self.connected.contains(id),

@@ -59,6 +59,7 @@ impl Backend for Recovering<'_> {
         let seen = |server: Server| match &world.machines[server] {
             machine if machine.up => Seen::Reached(Holding {
                 sight: machine.sight(),
+                says: None,
                 recovered: machine.log.is_some_and(|log| log.history != self.history),
             }),
             _ => Seen::Unreached("down".to_owned()),

@@ -1,0 +1,69 @@
+//! Who votes in a cluster that has no leader to confirm its member list. Each member's own list may be old.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::quorum;
+
+/// What a member says of the membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Says {
+    /// It is a learner itself. A learner gives no list.
+    Learner,
+    /// The voters in its list: by their servers, or by their own names if the state lacks them.
+    Voters(BTreeSet<String>),
+}
+
+/// The voters to count a quorum from. If there is any reading by which the members `with_data` are a quorum, it is that one.
+pub fn count(
+    servers: BTreeSet<String>,
+    with_data: &BTreeSet<String>,
+    said: &BTreeMap<String, Says>,
+) -> BTreeSet<String> {
+    let may_vote = |server: &String| said.get(server) != Some(&Says::Learner);
+    let mut lists: Vec<BTreeSet<String>> = said.values().filter_map(Says::voters).cloned().collect();
+    lists.sort_by_key(BTreeSet::len);
+    // A member with data may have been added or promoted since a list was current.
+    let since: BTreeSet<String> = with_data.iter().filter(|one| may_vote(one)).cloned().collect();
+    let mut readings = lists
+        .iter()
+        .rev()
+        .cloned()
+        .chain(lists.iter().map(|list| list | &since));
+    let with_quorum = readings.find(|voters| (voters & with_data).len() >= quorum(voters.len()));
+    with_quorum
+        .or(lists.pop())
+        .unwrap_or_else(|| servers.into_iter().filter(may_vote).collect())
+}
+
+impl Says {
+    pub fn voters(&self) -> Option<&BTreeSet<String>> {
+        match self {
+            Self::Learner => None,
+            Self::Voters(voters) => Some(voters),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_doubt_counts_for_the_quorum() {
+        let set = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
+        let lists = |names| Some(Says::Voters(set(names)));
+        for (servers, a, c, voters) in [
+            ("abc", lists("ab"), Some(Says::Learner), "ab"),
+            ("abc", None, Some(Says::Learner), "ab"),
+            ("abc", lists("ab"), None, "abc"),
+            ("abc", lists("abc"), Some(Says::Learner), "abc"),
+            ("abcd", lists("abcd"), lists("abc"), "abc"),
+            ("ac", lists("abcde"), None, "abcde"),
+        ] {
+            let said = [("a", a), ("c", c)]
+                .into_iter()
+                .filter_map(|(name, says)| Some((name.to_owned(), says?)));
+            assert_eq!(count(set(servers), &set("ac"), &said.collect()), set(voters));
+        }
+    }
+}
