@@ -10,14 +10,14 @@ use crate::core::topology::{ClusterName, translation};
 use crate::etcd::wal::HAS_LOG;
 use crate::etcd::yaml;
 use crate::fleet::members::leaving::was_left_running;
-use crate::fleet::scripts::TOKEN;
+use crate::fleet::scripts::{AWAIT_START, TOKEN};
 use crate::fleet::servers::each::Each;
 use crate::fleet::servers::whereabouts;
 use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount, said};
 
 const OBSERVE: Fragment = Fragment::steps(
     include_str!("observe.sh"),
-    &[missing_mount::SCRIPT, HAS_LOG, TOKEN, PROBES],
+    &[missing_mount::SCRIPT, HAS_LOG, AWAIT_START, TOKEN, PROBES],
 );
 
 #[derive(Clone, Debug, Default)]

@@ -18,7 +18,7 @@ tell_first_line object "$etc/object"
 if whole_line "$etc/founded"; then tell founded "$line"; elif [ -f "$etc/founded" ]; then tell founded-damaged yes; fi
 data=
 if [ -f /var/lib/rancher/k3s/server/db/state.db ]; then data=/var/lib/rancher/k3s/server/db/state.db; fi
-if has_log /var/lib/rancher/k3s/server/db/etcd; then data=etcd; fi
+if has_log /var/lib/rancher/k3s/server/db/etcd || runs_without_log k3s.service /var/lib/rancher/k3s/server/db/etcd; then data=etcd; fi
 if was_removed; then data=removed; fi
 if [ -n "$data" ]; then tell data "$data"; else tell_missing_mount /var/lib/rancher/k3s/server/db; fi
 for aside in /var/lib/rancher/k3s.removed-* /var/lib/rancher/k3s/k3s.removed-*; do

@@ -72,17 +72,23 @@ fn imported_again(name: &str, extent: Extent) -> Result<()> {
         for configuration in configurations {
             terraform.write("main.tf", &configuration)?;
             let words = refused(terraform, &[]).context(configuration)?;
-            has(&words, &[&format!("The plan would delete {said}"), "removed { from"]).context(from.clone())?;
+            has(&words, &[&format!("The plan would delete {said}"), "moved { from"]).context(from.clone())?;
         }
 
         // The block that the error shows.
-        let removed = format!("removed {{\n  from = {from}\n  lifecycle {{\n    destroy = false\n  }}\n}}\n");
-        terraform.write("main.tf", &(imported + &removed))?;
+        terraform.write(
+            "main.tf",
+            &format!("{text}moved {{\n  from = {from}\n  to = {to}\n}}\n"),
+        )?;
         terraform.apply().context(from)?;
         terraform.write("main.tf", &text)?;
         scene.is_whole()?;
         is_on(&lab, terraform, "a1", VERSION)?;
     }
-    // Its first plan keeps the imported objects, and its second one deletes them.
+    let authorities = &terraform.attributes("etcd_cluster.other")?["certificate_authorities"];
+    anyhow::ensure!(
+        authorities["peer"]["private_key"].is_string(),
+        "the keys of the CAs are lost"
+    );
     terraform.destroy().map(drop)
 }

@@ -11,4 +11,5 @@ mod scheduled_snapshots;
 pub(crate) mod snapshots;
 mod split;
 mod successors;
+mod voters;
 mod ways_out;

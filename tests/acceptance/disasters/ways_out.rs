@@ -40,7 +40,7 @@ fn keeps_exiting(lab: &Lab, host: &str) -> Result<()> {
     })
 }
 
-fn has_its_key(lab: &Lab, hosts: &[&str]) -> Result<()> {
+pub(super) fn has_its_key(lab: &Lab, hosts: &[&str]) -> Result<()> {
     for host in hosts {
         ensure!(
             ctl(lab, host, "get kept --print-value-only")?.trim() == "yes",

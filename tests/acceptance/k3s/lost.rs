@@ -99,3 +99,30 @@ fn a_destroy_that_reaches_no_k3s_server_keeps_the_state() -> Result<()> {
     crate::usage::pipelines::destroy_without_a_key_fails(&terraform, &text)?;
     terraform.destroy().map(drop)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn k3s_without_a_wal_is_not_restarted_and_no_refused_change_stops_its_destroy() -> Result<()> {
+    let lab = lab("k3s-no-wal", &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let k3s = K3s::new(&lab, &["a1"])?;
+    terraform.converge(&k3s.render())?;
+    lab.exec("a1", "rm /var/lib/rancher/k3s/server/db/etcd/member/wal/*.wal")?
+        .ok()?;
+    let before = super::processes(&lab, &["a1"])?;
+    terraform.write(
+        "main.tf",
+        &k3s.clone().server("restart_triggers", "{ now = \"1\" }").render(),
+    )?;
+    let applied = terraform.coded("apply", &[])?;
+    let after = super::processes(&lab, &["a1"])?;
+
+    terraform.write("main.tf", &k3s.cluster("name", "\"other\"").render())?;
+    ensure!(!terraform.coded("plan", &[])?.output.success());
+    terraform.destroy()?;
+    ensure!(
+        after == before && !applied.warnings.contains("cluster-lost"),
+        "{applied}"
+    );
+    applied.refused("member-wal-deleted", &[]).map(drop)
+}

@@ -16,13 +16,14 @@ use crate::core::membership::k3s::renewal::{Expiring, expiring};
 use crate::etcd::certificates::{ended, parse};
 use crate::etcd::wal;
 use crate::etcd::wal::{HAS_LOG, TELL_HEAD};
+use crate::fleet::scripts::AWAIT_START;
 use crate::fleet::servers::each::stamp;
 use crate::host::{FileSpec, Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, ServiceState};
 
 pub(super) const PLACE_OF: Fragment = Fragment::functions(include_str!("place.sh"), &[PLACES, INSTALLED]);
 const LOOK: Fragment = Fragment::steps(
     include_str!("look.sh"),
-    &[PRIVILEGE, TELL_HEAD, PROBES, PROGRAM, PLACE_OF, TRUST],
+    &[AWAIT_START, PRIVILEGE, TELL_HEAD, PROBES, PROGRAM, PLACE_OF, TRUST],
 );
 const OLD_AUTHORITIES: Fragment = Fragment::steps(include_str!("old_authorities.sh"), &[HAS_LOG]);
 const STOP_JOINING: Fragment = Fragment::steps(include_str!("stop_joining.sh"), &[HAS_LOG]);
@@ -54,6 +55,7 @@ pub(crate) struct Installed {
     pub expiring: Option<Expiring>,
     /// Whether it has a write-ahead log of etcd.
     pub has_data: bool,
+    pub runs_without_wal: bool,
     /// The ID of the member whose data it has.
     pub data_id: Option<u64>,
     /// Whether it has the password of its node.
@@ -141,6 +143,7 @@ fn installed(output: &Output) -> Installed {
     Installed {
         expiring: expiring(ends, restarted_with, clock::now().unix_timestamp()),
         ended: ended(certificates, clock::now()),
+        runs_without_wal: output.value("wal-deleted").is_some(),
         has_data: output.value("log-head").is_some(),
         data_id: output.value("log-head").and_then(wal::member_id_of_hex),
         configuration: text("options"),

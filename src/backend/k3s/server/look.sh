@@ -34,3 +34,4 @@ if [ -n "$wanted" ] && [ -x "$wanted" ]; then
     tell sum "$sum"
   fi
 fi
+if ! has_log "$server/db/etcd" && runs_without_log k3s.service "$server/db/etcd"; then tell wal-deleted yes; fi

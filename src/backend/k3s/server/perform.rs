@@ -252,6 +252,8 @@ impl Backend for Reached<'_, '_> {
             bare: seen.is_nothing(),
             data: if seen.removed {
                 Data::Removed
+            } else if seen.runs_without_wal {
+                Data::Deleted
             } else if seen.has_data || !server.has_etcd() {
                 Data::Member
             } else {

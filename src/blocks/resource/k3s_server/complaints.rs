@@ -14,6 +14,7 @@ use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::damage::{Damage, copied};
 use crate::core::membership::k3s::versions::no_way_back;
 use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::warnings::Finding;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -58,6 +59,10 @@ impl K3sServerResource {
             &etcd_client,
         );
         let server = &decoded.server.server;
+        diagnostics.extend(
+            seen.runs_without_wal
+                .then(|| Finding::MemberWalDeleted { server }.into()),
+        );
         if seen.ends_again {
             diagnostics.push(of_cluster.of_end(host, server).await);
         }

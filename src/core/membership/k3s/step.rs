@@ -143,6 +143,9 @@ fn before_start(observed: &Observed, memory: &Memory, desired: &Desired, facts: 
     let Some(cluster) = memory.cluster else {
         return Step::Perform(Operation::TakeTurn);
     };
+    if observed.data == member::Data::Deleted {
+        return Step::Refuse(MemberRefusal::WalDeleted);
+    }
     let runs = observed.service == Service::Running;
     if facts.members == 0 {
         return match (runs, observed.restart_needed) {
