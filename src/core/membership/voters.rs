@@ -9,6 +9,8 @@ use super::quorum;
 pub enum Says {
     /// It is a learner itself. A learner gives no list.
     Learner,
+    /// It has applied no entry of the log, so it was never promoted. It does not know whether it is a learner or a founder.
+    NothingApplied,
     /// The voters in its list: by their servers, or by their own names if the state lacks them.
     Voters(BTreeSet<String>),
 }
@@ -23,7 +25,11 @@ pub fn count(
     let mut lists: Vec<BTreeSet<String>> = said.values().filter_map(Says::voters).cloned().collect();
     lists.sort_by_key(BTreeSet::len);
     // A member with data may have been added or promoted since a list was current.
-    let since: BTreeSet<String> = with_data.iter().filter(|one| may_vote(one)).cloned().collect();
+    let since: BTreeSet<String> = with_data
+        .iter()
+        .filter(|one| said.get(*one).is_none_or(|says| says.voters().is_some()))
+        .cloned()
+        .collect();
     let mut readings = lists
         .iter()
         .rev()
@@ -38,7 +44,7 @@ pub fn count(
 impl Says {
     pub fn voters(&self) -> Option<&BTreeSet<String>> {
         match self {
-            Self::Learner => None,
+            Self::Learner | Self::NothingApplied => None,
             Self::Voters(voters) => Some(voters),
         }
     }
@@ -55,6 +61,8 @@ mod tests {
         for (servers, a, c, voters) in [
             ("abc", lists("ab"), Some(Says::Learner), "ab"),
             ("abc", None, Some(Says::Learner), "ab"),
+            ("abc", lists("ab"), Some(Says::NothingApplied), "ab"),
+            ("abc", None, Some(Says::NothingApplied), "abc"),
             ("abc", lists("ab"), None, "abc"),
             ("abc", lists("abc"), Some(Says::Learner), "abc"),
             ("abcd", lists("abcd"), lists("abc"), "abc"),

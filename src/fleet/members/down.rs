@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::etcd_client::{EtcdClient, EtcdClientError};
-use super::sight;
+use super::{own_list, sight};
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
@@ -301,38 +301,6 @@ async fn part_of(
     })
 }
 
-/// What one member says of the membership, which needs no quorum.
-pub(crate) struct Told {
-    pub says: Says,
-    /// Of the voters in its list.
-    pub peer_ports: BTreeMap<String, u16>,
-}
-
-pub(crate) async fn tells(etcd_client: &EtcdClient<'_>, api: &Api, status: &Status) -> Option<Told> {
-    if status.is_learner {
-        return Some(Told {
-            says: Says::Learner,
-            peer_ports: BTreeMap::new(),
-        });
-    }
-    let members = api.members(QUESTION).await.ok()?;
-    let names = etcd_client.names_of(&members);
-    let voters = members.iter().filter(|one| !one.is_learner).map(|one| {
-        let name = names.get(&one.id).or(one.has_started().then_some(&one.name));
-        let port = one
-            .peer_urls
-            .iter()
-            .find_map(|url| url.rsplit_once(':')?.1.parse().ok());
-        (
-            name.cloned().unwrap_or_else(|| format!("{:x}", one.id)),
-            port.unwrap_or_default(),
-        )
-    });
-    let peer_ports: BTreeMap<String, u16> = voters.collect();
-    let says = Says::Voters(peer_ports.keys().cloned().collect());
-    (!peer_ports.is_empty()).then_some(Told { says, peer_ports })
-}
-
 /// Asks every server of the cluster at once. Without a way to talk to etcd, the services alone are looked at. A leader that has just stopped leaves
 /// an election behind, which this waits for.
 pub(crate) async fn who_is_down(
@@ -374,8 +342,12 @@ async fn look(
     down.extend(leaderless.iter().map(|(name, ..)| Down::leaderless(name)));
     down.sort_by(|one, other| one.server.cmp(&other.server));
     let Some((etcd_client, (_, api, _))) = etcd_client.zip(answers.first()) else {
-        let asked = leaderless.iter().map(|(name, api, status)| async move {
-            Some((name.clone(), tells(etcd_client?, api, status).await?.says))
+        let (running, answers) = (down.iter().filter(|one| one.standing.runs()), &leaderless);
+        let asked = running.map(|one| async move {
+            Some((
+                one.server.clone(),
+                own_list::ask(etcd_client?, &one.server, answers).await?.says,
+            ))
         });
         let said = join_all(asked).await.into_iter().flatten().collect();
         return Standings::leaderless(cluster.servers.keys().cloned().collect(), &said, down);

@@ -15,6 +15,7 @@ pub mod hand_over;
 pub(crate) mod leave;
 pub mod leaving;
 pub mod list_changes;
+pub(crate) mod own_list;
 pub mod room;
 pub mod sight;
 pub mod stale_connections;

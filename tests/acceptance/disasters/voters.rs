@@ -26,7 +26,7 @@ fn a_learner_is_no_vote_against_a_recovery() -> Result<()> {
     let terraform = with_a_key(&lab, &THREE[..2])?;
     let hold = b"[Service]\nExecStartPre=+/bin/sh -c 'touch /run/held; until [ -e /run/go ]; do sleep 0.1; done'\n";
     lab.write_file("c1", "/etc/systemd/system/etcd-main.service.d/hold.conf", hold)?;
-    let three = Configuration::new(&lab, &THREE, VERSION)?.member("timeouts", "{ create = \"60s\" }");
+    let three = Configuration::new(&lab, &THREE, VERSION)?.member("timeouts", "{ create = \"45s\" }");
     terraform.write("main.tf", &three.render())?;
     let apply = terraform.start(&["apply", "-auto-approve", "-no-color"])?;
     eventually("the learner starts", || {

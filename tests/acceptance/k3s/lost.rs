@@ -117,8 +117,8 @@ fn k3s_without_a_wal_is_not_restarted_and_no_refused_change_stops_its_destroy() 
     let applied = terraform.coded("apply", &[])?;
     let after = super::processes(&lab, &["a1"])?;
 
-    terraform.write("main.tf", &k3s.cluster("name", "\"other\"").render())?;
-    ensure!(!terraform.coded("plan", &[])?.output.success());
+    terraform.write("main.tf", &k3s.render().replace("name = \"main\"", "name = \"other\""))?;
+    terraform.coded("plan", &[])?.refused("cluster-identity-changed", &[])?;
     terraform.destroy()?;
     ensure!(
         after == before && !applied.warnings.contains("cluster-lost"),

@@ -18,7 +18,7 @@ use crate::etcd::layout::unit_name;
 use crate::etcd::restoring;
 use crate::etcd::restoring::MADE_FOR;
 use crate::fleet::members::borrowing::borrow;
-use crate::fleet::members::down::{Told, tells};
+use crate::fleet::members::own_list::{self, Told};
 use crate::fleet::members::sight;
 use crate::fleet::servers::dialling::{Target, dial_peers};
 use crate::fleet::servers::each::{on_each, root_file, stamp};
@@ -27,15 +27,21 @@ use crate::host::{Fragment, Host, PRIVILEGE, RunError, Script};
 const FENCE: Fragment = Fragment::steps(include_str!("fence.sh"), &[PRIVILEGE, CONFIG_VALUE]);
 
 impl Recovering<'_> {
-    /// The members that answer: whether each knows a leader, and what it says of the membership.
+    /// Whether each member knows a leader, and what it says of the membership.
     async fn ask(&self) -> BTreeMap<String, (bool, Option<Told>)> {
         let Ok(etcd_client) = &borrow(self.connections, self.before, self.topology, QUESTION * 2).await else {
             return BTreeMap::new();
         };
         let servers: Vec<String> = self.before.servers.keys().cloned().collect();
-        let answers = etcd_client.ask_all(&servers, QUESTION).await.into_iter();
-        let asked = answers.map(|(name, api, status)| async move {
-            (name, (status.has_leader(), tells(etcd_client, &api, &status).await))
+        let answers = &etcd_client.ask_all(&servers, QUESTION).await;
+        let asked = servers.iter().map(|name| async move {
+            let has_leader = answers
+                .iter()
+                .any(|(one, _, status)| one == name && status.has_leader());
+            (
+                name.clone(),
+                (has_leader, own_list::ask(etcd_client, name, answers).await),
+            )
         });
         join_all(asked).await.into_iter().collect()
     }

@@ -1,0 +1,88 @@
+//! What each member says of the membership while no leader can confirm it.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::etcd_client::EtcdClient;
+use super::survey::QUESTION;
+use crate::core::membership::voters::Says;
+use crate::etcd::api::{Api, Member, Status};
+use crate::etcd::config::CONFIG_VALUE;
+use crate::host::{Fragment, Script, said};
+
+const AT_PEER_PORT: Fragment = Fragment::steps(include_str!("own_list.sh"), &[CONFIG_VALUE]);
+
+pub(crate) struct Told {
+    pub says: Says,
+    /// Of the voters in its list.
+    pub peer_ports: BTreeMap<String, u16>,
+}
+
+/// `answers` are those of the members that serve clients.
+pub(crate) async fn ask(etcd_client: &EtcdClient<'_>, server: &str, answers: &[(String, Api, Status)]) -> Option<Told> {
+    let without_list = |says| {
+        Some(Told {
+            says,
+            peer_ports: BTreeMap::new(),
+        })
+    };
+    let members = match answers.iter().find(|(name, ..)| name == server) {
+        Some((.., status)) if status.is_learner => return without_list(Says::Learner),
+        Some((_, api, _)) => api.members(QUESTION).await.ok()?,
+        None => at_peer_port(etcd_client, server).await?,
+    };
+    // Client URLs come through the log. Until then, the list is the member's `initial-cluster`, which shows no learner.
+    if members.iter().all(|one| one.client_urls.is_empty()) {
+        return without_list(Says::NothingApplied);
+    }
+    let (names, mut peer_ports) = (etcd_client.names_of(&members), BTreeMap::new());
+    for one in &members {
+        let name = names.get(&one.id).or(one.has_started().then_some(&one.name));
+        let name = name.cloned().unwrap_or_else(|| format!("{:x}", one.id));
+        if !one.is_learner {
+            let port = one
+                .peer_urls
+                .iter()
+                .find_map(|url| url.rsplit_once(':')?.1.parse().ok());
+            peer_ports.insert(name, port.unwrap_or_default());
+        } else if name == server {
+            return without_list(Says::Learner);
+        }
+    }
+    let says = Says::Voters(peer_ports.keys().cloned().collect());
+    (!peer_ports.is_empty()).then_some(Told { says, peer_ports })
+}
+
+/// A member that has had no leader since its start serves no client, but it answers its peers.
+async fn at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) -> Option<Vec<Member>> {
+    #[derive(Default, Deserialize)]
+    #[serde(default, rename_all = "camelCase")]
+    struct Listed {
+        id: u64,
+        name: String,
+        #[serde(rename = "peerURLs")]
+        peer_urls: Vec<String>,
+        #[serde(rename = "clientURLs")]
+        client_urls: Vec<String>,
+        is_learner: bool,
+    }
+    let script = Script::new("asking the member for its own member list").timeout(QUESTION * 2);
+    let script = script.set("cluster", &etcd_client.cluster.name).include(AT_PEER_PORT);
+    let output = etcd_client
+        .host(server, QUESTION)
+        .await
+        .ok()?
+        .run_checked(&script)
+        .await
+        .ok()?;
+    let listed: Vec<Listed> = serde_json::from_str(output.text("members")?).ok()?;
+    let members = listed.into_iter().map(|one| Member {
+        id: one.id,
+        name: said::name(&one.name),
+        peer_urls: one.peer_urls,
+        client_urls: one.client_urls,
+        is_learner: one.is_learner,
+    });
+    Some(members.collect())
+}
