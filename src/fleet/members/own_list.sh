@@ -6,4 +6,5 @@ case $url in
   http://*) set -- ;;
   *) exit 0 ;;
 esac
-tell members "$(curl -q -fs -m 3 --noproxy '*' "$@" "$url/members" 2>/dev/null | head -c 65536)"
+# The peer port offers HTTP/2, and does not serve this page over it.
+tell members "$(curl -q --http1.1 -fs -m 3 --noproxy '*' "$@" "$url/members" 2>/dev/null | head -c 65536)"
