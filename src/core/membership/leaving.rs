@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::quorum;
+use super::remedy::Remedy;
 
 /// One member as etcd's member list and the servers show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,14 +123,14 @@ impl fmt::Display for LeavingRefusal {
             LeavingRefusal::Quorum { voters, healthy } => write!(
                 f,
                 "without this member, {healthy} of {voters} voting members would be healthy, and {} are needed for a quorum. Bring the other members \
-                 back. If their servers are gone for good, remove those servers from the configuration. Then apply again",
-                quorum(*voters)
+                 back. If their servers are gone for good, remove those servers from the configuration. {} Then apply again",
+                quorum(*voters), Remedy::PostponeRemoval
             ),
-            LeavingRefusal::NoQuorum => f.write_str(
+            LeavingRefusal::NoQuorum => write!(f,
                 "no member that responds has a leader, and a member can only be removed while the cluster has a quorum. Bring a quorum back, and apply \
-                 again. If most members are gone for good, see \"Recover from quorum loss\" in the guide \"Disaster recovery\", or for k3s in \
+                 again. {} If most members are gone for good, see \"Recover from quorum loss\" in the guide \"Disaster recovery\", or for k3s in \
                  \"k3s across networks\". To destroy the whole cluster, destroy the cluster's resource in the same run. If the cluster's bootstrap was interrupted, run `terraform apply` with all members \
-                 first",
+                 first", Remedy::PostponeRemoval
             ),
             LeavingRefusal::LastOne => f.write_str(
                 "this is the last member of its cluster, and the cluster is not being destroyed. Without this member, new members would have nothing to \

@@ -424,7 +424,7 @@ mod tests {
             let wanted = Wanted { lost, ..wanted(&[]) };
             if let Recovery::Go(fenced) = recover(&wanted, &servers) {
                 // No server has a leader, none is unknown, and fewer than a quorum have data.
-                let reached = servers.values().filter_map(|seen| match seen { Seen::Reached(one) => Some(one), Seen::Unreached(_) => None });
+                let reached = servers.values().filter_map(|seen| match seen { Seen::Reached(one) => Some(one), _ => None });
                 prop_assert!(reached.clone().all(|one| !one.sight.has_leader));
                 prop_assert!(reached.filter(|one| one.sight.data).count() < quorum(servers.len()));
                 for (name, seen) in &servers {

@@ -19,6 +19,10 @@ pub enum Remedy {
     Repair { server: String, cause: Cause },
     /// The user brings these servers back.
     BringBack { servers: BTreeSet<String> },
+    /// Members are repaired in an apply that removes none. A refused delete keeps Terraform from the changes that would repair them.
+    PostponeRemoval,
+    /// Voters that the configuration has no resource for get one.
+    DeclareMembers,
     /// Terraform replaces the member, which then gets the data of the others.
     Replace { block: &'static str, server: String },
     /// The same for a member that no state has. Its data is moved away by hand.
@@ -171,12 +175,23 @@ impl fmt::Display for Remedy {
                 "Enough members run, so they probably don't reach each other. Open their peer ports: the cluster then continues by itself, and nothing \
                  is lost.",
             ),
+            Self::Repair { server, cause: Cause::Exits } => write!(
+                f,
+                "{}, and apply. If its `peer_port` is to change too, put that back first: otherwise the member starts with its previous settings.",
+                repair(server, &Cause::Exits)
+            ),
             Self::Repair { server, cause } => write!(f, "{}, and apply.", repair(server, cause)),
             Self::BringBack { servers } => write!(
                 f,
                 "Bring these servers back: {}. With a quorum, the cluster continues by itself.",
                 Vec::from_iter(servers.iter().cloned()).join(", ")
             ),
+            Self::PostponeRemoval => f.write_str(
+                "If the other members need an apply to come back, postpone the removal, since Terraform attempts it first. Put the servers and their \
+                 ports back as they were, give each server a member, and apply. Keep new addresses and corrected options. If the plan still deletes an old object, \
+                 apply the other members with `-target`.",
+            ),
+            Self::DeclareMembers => f.write_str("If an unhealthy member has no resource in the configuration, add one: the apply then repairs that member."),
             Self::Replace { block, server } => write!(
                 f,
                 "`terraform apply -replace='{block}.<name>[\"{server}\"]'` removes the member from the cluster and moves its data aside. The member then \

@@ -127,6 +127,7 @@ mod tests {
                 id,
                 server: Some(format!("s{id}")),
                 known: true,
+                has_foreign_url: false,
                 voter: true,
                 started: true,
                 healthy: *healthy,

@@ -6,6 +6,7 @@ use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::k3s::NotNow;
 use crate::core::membership::lost::ETCD_IS_LOST;
 use crate::core::membership::quorum;
+use crate::core::membership::remedy::Remedy;
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
@@ -139,6 +140,7 @@ impl MemberRefusal {
 
 impl fmt::Display for MemberRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let declare = Remedy::DeclareMembers;
         match self {
             MemberRefusal::WalDeleted => f.write_str(
                 "the member runs, but its write-ahead log (WAL) was deleted, so it can't start again. Take a snapshot now, and don't restart or reboot \
@@ -183,9 +185,9 @@ impl fmt::Display for MemberRefusal {
                  this server the addresses of a different machine. Otherwise move that member's data aside, and apply again"
             ),
             MemberRefusal::PortTaken(port, process) => f.write_str(&crate::core::membership::founding::port_taken(*port, process)),
-            MemberRefusal::NoCluster => f.write_str(
+            MemberRefusal::NoCluster => write!(f,
                 "this server has neither member data nor a one-time bootstrap permit. No other member that responds has a leader, so there is no cluster \
-                 to join. Bootstrapping the cluster again could lose data. Bring the other members back, and apply again. If most members have lost \
+                 to join. Bootstrapping the cluster again could lose data. Bring the other members back, and apply again. {declare} If most members have lost \
                  their data for good, recover from a member that still has its data. See \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
             ),
             MemberRefusal::ClusterLost => write!(
@@ -197,13 +199,13 @@ impl fmt::Display for MemberRefusal {
                 f,
                 "the member's data is gone, so the old member has to be removed from the cluster before this server can join again. Without the old \
                  member, {healthy} of {others} voting members would be healthy, and {} are needed for a quorum. Bring the other members back, and apply \
-                 again. If their data is gone for good too, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
+                 again. {declare} If their data is gone for good too, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
                 quorum(*others)
             ),
             MemberRefusal::NoRoom { voters, healthy } => write!(
                 f,
                 "the cluster has {voters} voting members, and {healthy} of them are healthy now. A member can only be added if the healthy members are a \
-                 quorum of the enlarged cluster: {} of {}. Bring the unhealthy members back, or remove them from the configuration. Then apply again",
+                 quorum of the enlarged cluster: {} of {}. Bring the unhealthy members back, or remove them from the configuration. {declare} Then apply again",
                 quorum(voters + 1),
                 voters + 1
             ),
@@ -214,7 +216,7 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::Restart { voters, healthy } => write!(
                 f,
                 "restarting this member would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. Nothing was changed on \
-                 this server. Bring the other members back. If their servers are gone for good, remove those servers from the configuration. Then apply \
+                 this server. Bring the other members back. If their servers are gone for good, remove those servers from the configuration. {declare} Then apply \
                  again",
                 quorum(*voters)
             ),
@@ -266,7 +268,8 @@ impl fmt::Display for MemberRefusal {
             ),
             MemberRefusal::DowngradeNotReady => f.write_str(
                 "the cluster is not ready for its downgrade. For a downgrade, all members must respond and convert their data, which takes some seconds. \
-                 This member was not changed. Bring back the members that are down, and apply again",
+                 This member was not changed. Bring back the members that are down. If a server is to have no member, remove it from \
+                 `servers`. Then apply again",
             ),
             MemberRefusal::Version { minor, last } => write!(
                 f,

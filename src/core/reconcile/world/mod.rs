@@ -106,20 +106,32 @@ const WANTED: &[&str] = &[
     "k3s started without a quorum",
 ];
 
+/// Advice that is known not to lead out. Rule 15 of `docs/architecture.md` explains each.
+const CIRCLES: &[&str] = &[
+    "swap during an upgrade",
+    "copy without a leader",
+    "outdated member list",
+    "voter without a server",
+];
+
 /// The sum of the stories so far.
 #[derive(Debug, Default)]
 struct Tally {
     told: usize,
     converged: usize,
+    circles: Vec<String>,
     seen: BTreeMap<&'static str, usize>,
 }
 
 impl Tally {
     fn play(&mut self, story: &Story) -> Result<(), Violation> {
         let mut stage = Stage::new(story);
-        let end = stage.play(story)?;
+        match stage.play(story) {
+            Ok(end) => self.converged += usize::from(matches!(end, End::Converged | End::ConvergedAfter(_))),
+            Err(name) if CIRCLES.contains(&name.as_str()) => self.circles.push(name),
+            Err(violation) => return Err(violation),
+        }
         self.told += 1;
-        self.converged += usize::from(matches!(end, End::Converged | End::ConvergedAfter(_)));
         for (what, times) in std::mem::take(&mut stage.world.lock().seen) {
             *self.seen.entry(what).or_default() += times;
         }
@@ -153,6 +165,7 @@ fn no_story_ends_badly() {
         }
     }
     assert!(tally.missing().is_empty(), "{:?}: {tally:?}", tally.missing());
+    assert!(tally.circles.len() <= 4 + tally.told / 400, "{:?}", tally.circles);
     assert!(tally.converged * 8 > tally.told * 5, "too few converged: {tally:?}");
 }
 

@@ -11,6 +11,7 @@ use super::machine::{Log, Process, Server, Servers};
 use super::shared::Shared;
 use super::turn::{name, servers};
 use crate::core::membership::recovery::{Holding, Seen, Wanted};
+use crate::core::membership::voters::Says;
 use crate::core::reconcile::clear::{Cause, Failure};
 use crate::core::reconcile::recover::Backend;
 
@@ -22,6 +23,19 @@ pub(super) struct Recovering<'a> {
     /// The cluster that lost its quorum.
     pub history: usize,
     pub token: u32,
+}
+
+impl World {
+    /// `tells` of `fleet/members/down.rs`.
+    pub(super) fn says(&self, server: Server) -> Option<Says> {
+        let log = self.machines[server].running_log()?;
+        let list = self.histories[log.history].list_at(log.length);
+        // A member that has no entries yet has the list that it joined with, as a learner.
+        Some(match log.length > 0 && list.get(&log.id)?.voter {
+            true => Says::Voters(voters(list).map(|(_, one)| name(one.server)).collect()),
+            false => Says::Learner,
+        })
+    }
 }
 
 impl Recovering<'_> {
@@ -57,14 +71,16 @@ impl Backend for Recovering<'_> {
         self.world.moment().await;
         let world = self.world.lock();
         let seen = |server: Server| match &world.machines[server] {
-            machine if machine.up => Seen::Reached(Holding {
+            machine if !self.servers.contains(&server) && machine.runs() => Seen::Stranger,
+            machine if self.servers.contains(&server) && machine.up => Seen::Reached(Holding {
                 sight: machine.sight(),
-                says: None,
+                says: world.says(server),
                 recovered: machine.log.is_some_and(|log| log.history != self.history),
             }),
             _ => Seen::Unreached("down".to_owned()),
         };
-        self.servers
+        let said: Vec<Says> = self.servers.iter().filter_map(|server| world.says(*server)).collect();
+        (&self.servers | &servers(said.iter().filter_map(Says::voters).flatten()))
             .iter()
             .map(|server| (name(*server), seen(*server)))
             .collect()

@@ -1,5 +1,6 @@
 //! Stories: sequences of a user's changes, with faults between them.
 
+mod advice;
 mod any;
 mod differences;
 mod ending;

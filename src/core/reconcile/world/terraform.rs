@@ -5,6 +5,7 @@ mod calls;
 mod checks;
 mod refresh;
 mod state;
+mod warnings;
 
 use std::collections::BTreeMap;
 

@@ -2,12 +2,13 @@
 
 use super::{End, SERVERS, Stage, boot, wipe};
 use crate::core::membership::k3s::{K3sRefusal, NotNow};
+use crate::core::membership::remedy::Remedy;
 use crate::core::membership::{founding, leaving, member, quorum};
 use crate::core::reconcile::world::call::Why;
 use crate::core::reconcile::world::etcd::Violation;
 use crate::core::reconcile::world::history::voters;
 use crate::core::reconcile::world::machine::{Process as Runs, Server, Servers};
-use crate::core::reconcile::world::terraform::Replace;
+use crate::core::reconcile::world::terraform::{PlanRefused, Replace};
 
 impl Stage {
     /// All faults are gone. The user follows the remedies to a healthy cluster, and then asks for the desired one again.
@@ -30,7 +31,7 @@ impl Stage {
             self.config = desired;
             match self.converge().await? {
                 End::Converged => {}
-                end if needs_two_steps(&end) => drop(self.follow_remedies().await?),
+                end if needs_two_steps(&end) || self.has_to_drop_servers(&end) => drop(self.follow_remedies().await?),
                 end => {
                     return Err(format!(
                         "the cluster is healthy, and is not brought to the desired state: {end:?}"
@@ -39,6 +40,50 @@ impl Stage {
             }
         }
         Ok(End::ConvergedAfter(Box::new(refused)))
+    }
+
+    /// Whether the remedies have to lead out.
+    fn has_way_out(&self) -> bool {
+        let (can_live, world) = (self.can_live(), self.world());
+        let survives = |server: Server| {
+            world.machines[server].whole_log().is_some_and(|log| {
+                let of = &world.histories[log.history];
+                let is_member = of.list().get(&log.id).is_some_and(|own| own.server == server);
+                of.led && !of.over && is_member && log.length > 0
+            })
+        };
+        can_live || (!world.k3s && !self.adopted && self.state.servers().into_iter().any(survives))
+    }
+
+    pub(super) fn judge(&self, remedy: &Remedy) -> Result<(), Violation> {
+        match remedy.starts_over() && self.can_live() {
+            true => Err(format!("a quorum has its data, and the advice is {remedy:?}")),
+            false => Ok(()),
+        }
+    }
+
+    fn has_to_drop_servers(&self, end: &End) -> bool {
+        let waits = |(_, why): &(_, Why)| *why == Why::Member(member::MemberRefusal::DowngradeNotReady);
+        self.config.servers != self.config.members && matches!(end, End::Refused(all) if all.iter().any(waits))
+    }
+
+    fn has_outdated_list(&self) -> bool {
+        let world = self.world();
+        let mut logs = world.machines.iter().filter_map(|machine| machine.running_log());
+        logs.any(|log| world.histories[log.history].list_at(log.length) != world.histories[log.history].list())
+    }
+
+    /// The name of a known circle, or a description of any other.
+    pub(super) fn circle(&self, last: &End) -> Violation {
+        let remedy = self.state.way_to_quorum(&self.world());
+        let name = match (&remedy, last) {
+            (_, End::PlanRefused(PlanRefused::TwoApplies)) => "swap during an upgrade",
+            (Some(Remedy::Connect), _) if !self.copies().is_empty() => "copy without a leader",
+            (Some(Remedy::Connect), _) if !self.can_live() && self.has_outdated_list() => "outdated member list",
+            (Some(Remedy::BringBack { .. }), _) => "voter without a server",
+            _ => return format!("the remedies lead in a circle: {remedy:?}, {last:?}"),
+        };
+        name.to_owned()
     }
 
     pub(super) fn end_faults(&self) {
@@ -56,7 +101,9 @@ impl Stage {
     pub(super) async fn converge(&mut self) -> Result<End, Violation> {
         loop {
             let end = self.apply_until_settled().await?;
-            if end == End::Converged || !(self.mend_copies().await? || self.mend_others_first().await?) {
+            if end == End::Converged
+                || !(self.mend_copies(&self.config.members.clone()).await? || self.mend_others_first().await?)
+            {
                 return Ok(end);
             }
         }
@@ -72,10 +119,13 @@ impl Stage {
         (0..SERVERS).filter_map(original).collect()
     }
 
-    /// `Damage::advice`. Returns whether that helped.
-    pub(super) async fn mend_copies(&mut self) -> Result<bool, Violation> {
+    /// `Damage::advice` in the messages about these servers. Returns whether that helped.
+    pub(super) async fn mend_copies(&mut self, named: &Servers) -> Result<bool, Violation> {
         let copies = self.copies();
         for (copy, original) in &copies {
+            if !(named.contains(copy) || named.contains(original) && self.goes_on_elsewhere(*copy, *original)) {
+                continue;
+            }
             if self.goes_on_elsewhere(*copy, *original) {
                 let starts = {
                     let mut world = self.world();

@@ -159,10 +159,11 @@ impl Stage {
         }
     }
 
-    /// An apply with a `recovery` in which no server is lost.
+    /// An apply with a `recovery`. `lost` are voters that the state lacks.
     pub(super) async fn recover_from(
         &mut self,
         survivor: Server,
+        lost: Servers,
     ) -> Result<Result<(), recovering::Obstacle>, Violation> {
         self.token += 1;
         self.applies.set(self.applies.get() + 1);
@@ -172,12 +173,12 @@ impl Stage {
             before: self.state.token().unwrap_or_default().to_string(),
             after: self.token.to_string(),
             survivor: name(survivor),
-            lost: Default::default(),
+            lost: names(&lost),
         };
         let backend = Recovering {
             world: &world,
             servers: servers.clone(),
-            lost: Servers::new(),
+            lost,
             survivor,
             history,
             token: self.token,

@@ -9,7 +9,7 @@ use crate::core::reconcile::world::machine::Process as Runs;
 
 impl State {
     /// Reaches servers at the addresses in the state.
-    pub(super) fn refresh(&mut self, world: &mut World) {
+    pub(crate) fn refresh(&mut self, world: &mut World) {
         let known = self.cluster.as_ref().map(|cluster| cluster.addresses.clone());
         let mut missed = Vec::new();
         for (server, address) in known.into_iter().flatten() {

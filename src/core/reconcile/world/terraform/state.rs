@@ -158,6 +158,13 @@ impl State {
         ports.unwrap_or_default()
     }
 
+    /// The minor version that the member on this server runs, or the newest of all members that have data.
+    pub(crate) fn minor(&self, on: Option<Server>) -> Option<u64> {
+        let all = self.members.values().filter(|one| !one.joins_again);
+        let own = on.and_then(|server| self.members.get(&server));
+        Some(own.or(all.max_by_key(|one| one.running_minor))?.running_minor)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.cluster.is_none() && self.members.is_empty() && self.deposed.is_empty()
     }

@@ -1,0 +1,44 @@
+//! The advice in the warnings of a plan, as `fleet/members/down.rs` chooses it.
+
+use std::collections::BTreeMap;
+
+use super::State;
+use crate::core::membership::remedy::Remedy;
+use crate::core::membership::standing::Standing;
+use crate::core::membership::voters;
+use crate::core::reconcile::world::etcd::World;
+use crate::core::reconcile::world::machine::Server;
+use crate::core::reconcile::world::turn::name;
+
+impl State {
+    /// The way back to a quorum, if there is none.
+    pub(crate) fn way_to_quorum(&self, world: &World) -> Option<Remedy> {
+        let token = self.token()?;
+        let standing = |server: Server| (name(server), world.machines[server].standing(token));
+        let standings: BTreeMap<_, _> = self.servers().into_iter().map(standing).collect();
+        if standings.values().any(|standing| *standing == Standing::Serves) {
+            return None;
+        }
+        let says = |server: Server| Some((name(server), world.says(server)?));
+        let said = self.servers().into_iter().filter_map(says).collect();
+        let all = || standings.keys().cloned();
+        let with_data = all().filter(|name| standings[name].has_vote()).collect();
+        let voters = voters::count(all().collect(), &with_data, &said)
+            .into_iter()
+            .map(|name| {
+                let standing = standings.get(&name).cloned();
+                (name, standing.unwrap_or(Standing::NotReached))
+            });
+        Some(Remedy::for_quorum("main", "/data", &voters.collect()))
+    }
+
+    /// The repair of damaged files on this server, unless the advice is to wait for a quorum.
+    pub(crate) fn way_to_data(&self, world: &World, at: Server) -> Option<Remedy> {
+        let is_damaged = world.machines[at].standing(self.token()?).has_damaged_files();
+        let (server, unit, folder) = (name(at), String::new(), String::new());
+        (is_damaged && self.way_to_quorum(world).is_none()).then(|| match self.members.contains_key(&at) {
+            true => Remedy::Replace { block: "", server },
+            false => Remedy::MoveAway { server, unit, folder },
+        })
+    }
+}
