@@ -32,6 +32,11 @@ pub(crate) fn size(prior: &Value, planned: &Value) -> Size {
     Size { before, planned }
 }
 
+/// Whether the members that stay are too few to restart before the new ones have joined.
+pub(crate) fn leaves_too_few(prior: &Value, planned: &Value) -> bool {
+    is_deadlock(&servers(prior), &servers(planned))
+}
+
 /// Refuses to swap servers of a small cluster while `change` restarts its members, if new members can join only after that. Once for a cluster.
 pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, change: &str) -> Option<Diagnostic> {
     let (before, after) = (servers(prior), servers(planned));

@@ -388,7 +388,8 @@ pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<St
     let brings_version = memory.changes_from.is_some()
         && minors.is_none_or(|(oldest, newest)| !(oldest..=newest).contains(&desired.minor));
     let blocks_join = brings_version || memory.precedes_joins;
-    if desired.size.join_comes_first(voters, blocks_join) {
+    let join_needs_restart = blocks_join || !memory.closed.is_empty();
+    if desired.size.join_comes_first(voters, join_needs_restart) {
         return Some(Step::Refuse(MemberRefusal::JoinFirst {
             voters,
             servers: desired.size.planned,
@@ -458,7 +459,8 @@ pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<
         Listed::Not => match learner {
             Some(OtherLearner::Healthy) => Step::PromoteOther,
             Some(OtherLearner::Down) => Step::RemoveOther,
-            None => add,
+            None if memory.closed.is_empty() => add,
+            None => Step::Refuse(MemberRefusal::RestartFirst(memory.closed.clone())),
         },
         Listed::Unstarted if peer_url == PeerUrl::Wanted => Step::Install(Start::Join),
         // A member that lost its data must not come back under its old ID: it may have voted.

@@ -240,7 +240,9 @@ impl<B: Backend> Run<'_, B> {
                 Step::Verify => return self.verify(K::RESTARTS_RECONNECT).await.map(Some),
                 Step::Leave | Step::Done => return Ok(None),
                 Step::Refuse(refusal @ MemberRefusal::JoinFirst { .. }) => self.let_joins_first(refusal).await?,
-                Step::Refuse(refusal @ MemberRefusal::JoinsApart { .. }) => self.let_restarts_first(refusal).await?,
+                Step::Refuse(refusal @ (MemberRefusal::JoinsApart { .. } | MemberRefusal::RestartFirst(_))) => {
+                    self.let_restarts_first(refusal).await?
+                }
                 Step::Refuse(refusal) => self.wait_or_refuse(refusal).await?,
                 Step::LookAtCluster => self.look().await?,
                 Step::LetOthersFirst => self.let_others_first().await?,

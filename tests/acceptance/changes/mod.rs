@@ -5,6 +5,7 @@ mod cluster_first;
 pub(crate) mod deposed;
 mod drift;
 pub(crate) mod instances;
+mod join_order;
 mod moves;
 pub(crate) mod names;
 mod older_state;

@@ -9,6 +9,8 @@ use tokio::time::timeout;
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
+use super::join_facts;
+use crate::core::membership::joining;
 use crate::core::membership::member::PeerUrl;
 use crate::etcd::api::{Api, ApiError, Member};
 use crate::fleet::members::etcd_client::EtcdClientError;
@@ -105,6 +107,12 @@ impl BringUp<'_> {
 
     /// Adds the member as a learner, and waits until the others can resolve its name.
     pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
+        let quota = Some(self.member.quota());
+        let facts = join_facts::room(self.etcd_client()?, quota, &survey.answers).await;
+        if let Some(refusal) = joining::obstacle(&facts) {
+            let server = self.member.server.clone();
+            return Err(BringUpError::Join { server, refusal });
+        }
         let urls = [self.own_peer_url()?];
         self.until_listed(
             "adding the member to the cluster as a learner",

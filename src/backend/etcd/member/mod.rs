@@ -14,6 +14,7 @@ mod install;
 pub(crate) mod join_facts;
 mod leader_timer;
 pub(crate) mod leave;
+mod listeners;
 mod lost;
 mod membership_changes;
 pub(crate) mod model;

@@ -15,13 +15,12 @@ use super::observe::{self, Look, Seen};
 use super::outcome::Up;
 use super::own_data::Accepted;
 use super::verify::{Lacks, Missing, Verified};
-use super::{binary, copied, join_facts};
+use super::{binary, copied};
 use crate::config::kind::Kind;
 use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::identity::{ClusterId, MemberId};
 use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::joining;
 use crate::core::membership::member::{Answer, Inquiry, MemberRefusal, Observed, PeerUrl, Start, Versions};
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Obstacle, Pairs};
@@ -491,13 +490,15 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
         self.member.end_adoption(self.host).await
     }
 
+    async fn closed_peers(&self, survey: &Survey) -> Vec<String> {
+        self.member.closed_peers(survey).await
+    }
+
+    async fn is_closed_to_others(&self, survey: &Survey) -> bool {
+        self.member.is_closed_to_others(survey).await
+    }
+
     async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
-        let quota = Some(self.member.member.quota());
-        let facts = join_facts::room(self.member.etcd_client()?, quota, &survey.answers).await;
-        if let Some(refusal) = joining::obstacle(&facts) {
-            let server = self.member.member.server.clone();
-            return Err(BringUpError::Join { server, refusal });
-        }
         self.member.add_learner(survey).await
     }
 

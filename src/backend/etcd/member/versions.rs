@@ -39,7 +39,7 @@ pub(crate) enum OldApi {
     Keys,
 }
 
-fn says(own: bool, status: &Status) -> Option<Says> {
+pub(crate) fn says(own: bool, status: &Status) -> Option<Says> {
     Some(Says {
         own,
         runs: Version::parse(&status.version).ok()?.number().1,

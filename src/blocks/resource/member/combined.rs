@@ -3,25 +3,30 @@
 use std::cmp::Ordering;
 
 use super::warnings::Warning;
+use super::{ANSWER, Decoded, READ, decoded};
+use crate::backend::etcd::member::versions::says;
 use crate::backend::etcd::member::wanted::COMPACTION;
-use crate::blocks::ownership::ordering::{refuse_join, refuse_swap};
+use crate::blocks::ownership::ordering::{leaves_too_few, refuse_join, refuse_swap};
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
+use crate::core::membership::member::Says;
+use crate::core::membership::ordering::joins_without_restart;
 use crate::etcd::version::Version;
+use crate::fleet::members::borrowing::borrow;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-pub(super) fn check(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
+pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
     let found = [
-        of_order(connections, prior, planned),
+        of_order(connections, prior, planned).await,
         of_restore(connections, prior, planned),
     ];
     found.into_iter().flatten().collect()
 }
 
-fn of_order(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+async fn of_order(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let minor = |block: &Value, field: Field<String>| Some(Version::parse(block.known(field)?).ok()?.number().1);
     let token = planned.known(MEMBER.cluster().token())?;
     // After a recovery or a restore, the cluster has other members than the state.
@@ -43,13 +48,37 @@ fn of_order(connections: &Connections, prior: &Value, planned: &Value) -> Option
             return Some(refusal);
         }
     }
-    match minor(planned, MEMBER.version())?.cmp(&minor(prior, MEMBER.running_version())?) {
+    let wanted = minor(planned, MEMBER.version())?;
+    match wanted.cmp(&minor(prior, MEMBER.running_version())?) {
         Ordering::Equal => None,
         Ordering::Less if planned.known(MEMBER.allow_downgrade()) == Some(true) => {
             refuse_join(&session, prior, planned, "`version`")
         }
-        _ => refuse_swap(&session, prior, planned, "`version`"),
+        _ if !leaves_too_few(prior, planned) => None,
+        _ => {
+            let staying = ask_staying(connections, prior, planned).await.unwrap_or_default();
+            match joins_without_restart(wanted, &staying) {
+                true => None,
+                false => refuse_swap(&session, prior, planned, "`version`"),
+            }
+        }
     }
+}
+
+/// A member's plan does not get the states of the others, and the apply of a saved plan has no refresh.
+async fn ask_staying(connections: &Connections, prior: &Value, planned: &Value) -> Option<Vec<Says>> {
+    let Decoded {
+        mut member, topology, ..
+    } = decoded(prior).ok()?;
+    let servers = planned.get(MEMBER.cluster().servers());
+    member.cluster.servers.retain(|name, _| !servers.entry(name).is_null());
+    let staying: Vec<String> = member.cluster.servers.keys().cloned().collect();
+    let etcd_client = borrow(connections, &member.cluster, &topology, READ).await.ok()?;
+    let answers = etcd_client.ask_all(&staying, ANSWER).await;
+    answers
+        .iter()
+        .map(|(name, _, status)| says(*name == member.server, status))
+        .collect()
 }
 
 /// Only a cluster that was bootstrapped empty compacts by default: the history in a snapshot may be needed.

@@ -166,7 +166,7 @@ impl Resource for MemberResource {
         }
         if !diagnostics.has_errors() {
             diagnostics.append(self.plan_version(&request.prior, &planned).await);
-            diagnostics.append(combined::check(&self.connections, &request.prior, &planned));
+            diagnostics.append(Box::pin(combined::check(&self.connections, &request.prior, &planned)).await);
             let download = Box::pin(download::check(&self.connections, &request.prior, &planned));
             diagnostics.extend(download.await);
             diagnostics.append(self.plan_room(&request.prior, &planned, &request.config).await);

@@ -19,6 +19,8 @@ pub struct Memory {
     pub others_wait: bool,
     /// Whether new members can't join before its restart, for another reason than its version.
     pub precedes_joins: bool,
+    /// The servers whose running members refuse connections from one that is to join. It counts for one decision.
+    pub closed: Vec<String>,
     /// The run started it with the files that it had, because no quorum answered.
     pub started_as_it_was: bool,
     /// How often the run tried to move the leadership away from this member.

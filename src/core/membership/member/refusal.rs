@@ -46,6 +46,9 @@ pub enum MemberRefusal {
     NoRoom { voters: usize, healthy: usize },
     /// It is to join, and no other member is listed at the peer URL of its server.
     JoinUnreachable,
+    /// It is to join, and the members of these servers don't listen yet where it dials them.
+    #[strum(serialize = "join-before-restart")]
+    RestartFirst(Vec<String>),
     /// A restart would leave too few healthy members.
     #[strum(serialize = "restart-unsafe")]
     Restart {
@@ -212,6 +215,13 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::JoinUnreachable => f.write_str(
                 "no running member is listed at the peer URL of its server, so this member can't reach the cluster to join it. The update of a running \
                  member corrects its peer URL. Apply again, without `-target`",
+            ),
+            MemberRefusal::RestartFirst(servers) => write!(
+                f,
+                "connections from this server to the peer port of {} are refused, so this member was not added. A running member listens at a new \
+                 `public_address` only after its restart. Apply again, without `-target`. If that restart is refused too, remove the new servers from \
+                 the configuration and apply, and add them in the next apply. If no restart is planned, check the firewall and the port forwarding",
+                servers.join(", ")
             ),
             MemberRefusal::Restart { voters, healthy } => write!(
                 f,

@@ -43,6 +43,10 @@ pub trait Backend: super::Backend {
     async fn undo_rename(&self, survey: &Self::Survey);
     /// Writes down that the member was adopted.
     async fn end_adoption(&self) -> Result<(), Self::Error>;
+    /// The servers of the healthy members that refuse a connection from this server to their peer port.
+    async fn closed_peers(&self, survey: &Self::Survey) -> Vec<String>;
+    /// Whether this member refuses such a connection from a server that has no healthy member.
+    async fn is_closed_to_others(&self, survey: &Self::Survey) -> bool;
     /// Adds the member as a learner, and waits until the others can resolve its name.
     async fn add_learner(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
     /// Adds the wanted peer URL to those that the member list has of this member.
@@ -85,9 +89,11 @@ impl<B: Backend> Kind<B> for Etcd {
         let observed = run.prepared().await?;
         run.memory.others_wait = run.others_wait();
         run.memory.precedes_joins = observed.adoption.is_some();
+        run.memory.closed.clear();
         run.ask_versions().await?;
         let step = next_step(&observed, &run.memory, &run.desired.member);
-        if step == Step::LookAtCluster && run.glance(&observed).await? {
+        run.dial_before(&step).await;
+        if !run.memory.closed.is_empty() || (step == Step::LookAtCluster && run.glance(&observed).await?) {
             return Ok(next_step(&observed, &run.memory, &run.desired.member));
         }
         Ok(step)
@@ -181,6 +187,18 @@ impl<B: Backend> Run<'_, B> {
             self.memory.old_entries = Some(self.backend.has_old_entries(&self.seen).await?);
         }
         Ok(observed)
+    }
+
+    /// Only a connection shows whether a join needs a wider listener: behind a NAT, the private address is enough.
+    async fn dial_before(&mut self, step: &Step) {
+        let Some(survey) = &self.survey else { return };
+        self.memory.closed = match step {
+            Step::Perform(Operation::AddLearner) => self.backend.closed_peers(survey).await,
+            Step::Refuse(MemberRefusal::JoinFirst { .. }) if self.backend.is_closed_to_others(survey).await => {
+                vec![self.desired.server.clone()]
+            }
+            _ => Vec::new(),
+        };
     }
 
     /// A running member is asked under the lock. A stopped one may start without its turn.

@@ -51,7 +51,7 @@ impl<B: Backend> Run<'_, B> {
         self.pause_or_refuse(refusal).await
     }
 
-    /// Waits while members restart, since one of them may get this member's version.
+    /// Waits while members restart, since one of them may get this member's version, or listen where this one dials it.
     pub(super) async fn let_restarts_first(&mut self, refusal: MemberRefusal) -> Result<(), Obstacle<B::Error>> {
         self.end_turn().await;
         self.note_held_up();

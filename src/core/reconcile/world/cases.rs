@@ -257,3 +257,25 @@ fn a_member_that_can_not_read_its_copy_is_replaced() {
     let mut tries = (0..40).flat_map(|seed| (20..140).step_by(4).map(move |moment| (seed, moment)));
     assert!(tries.any(is_replaced) || only_rules(), "no story came to that");
 }
+
+/// Two servers of another network can join only after the old members have restarted. That takes one apply, or two with `-parallelism=1`.
+#[test]
+fn a_cluster_leaves_its_first_network() {
+    for (seed, founders) in (0..24).zip((1..=3).cycle()) {
+        let (parallelism, applies) = if seed % 2 == 0 { (10, 1) } else { (1, 2) };
+        let act = Act {
+            parallelism,
+            ..Act::default()
+        };
+        let mut acts = vec![act; 1 + applies];
+        (acts[1].servers, acts[1].leaves_network) = (0b11000, true);
+        let story = story(seed, founders, acts);
+        let mut stage = Stage::new(&story);
+        stage.world.lock().told = Some(Vec::new());
+        assert_eq!(stage.play(&story), Ok(End::Converged), "{}", Stage::told(&story));
+        let told = stage.world.lock().told.take().unwrap();
+        let failed: Vec<_> = told.iter().filter(|line| line.contains(": Failed(")).collect();
+        let are_expected = failed.iter().all(|line| line.contains("RestartFirst"));
+        assert!(are_expected && failed.len() <= 2 * (applies - 1), "{told:#?}");
+    }
+}

@@ -41,6 +41,8 @@ pub(super) struct World {
     pub had_quorum: BTreeSet<u32>,
     /// The IDs that Terraform's state had of members when their servers lost the token.
     pub recorded: BTreeMap<Server, Ids>,
+    /// The servers that are not in the first network.
+    pub outside: BTreeSet<Server>,
     /// Options that no etcd starts with.
     pub unfit: BTreeSet<u32>,
     /// Options with half the usual quota.
@@ -100,6 +102,7 @@ impl World {
             owners: BTreeMap::new(),
             had_quorum: BTreeSet::new(),
             recorded: BTreeMap::new(),
+            outside: BTreeSet::new(),
             unfit: BTreeSet::new(),
             small_quota: BTreeSet::new(),
             database: 1,
@@ -210,8 +213,10 @@ impl World {
 
     /// Whether the etcd of one server and that of another one have connections.
     pub(super) fn are_connected(&self, one: Server, other: Server) -> bool {
-        let is_stale = |from: Server, to: Server| from != to && self.machines[from].stale.contains(&to);
-        self.machines[one].place == self.machines[other].place && !is_stale(one, other) && !is_stale(other, one)
+        let is_cut = |from: Server, to: Server| {
+            from != to && (self.machines[from].stale.contains(&to) || self.refuses(to, from))
+        };
+        self.machines[one].place == self.machines[other].place && !is_cut(one, other) && !is_cut(other, one)
     }
 
     /// The server of the leader, if it can commit.

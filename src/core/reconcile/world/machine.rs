@@ -26,6 +26,8 @@ pub(super) struct Wanted {
     pub options: u32,
     /// Where it listens for peers.
     pub port: u8,
+    /// Whether it also listens at a public address.
+    pub public: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

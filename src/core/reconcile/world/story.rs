@@ -55,6 +55,8 @@ pub(super) struct Act {
     pub moved: u16,
     /// Servers that get other addresses, which the user writes down.
     pub other_addresses: u16,
+    /// The servers that come are in another network, so all get a public address.
+    pub leaves_network: bool,
     pub parallelism: usize,
     /// A second run of the same, at the same time.
     pub twice: bool,
@@ -126,6 +128,7 @@ impl Stage {
                     minor: 5,
                     options: 0,
                     port: 0,
+                    public: false,
                 },
                 ports: Ports::new(),
                 places: Places::default(),
@@ -189,6 +192,10 @@ impl Stage {
             .symmetric_difference(&bits(act.servers))
             .copied()
             .collect();
+        if act.leaves_network {
+            config.wanted.public = true;
+            self.world.lock().outside.extend(&servers - &config.servers);
+        }
         if !servers.is_empty() {
             config.servers = servers;
         }

@@ -80,6 +80,21 @@ impl bring_up::etcd::Backend for Member<'_> {
         .await
     }
 
+    async fn closed_peers(&self, survey: &Survey) -> Vec<String> {
+        let (healthy, world) = (servers(&self.list(survey).answering()), self.world.lock());
+        healthy
+            .into_iter()
+            .filter(|peer| world.refuses(*peer, self.plan.server))
+            .map(name)
+            .collect()
+    }
+
+    async fn is_closed_to_others(&self, survey: &Survey) -> bool {
+        let (healthy, world) = (servers(&self.list(survey).answering()), self.world.lock());
+        let mut others = self.plan.servers.difference(&healthy);
+        others.any(|from| world.machines[*from].up && world.refuses(self.plan.server, *from))
+    }
+
     async fn add_learner(&self, survey: &Survey) -> Result<(), Why> {
         let has_certificates = self.world.lock().machines[self.plan.server].files.is_some();
         if let Some(refusal) = self.world.lock().join_obstacle(self.plan.wanted, has_certificates) {

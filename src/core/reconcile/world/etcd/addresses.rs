@@ -12,6 +12,12 @@ impl World {
         servers.map(|server| (server, self.machines[server].address)).collect()
     }
 
+    /// Whether a member runs, and does not listen at the address that a server dials.
+    pub(crate) fn refuses(&self, member: Server, from: Server) -> bool {
+        self.outside.contains(&member) != self.outside.contains(&from)
+            && self.machines[member].files_run().is_some_and(|files| !files.public)
+    }
+
     /// The others have to reach a server at another address.
     pub(crate) fn change_address(&mut self, server: Server) {
         self.note("another address");

@@ -84,6 +84,7 @@ fn any_act() -> impl Strategy<Value = Act> {
                 swapped,
                 moved,
                 other_addresses,
+                leaves_network: false,
                 parallelism,
                 twice,
                 killed,

@@ -1,7 +1,7 @@
 //! The checks of a plan that compare the state with the configuration and with the servers.
 
 use super::{Config, PlanRefused, State};
-use crate::core::membership::ordering::is_deadlock;
+use crate::core::membership::ordering::{is_deadlock, joins_without_restart};
 use crate::core::reconcile::world::establish::names;
 use crate::core::reconcile::world::etcd::World;
 use crate::core::reconcile::world::machine::Servers;
@@ -36,9 +36,11 @@ impl State {
             .members
             .iter()
             .filter(|(server, member)| config.members.contains(server) && member.running_minor != config.wanted.minor);
-        match upgraded
-            .any(|(_, member)| is_deadlock(&names(&member.servers).iter().collect(), &planned.iter().collect()))
-        {
+        match upgraded.any(|(server, member)| {
+            let staying = world.versions_for(*server, &(&member.servers & &config.servers), None);
+            is_deadlock(&names(&member.servers).iter().collect(), &planned.iter().collect())
+                && !joins_without_restart(config.wanted.minor, &staying.answers)
+        }) {
             true => Err(PlanRefused::TwoApplies),
             false => Ok(()),
         }

@@ -1,0 +1,57 @@
+//! Whether running members listen where the servers of other networks dial them.
+
+use futures::future::join_all;
+
+use super::bring_up::BringUp;
+use crate::core::topology::Dialled;
+use crate::fleet::members::survey::Survey;
+use crate::fleet::servers::dialling::{Target, dial_peers};
+
+impl BringUp<'_> {
+    pub(super) async fn closed_peers(&self, survey: &Survey) -> Vec<String> {
+        self.refusing(survey, &self.member.server, survey.list.answering())
+            .await
+    }
+
+    pub(super) async fn is_closed_to_others(&self, survey: &Survey) -> bool {
+        let answering = survey.list.answering();
+        let others = self
+            .member
+            .cluster
+            .servers
+            .keys()
+            .filter(|name| !answering.contains(*name));
+        let dials = others.map(|from| self.refusing(survey, from, [self.member.server.clone()]));
+        join_all(dials).await.iter().any(|refusing| !refusing.is_empty())
+    }
+
+    async fn refusing(&self, survey: &Survey, from: &str, peers: impl IntoIterator<Item = String>) -> Vec<String> {
+        let Ok(server) = self.member.cluster.server(from) else {
+            return Vec::new();
+        };
+        let targets: Vec<Target> = peers
+            .into_iter()
+            .filter_map(|to| self.public_target(survey, from, to))
+            .collect();
+        let mut dialled = dial_peers(self.connections, server, &targets).await;
+        dialled.retain(|_, outcome| *outcome == Dialled::Refused);
+        dialled.into_keys().collect()
+    }
+
+    /// The port is that of the member list, since the planned one may need a restart too. With two peer URLs, it is not known.
+    fn public_target(&self, survey: &Survey, from: &str, name: String) -> Option<Target> {
+        let (own, peer) = (self.topology.find(from).ok()?.1, self.topology.find(&name).ok()?.1);
+        let id = survey.list.id_on(&name)?;
+        let [url] = survey
+            .members
+            .iter()
+            .find(|member| member.id == id)?
+            .peer_urls
+            .as_slice()
+        else {
+            return None;
+        };
+        let (address, port) = (peer.address_from(&own.network)?, url.rsplit_once(':')?.1.parse().ok()?);
+        (own.network != peer.network && !peer.outbound_only).then_some(Target { name, address, port })
+    }
+}
