@@ -149,7 +149,13 @@ mod tests {
         };
         let said = |founding, before, after| {
             let (prior, mut said) = (block(founding, before), Diagnostics::new());
-            of_existing(&Connections::default(), &prior, &mut block(founding, after), &mut said);
+            of_existing(
+                &Connections::default(),
+                Intent::Change,
+                &prior,
+                &mut block(founding, after),
+                &mut said,
+            );
             (!said.is_empty()).then(|| said.has_errors())
         };
         assert_eq!(said("founded", Some("a.db"), Some("b.db")), Some(false));
