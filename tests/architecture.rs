@@ -532,7 +532,7 @@ fn files_import_each_other_in_no_circle() {
 fn the_parts_of_a_room_import_each_other_in_no_circle() {
     let mut code = modules();
     assert_eq!(circles(of_parts(&imports(&code))), Imports::new());
-    code.insert("fleet/servers/new".into(), "use crate::fleet::members::log;".into());
+    code.insert("fleet/servers/new".into(), "use crate::fleet::members::sight;".into());
     assert!(circles(imports(&code)).is_empty());
     assert!(
         !circles(of_parts(&imports(&code))).is_empty(),

@@ -23,6 +23,10 @@ pub(crate) enum Warning<'a> {
         why: String,
         command: String,
     },
+    ValuesWithheld {
+        count: usize,
+        first: &'a str,
+    },
     DeclaredTwice {
         kind: &'a str,
         thing: String,
@@ -71,6 +75,13 @@ impl From<Warning<'_>> for Diagnostic {
                     "{why} The provider can't tell whether this run destroys the cluster permanently, so Terraform forgets the resource. If the \
                      cluster stays or is restored, a key can still be read, and a user can still log in. To remove it from etcd, run this on a \
                      server when the cluster has a quorum:\n\n  {command}"
+                ),
+            ),
+            Warning::ValuesWithheld { count, first } => (
+                "Some values are only in values_base64".to_owned(),
+                format!(
+                    "`values` is null for {count} of the keys, such as {first:?}. Such a value is binary, is not in Unicode's normal form C, or would \
+                     control a terminal. Read it from `values_base64`."
                 ),
             ),
             Warning::DeclaredTwice { kind, thing } => (

@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tokio::time::Instant;
 
+use crate::blocks::access::warnings::Warning;
 use crate::blocks::access::{AccessError, Cluster, READ, name_not_text, unread};
 use crate::config::schema::access::AUTH;
 use crate::config::schema::cluster::ClusterModel;
@@ -16,7 +17,7 @@ use crate::etcd::api::keys::Listing;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, DataResponse, DataSource};
 use crate::plugin::declare::attributes;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_text;
@@ -66,12 +67,10 @@ impl Keys {
             encoded.insert(name.to_owned(), Value::from(STANDARD.encode(&stored.value)));
         }
         let withheld: Vec<&String> = values.keys().filter(|name| values[*name].is_null()).collect();
-        let warning = withheld.first().map(|first| {
-let detail = format!(
-                "`values` is null for {} of the keys, such as {first:?}. Such a value is binary, is not in Unicode's normal form C, or would control a \
-                 terminal. Read it from `values_base64`.", withheld.len());
-Diagnostic::warning(ProtocolCode::TextWithheld.into(), "Some values are only in values_base64", detail)
-});
+        let count = withheld.len();
+        let warning = withheld
+            .first()
+            .map(|first| Warning::ValuesWithheld { count, first }.into());
         let mut state = config.clone();
         state.set(KEYS.values(), values);
         state.set(KEYS.values_base64(), encoded);

@@ -4,8 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use super::member::Says;
-
 /// The fewest voters of which one can restart while the others are a quorum.
 const ENOUGH: usize = 3;
 
@@ -28,11 +26,6 @@ impl Size {
 /// Whether a change of servers leaves too few voters for restarts that its joins need. Terraform removes members before it creates any.
 pub fn is_deadlock(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> bool {
     before.len() >= ENOUGH && planned.len() >= ENOUGH && before.intersection(planned).count() < ENOUGH
-}
-
-/// Whether a member of this minor version can join before any of the `staying` members restarts, as after half an upgrade.
-pub fn joins_without_restart(minor: u64, staying: &[Says]) -> bool {
-    staying.iter().any(|says| says.runs == minor) && staying.iter().all(|says| says.downgrade.is_none())
 }
 
 #[cfg(test)]

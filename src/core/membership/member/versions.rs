@@ -75,6 +75,11 @@ impl Versions {
     }
 }
 
+/// Whether a member of this minor version can join before any of the `staying` members restarts, as after half an upgrade.
+pub fn joins_without_restart(minor: u64, staying: &[Says]) -> bool {
+    staying.iter().any(|says| says.runs == minor) && staying.iter().all(|says| says.downgrade.is_none())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

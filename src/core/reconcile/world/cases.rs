@@ -274,7 +274,7 @@ fn a_cluster_leaves_its_first_network() {
         stage.world.lock().told = Some(Vec::new());
         assert_eq!(stage.play(&story), Ok(End::Converged), "{}", Stage::told(&story));
         let told = stage.world.lock().told.take().unwrap();
-        let failed: Vec<_> = told.iter().filter(|line| line.contains(": Failed(")).collect();
+        let failed: Vec<_> = told.iter().filter(|line| line.contains("Failed(")).collect();
         let are_expected = failed.iter().all(|line| line.contains("RestartFirst"));
         assert!(are_expected && failed.len() <= 2 * (applies - 1), "{told:#?}");
     }

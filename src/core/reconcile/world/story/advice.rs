@@ -90,7 +90,7 @@ fn of_member(refusal: &MemberRefusal) -> Quotes {
         Skew { minor, other } => vec![("Set `version`", Deed::SetVersion((minor - 1).max(*other)))],
         JoinsApart { other, .. } => vec![("et `version`", Deed::SetVersion(*other))],
         Unlisted => vec![("Stop the member's service", Deed::Stop)],
-        K3s(NotNow::Apart | NotNow::OtherAddress) => vec![("systemctl stop k3s", Deed::Stop)],
+        K3s(NotNow::Apart | NotNow::OtherAddress) => vec![("stop k3s", Deed::Stop)],
         K3s(NotNow::UnresponsiveLearner) => vec![
             ("Repair that server", Deed::StartOthers),
             ("remove it from the configuration", Deed::DropEmptyServers),

@@ -1,7 +1,8 @@
 //! The checks of a plan that compare the state with the configuration and with the servers.
 
 use super::{Config, PlanRefused, State};
-use crate::core::membership::ordering::{is_deadlock, joins_without_restart};
+use crate::core::membership::member::joins_without_restart;
+use crate::core::membership::ordering::is_deadlock;
 use crate::core::reconcile::world::establish::names;
 use crate::core::reconcile::world::etcd::World;
 use crate::core::reconcile::world::machine::Servers;
