@@ -72,7 +72,8 @@ impl Remedy {
         let lost: BTreeSet<String> = servers(&|one| *one == Standing::NotReached).into_iter().collect();
         let needed = quorum(voters.len());
         // Without a member list, a server without data may be one that never had a member.
-        if stopped > 0 && running + stopped >= quorum(voters.len() - count(Standing::NoData)) {
+        let may_suffice = quorum(voters.len() - count(Standing::NoData));
+        if stopped > 0 && running + stopped >= may_suffice {
             return Self::Apply;
         }
         if running >= needed {
@@ -82,7 +83,7 @@ impl Remedy {
             Standing::CannotStart(cause) => Some((server.clone(), cause.clone())),
             _ => None,
         });
-        if let Some((server, cause)) = repair.filter(|_| survivors.len() >= needed || running + stopped == 0) {
+        if let Some((server, cause)) = repair.filter(|_| survivors.len() >= may_suffice || running + stopped == 0) {
             return Self::Repair { server, cause };
         }
         if survivors.len() + lost.len() >= needed {
@@ -271,6 +272,15 @@ mod tests {
             advice.contains("Do not replace this member.") && !advice.contains("safe now"),
             "{advice}"
         );
+    }
+
+    #[test]
+    fn a_repair_comes_first_if_empty_servers_may_never_have_voted() {
+        use Standing::{CannotStart, NoData, NoQuorum};
+        let standings = [CannotStart(Cause::Exits), NoQuorum, NoData, NoData];
+        let voters = ["a", "b", "c", "d"].map(str::to_owned).into_iter().zip(standings);
+        let remedy = Remedy::for_quorum("main", "/data", &voters.collect());
+        assert!(matches!(remedy, Remedy::Repair { server, .. } if server == "a"));
     }
 
     #[test]

@@ -30,11 +30,18 @@ pub fn count(
         .filter(|one| said.get(*one).is_none_or(|says| says.voters().is_some()))
         .cloned()
         .collect();
+    // A member that says nothing may have a newer list, without the voters that the state lacks.
+    let is_one_silent = with_data.iter().any(|one| !said.contains_key(one));
+    let shrunk = lists
+        .iter()
+        .filter(|_| is_one_silent)
+        .map(|list| &(list | &since) & &servers);
     let mut readings = lists
         .iter()
         .rev()
         .cloned()
-        .chain(lists.iter().map(|list| list | &since));
+        .chain(lists.iter().map(|list| list | &since))
+        .chain(shrunk);
     let with_quorum = readings.find(|voters| (voters & with_data).len() >= quorum(voters.len()));
     with_quorum
         .or(lists.pop())
@@ -66,7 +73,8 @@ mod tests {
             ("abc", lists("ab"), None, "abc"),
             ("abc", lists("abc"), Some(Says::Learner), "abc"),
             ("abcd", lists("abcd"), lists("abc"), "abc"),
-            ("ac", lists("abcde"), None, "abcde"),
+            ("ac", lists("abcde"), lists("abcde"), "abcde"),
+            ("ac", lists("abcde"), None, "ac"),
         ] {
             let said = [("a", a), ("c", c)]
                 .into_iter()

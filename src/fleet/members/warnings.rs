@@ -77,7 +77,8 @@ impl From<Finding<'_>> for Diagnostic {
                 let detail = format!(
                     "These members are voters in the cluster, but their servers are neither in the Terraform state nor in the configuration: {}. The \
                      provider keeps their addresses on the other servers, but does not manage these members. Do not add or replace any member with this \
-                     state: a new server would lack these addresses. {NEWER_STATE} If the members were added by hand, add their servers to `servers`.",
+                     state: a new server would lack these addresses. {NEWER_STATE} If the members were added by hand, add their servers to `servers`. \
+                     If such a member is gone for good, remove it with `etcdctl member remove`: until then it counts as a voter that is down.",
                     voters.join(", ")
                 );
                 Diagnostic::warning(code, format!("This state may be older than the cluster {name}"), detail)
