@@ -108,10 +108,12 @@ const WANTED: &[&str] = &[
 
 /// Advice that is known not to lead out. Rule 15 of `docs/architecture.md` explains each.
 const CIRCLES: &[&str] = &[
-    "swap during an upgrade",
     "copy without a leader",
     "outdated member list",
+    "k3s without its founder",
+    "only a learner is whole",
     "voter without a server",
+    "unknown voter without a warning",
 ];
 
 /// The sum of the stories so far.

@@ -26,12 +26,14 @@ pub(super) struct Recovering<'a> {
 }
 
 impl World {
-    /// `tells` of `fleet/members/down.rs`.
+    /// `ask` of `fleet/members/own_list.rs`.
     pub(super) fn says(&self, server: Server) -> Option<Says> {
         let log = self.machines[server].running_log()?;
+        if log.length == 0 {
+            return Some(Says::NothingApplied);
+        }
         let list = self.histories[log.history].list_at(log.length);
-        // A member that has no entries yet has the list that it joined with, as a learner.
-        Some(match log.length > 0 && list.get(&log.id)?.voter {
+        Some(match list.get(&log.id).is_none_or(|own| own.voter) {
             true => Says::Voters(voters(list).map(|(_, one)| name(one.server)).collect()),
             false => Says::Learner,
         })

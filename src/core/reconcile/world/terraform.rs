@@ -124,7 +124,7 @@ pub(super) struct Run {
 pub(super) enum PlanRefused {
     AllServersReplaced,
     Version,
-    TwoApplies,
+    TwoApplies { running_minor: u64 },
     OlderState,
     Join(JoinRefusal),
 }

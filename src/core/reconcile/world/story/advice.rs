@@ -25,6 +25,8 @@ pub(super) enum Deed {
     RevertServers,
     /// Removes the servers without a member from `servers`.
     DropEmptyServers,
+    /// Removes the new servers, if the next apply does not restart these members either.
+    PostponeJoins(Vec<String>),
     /// `terraform state rm` of the members with a deposed object.
     ForgetDeposed,
     /// Follows the advice about the data of the refused member.
@@ -35,7 +37,9 @@ pub(super) enum Deed {
 pub(super) fn of_plan(refused: PlanRefused) -> Vec<Deed> {
     match refused {
         PlanRefused::Join(refusal) => vec![Deed::Follow(refusal.remedy())],
-        PlanRefused::Version | PlanRefused::TwoApplies => vec![Deed::RevertVersion],
+        PlanRefused::Version => vec![Deed::RevertVersion],
+        // "Change the servers in one apply, and `version` in the next."
+        PlanRefused::TwoApplies { running_minor } => vec![Deed::SetVersion(running_minor)],
         PlanRefused::AllServersReplaced => vec![Deed::KeepServers],
         // The user has no newer state.
         PlanRefused::OlderState => vec![],
@@ -96,9 +100,13 @@ fn of_member(refusal: &MemberRefusal) -> Quotes {
             ("remove it from the configuration", Deed::DropEmptyServers),
         ],
         ForeignServiceStopped => vec![("Start that service", Deed::StartOthers)],
+        RestartFirst(closed) => vec![(
+            "If that restart is refused too, remove the new servers",
+            Deed::PostponeJoins(closed.clone()),
+        )],
         Copied => vec![("copied or outdated data", Deed::MendData)],
         // These say to apply again.
-        JoinUnreachable | RestartFirst(_) | K3s(NotNow::InDoubt | NotNow::Founding(_)) => vec![],
+        JoinUnreachable | K3s(NotNow::InDoubt | NotNow::Founding(_)) => vec![],
         // Their causes have ended or are not simulated, so one that lasts is a circle.
         ForeignData | Unmounted(_) | RunsElsewhere | TokenGone | DataElsewhere(_) | OtherCluster(_) => vec![],
         PortTaken(..) | ClusterLost | Disagree(_) | AuthorityEnded | NotImported | WalDeleted => vec![],

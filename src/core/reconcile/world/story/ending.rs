@@ -8,7 +8,7 @@ use crate::core::reconcile::world::call::Why;
 use crate::core::reconcile::world::etcd::Violation;
 use crate::core::reconcile::world::history::voters;
 use crate::core::reconcile::world::machine::{Process as Runs, Server, Servers};
-use crate::core::reconcile::world::terraform::{PlanRefused, Replace};
+use crate::core::reconcile::world::terraform::Replace;
 
 impl Stage {
     /// All faults are gone. The user follows the remedies to a healthy cluster, and then asks for the desired one again.
@@ -55,9 +55,9 @@ impl Stage {
         can_live || (!world.k3s && !self.adopted && self.state.servers().into_iter().any(survives))
     }
 
-    pub(super) fn judge(&self, remedy: &Remedy) -> Result<(), Violation> {
-        match remedy.starts_over() && self.can_live() {
-            true => Err(format!("a quorum has its data, and the advice is {remedy:?}")),
+    pub(super) fn judge_recovery(&self) -> Result<(), Violation> {
+        match self.can_live() {
+            true => Err("a quorum has its data, and the advice is to recover or restore".to_owned()),
             false => Ok(()),
         }
     }
@@ -67,20 +67,44 @@ impl Stage {
         self.config.servers != self.config.members && matches!(end, End::Refused(all) if all.iter().any(waits))
     }
 
+    fn has_only_learners(&self) -> bool {
+        let world = self.world();
+        let mut logs = world.machines.iter().filter_map(|machine| machine.whole_log());
+        logs.all(|log| voters(world.histories[log.history].list()).all(|(id, _)| id != log.id))
+    }
+
     fn has_outdated_list(&self) -> bool {
         let world = self.world();
         let mut logs = world.machines.iter().filter_map(|machine| machine.running_log());
         logs.any(|log| world.histories[log.history].list_at(log.length) != world.histories[log.history].list())
     }
 
+    /// No server has data, and each waits for another. Which of them runs out of time differs between applies.
+    fn awaits_lost_founder(&self, end: &End) -> bool {
+        let waits = |(_, why): &(_, Why)| {
+            matches!(
+                why,
+                Why::Late | Why::Member(member::MemberRefusal::K3s(NotNow::Founding(_)))
+            )
+        };
+        let world = self.world();
+        world.k3s
+            && world.histories.iter().any(|of| of.led)
+            && world.machines.iter().all(|machine| machine.log.is_none())
+            && matches!(end, End::Refused(all) if !all.is_empty() && all.iter().all(waits))
+    }
+
     /// The name of a known circle, or a description of any other.
     pub(super) fn circle(&self, last: &End) -> Violation {
         let remedy = self.state.way_to_quorum(&self.world());
-        let name = match (&remedy, last) {
-            (_, End::PlanRefused(PlanRefused::TwoApplies)) => "swap during an upgrade",
-            (Some(Remedy::Connect), _) if !self.copies().is_empty() => "copy without a leader",
-            (Some(Remedy::Connect), _) if !self.can_live() && self.has_outdated_list() => "outdated member list",
-            (Some(Remedy::BringBack { .. }), _) => "voter without a server",
+        let name = match &remedy {
+            Some(Remedy::Connect) if !self.copies().is_empty() => "copy without a leader",
+            Some(Remedy::Connect) if !self.can_live() && self.has_outdated_list() => "outdated member list",
+            Some(Remedy::RestoreDatabase { .. }) if self.has_only_learners() => "only a learner is whole",
+            Some(Remedy::BringBack { .. }) => "voter without a server",
+            None if self.state.members().is_empty() && !self.world().listed().is_subset(&self.state.servers()) => {
+                "unknown voter without a warning"
+            }
             _ => return format!("the remedies lead in a circle: {remedy:?}, {last:?}"),
         };
         name.to_owned()
@@ -230,7 +254,10 @@ impl Stage {
             }
             self.rounds += 1;
             if self.rounds > 60 {
-                return Err("applies change something again and again".to_owned());
+                return Err(match self.awaits_lost_founder(&end) {
+                    true => "k3s without its founder".to_owned(),
+                    false => format!("applies change something again and again: {end:?}"),
+                });
             }
             before = Some(end);
         }

@@ -6,16 +6,29 @@
 
 use super::advice::{self, Deed};
 use super::{End, Stage, wipe};
+use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::recovery::RecoveryRefusal;
 use crate::core::membership::remedy::Remedy;
 use crate::core::membership::standing::{Cause, Standing};
 use crate::core::reconcile::recover::Obstacle;
+use crate::core::reconcile::world::call::Why;
 use crate::core::reconcile::world::etcd::Violation;
-use crate::core::reconcile::world::machine::{Process, Server};
+use crate::core::reconcile::world::machine::{Process, Server, Servers};
 use crate::core::reconcile::world::terraform::State;
 use crate::core::reconcile::world::turn::servers;
 
 const MOST_APPLIES: usize = 10;
+
+/// Whether the `last` apply said to apply again for the restart of the `closed` members, and one of them fails `now`.
+fn is_restart_refused_too(closed: &[String], last: &End, now: &End) -> bool {
+    let (End::Refused(last), End::Refused(now)) = (last, now) else {
+        return false;
+    };
+    let closed = servers(closed);
+    last.iter()
+        .any(|(_, why)| matches!(why, Why::Member(MemberRefusal::RestartFirst(_))))
+        && now.iter().any(|(at, _)| at.is_some_and(|at| closed.contains(&at)))
+}
 
 impl Stage {
     /// Applies until the cluster is healthy. Returns the first refusal that the user had to act on.
@@ -40,6 +53,9 @@ impl Stage {
             let mut followed = Vec::new();
             for (server, deeds) in deeds {
                 for deed in deeds {
+                    if matches!(&deed, Deed::PostponeJoins(closed) if !is_restart_refused_too(closed, &last, &end)) {
+                        continue;
+                    }
                     // Several errors may name the same remedy.
                     if !(matches!(deed, Deed::Follow(_)) && followed.contains(&deed)) {
                         followed.push(deed.clone());
@@ -68,10 +84,24 @@ impl Stage {
             self.mend_data(server).await?;
         }
         let Some(remedy) = self.state.way_to_quorum(&self.world()) else {
+            self.remove_unknown_voters();
             return Ok(());
         };
-        self.judge(&remedy)?;
+        if remedy.starts_over() {
+            self.judge_recovery()?;
+        }
         self.follow(&remedy).await
+    }
+
+    /// `unknown-voters`: "If such a member is gone for good, remove it with `etcdctl member remove`".
+    fn remove_unknown_voters(&self) {
+        let mut world = self.world();
+        for (history, id, server) in self.state.unknown_voters(&world, &self.config.servers) {
+            // The user logs in there, and sees whether a member is left.
+            if world.machines[server].whole_log().is_none() {
+                world.remove(history, id);
+            }
+        }
     }
 
     async fn mend_data(&mut self, server: Server) -> Result<(), Violation> {
@@ -117,6 +147,11 @@ impl Stage {
             }
             Deed::RevertServers => self.revert_servers(),
             Deed::DropEmptyServers => self.config.servers.clone_from(&self.config.members),
+            Deed::PostponeJoins(_) => {
+                let new = &self.config.members - &self.state.members();
+                self.config.servers.retain(|server| !new.contains(server));
+                self.config.members.retain(|server| !new.contains(server));
+            }
             Deed::ForgetDeposed => self.state.remove_deposed(),
         }
         Ok(())
@@ -134,6 +169,31 @@ impl Stage {
         self.config.ports = self.state.ports();
     }
 
+    /// The servers of the state are back already, so these are voters that it lacks. "If servers are permanently lost", the guide's recovery applies.
+    async fn bring_back(&mut self, named: Servers) -> Result<(), Violation> {
+        // The user logs in there, and sees whether a member is left.
+        let is_lost = |server: &Server| self.world().machines[*server].whole_log().is_none();
+        if self.adopted || self.world().k3s || !named.iter().all(is_lost) {
+            return Ok(());
+        }
+        self.judge_recovery()?;
+        self.recover_by_guide(self.state.servers(), named).await
+    }
+
+    async fn recover_by_guide(&mut self, survivors: Servers, lost: Servers) -> Result<(), Violation> {
+        // The guide's command prints the commit index of a member that can read its log.
+        let index = |server: &Server| self.world().machines[*server].whole_log().map(|log| log.length);
+        let survivor = survivors.into_iter().max_by_key(index).ok_or("no survivor is named")?;
+        let cannot_start = |one: &_| matches!(one, RecoveryRefusal::SurvivorCannotStart(_));
+        match self.recover_from(survivor, lost).await? {
+            // An apply corrects what keeps the survivor from starting.
+            Ok(()) | Err(Obstacle::Survivor(_)) => {}
+            Err(Obstacle::Refused(all)) if all.values().flatten().all(cannot_start) => {}
+            Err(obstacle) => return Err(format!("the advised recovery fails: {obstacle:?}")),
+        }
+        Ok(())
+    }
+
     async fn follow(&mut self, remedy: &Remedy) -> Result<(), Violation> {
         self.tell(|| format!("the user follows {remedy:?}"));
         match remedy {
@@ -142,7 +202,8 @@ impl Stage {
                 cause: Cause::Exits,
             } => servers([server]).into_iter().for_each(|at| self.revert_port(at)),
             // All servers are back and connected, and the configuration has no option that stops a member.
-            Remedy::Apply | Remedy::Connect | Remedy::BringBack { .. } | Remedy::Repair { .. } => {}
+            Remedy::Apply | Remedy::Connect | Remedy::Repair { .. } => {}
+            Remedy::BringBack { servers: named } => self.bring_back(servers(named)).await?,
             Remedy::DeclareMembers => self.config.members.clone_from(&self.config.servers),
             Remedy::PostponeRemoval => {
                 self.revert_servers();
@@ -154,21 +215,7 @@ impl Stage {
                 }
             }
             Remedy::MoveAway { server, .. } => servers([server]).into_iter().for_each(|at| wipe(&mut self.world(), at)),
-            Remedy::Recover { survivors, lost, .. } => {
-                // The guide's command prints the commit index of a member that can read its log.
-                let index = |server: &Server| self.world().machines[*server].whole_log().map(|log| log.length);
-                let survivor = servers(survivors)
-                    .into_iter()
-                    .max_by_key(index)
-                    .ok_or("no survivor is named")?;
-                let cannot_start = |one: &_| matches!(one, RecoveryRefusal::SurvivorCannotStart(_));
-                match self.recover_from(survivor, servers(lost)).await? {
-                    // An apply corrects what keeps the survivor from starting.
-                    Ok(()) | Err(Obstacle::Survivor(_)) => {}
-                    Err(Obstacle::Refused(all)) if all.values().flatten().all(cannot_start) => {}
-                    Err(obstacle) => return Err(format!("the advised recovery fails: {obstacle:?}")),
-                }
-            }
+            Remedy::Recover { survivors, lost, .. } => self.recover_by_guide(servers(survivors), servers(lost)).await?,
             Remedy::RaiseQuota { .. } => {
                 self.world().note("quota raised");
                 self.config.wanted.options += 1;

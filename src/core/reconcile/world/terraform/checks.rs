@@ -37,13 +37,15 @@ impl State {
             .members
             .iter()
             .filter(|(server, member)| config.members.contains(server) && member.running_minor != config.wanted.minor);
-        match upgraded.any(|(server, member)| {
-            let staying = world.versions_for(*server, &(&member.servers & &config.servers), None);
+        match upgraded.find(|(server, member)| {
+            let staying = world.versions_for(**server, &(&member.servers & &config.servers), None);
             is_deadlock(&names(&member.servers).iter().collect(), &planned.iter().collect())
                 && !joins_without_restart(config.wanted.minor, &staying.answers)
         }) {
-            true => Err(PlanRefused::TwoApplies),
-            false => Ok(()),
+            Some((_, member)) => Err(PlanRefused::TwoApplies {
+                running_minor: member.running_minor,
+            }),
+            None => Ok(()),
         }
     }
 }

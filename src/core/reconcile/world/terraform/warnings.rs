@@ -7,7 +7,8 @@ use crate::core::membership::remedy::Remedy;
 use crate::core::membership::standing::Standing;
 use crate::core::membership::voters;
 use crate::core::reconcile::world::etcd::World;
-use crate::core::reconcile::world::machine::Server;
+use crate::core::reconcile::world::history::Id;
+use crate::core::reconcile::world::machine::{Server, Servers};
 use crate::core::reconcile::world::turn::name;
 
 impl State {
@@ -30,6 +31,22 @@ impl State {
                 (name, standing.unwrap_or(Standing::NotReached))
             });
         Some(Remedy::for_quorum("main", "/data", &voters.collect()))
+    }
+
+    /// `of_strangers` of `fleet/members/complaints.rs`: started voters in neither the state nor the configuration, each with its history.
+    pub(crate) fn unknown_voters(&self, world: &World, configured: &Servers) -> Vec<(usize, Id, Server)> {
+        let refreshed = self.members.keys().map(|server| &world.machines[*server]);
+        let Some(log) = refreshed
+            .filter(|one| one.knows_leader)
+            .find_map(|one| one.running_log())
+        else {
+            return Vec::new();
+        };
+        let known = &self.servers() | configured;
+        let list = world.histories[log.history].list().iter();
+        list.filter(|(_, one)| one.voter && one.started && !known.contains(&one.server))
+            .map(|(id, one)| (log.history, *id, one.server))
+            .collect()
     }
 
     /// The repair of damaged files on this server, unless the advice is to wait for a quorum.
