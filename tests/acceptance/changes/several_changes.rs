@@ -31,7 +31,8 @@ fn a_replaced_member_joins_before_the_others_restart() -> Result<()> {
     scene.terraform.write("main.tf", &with_option(&lab, &THREE, 7001)?)?;
     scene.terraform.coded("apply", &[REPLACE])?.ok()?;
     // Terraform may begin an update before the delete. That restart has all three voters.
-    let stop = "journalctl -u etcd-main -g '^Stopped' -o export | sed -n 's/^__MONOTONIC_TIMESTAMP=//p' | head -n 1";
+    let stop = "first=$(journalctl -u etcd-main -o export | grep -am1 ^_SYSTEMD_INVOCATION_ID=)
+        journalctl \"$first\" -n 1 -o export | sed -n 's/^__MONOTONIC_TIMESTAMP=//p'";
     let (left, starts) = (on(&lab, "b1", stop)?.trim().parse::<u64>()?, started(&lab, &THREE)?);
     ensure!(
         starts.values().all(|start| !(left..starts["b1"]).contains(start)),
