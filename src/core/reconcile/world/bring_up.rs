@@ -232,6 +232,7 @@ impl Backend for Member<'_> {
             unmounted: machine.missing_mount(),
             bare: machine.files.is_none() && machine.log.is_none() && machine.process == Runs::Stopped,
             data: match machine.log {
+                Some(_) if machine.wal_deleted => Data::Deleted,
                 Some(_) if machine.tombstone => Data::Removed,
                 Some(_) => Data::Member,
                 None => Data::Empty,

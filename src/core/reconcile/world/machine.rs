@@ -125,6 +125,8 @@ pub(super) struct Machine {
     /// Servers whose connections with its etcd are stale: they lead to previous addresses.
     pub stale: Servers,
     pub log: Option<Log>,
+    /// Its running etcd writes to files that were deleted, so the log ends with the process.
+    pub wal_deleted: bool,
     /// The log on a disk that is not mounted.
     pub unmounted: Option<Log>,
     /// The member whose log lacks entries here that it has acknowledged.
@@ -172,6 +174,7 @@ impl Machine {
             authority: 0,
             stale: Servers::new(),
             log: None,
+            wal_deleted: false,
             unmounted: None,
             set_back: None,
             runs_elsewhere: false,
@@ -266,6 +269,9 @@ impl Machine {
     }
 
     pub(super) fn end(&mut self, process: Process) {
+        if std::mem::take(&mut self.wal_deleted) {
+            self.log = None;
+        }
         self.process = process;
         self.knows_leader = false;
     }

@@ -195,6 +195,27 @@ fn no_member_leaves_that_can_not_join_again() {
     assert!(tried == [true; 3] || only_rules(), "{seen:?}");
 }
 
+#[test]
+fn members_without_a_wal_join_again_one_by_one() {
+    for (seed, k3s) in (0..10).zip([false, true].into_iter().cycle()) {
+        let applies = Act {
+            parallelism: 5,
+            ..Act::default()
+        };
+        let deletes = Act {
+            event: Some(Event::WalDeleted),
+            ..applies.clone()
+        };
+        let story = Story {
+            k3s,
+            ..story(seed, 3, vec![applies, deletes])
+        };
+        let mut stage = Stage::new(&story);
+        assert_eq!(stage.play(&story), Ok(End::Converged));
+        assert_eq!(stage.world.lock().seen["joined again without a WAL"], 3);
+    }
+}
+
 /// Two of three members can't start after a power cut.
 #[test]
 fn a_quorum_with_damaged_files_is_recovered() {

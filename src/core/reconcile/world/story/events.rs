@@ -28,6 +28,8 @@ pub(crate) enum Event {
     OlderState { rotates: bool },
     /// New members can't join as they are, and the user replaces one.
     Hindrance(joins::Hindrance),
+    /// The WAL of every running member is deleted, and the user changes an option.
+    WalDeleted,
     /// Two calls of `etcd_restart` run at the same time.
     Restart,
     /// `etcd_defragment` runs beside `etcd_restart`.
@@ -78,6 +80,7 @@ impl Stage {
                 self.mishap(history, (mishap, &bits(mask) & &self.config.servers), &act)
                     .await
             }
+            Event::WalDeleted => self.delete_wal(act.parallelism).await,
             Event::Restart | Event::Defragmentation => self.invoke(event, &act).await,
             Event::Reinstall(_) | Event::Damage(_) | Event::OlderState { .. } | Event::Hindrance(_) => Ok(()),
         }
@@ -134,6 +137,30 @@ impl Stage {
             End::Converged => Ok(()),
             end => Err(format!("after an action the cluster ends as {end:?}")),
         }
+    }
+
+    async fn delete_wal(&mut self, parallelism: usize) -> Result<(), Violation> {
+        let (members, wanted) = (self.config.members.clone(), self.config.wanted);
+        members
+            .iter()
+            .for_each(|at| self.world().machines[*at].wal_deleted = true);
+        self.act(&Act {
+            roll: true,
+            parallelism,
+            ..Act::default()
+        })
+        .await?;
+        self.config.wanted = wanted;
+        // "Restart the service of one such member and apply."
+        for server in members {
+            if !self.world().machines[server].wal_deleted {
+                return Err(format!("an apply has stopped s{server}, which had no WAL"));
+            }
+            self.world().restart(server)?;
+            self.converge().await?;
+            self.world().note("joined again without a WAL");
+        }
+        Ok(())
     }
 
     async fn adopt(&mut self, history: usize, act: &Act) -> Result<(), Violation> {
