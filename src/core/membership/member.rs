@@ -145,6 +145,8 @@ pub struct Lives {
     pub given_up: bool,
     /// Whether no other member is listed at a peer URL that names a server, as after a start by hand. A member that joins would find none to ask.
     pub unnamed: bool,
+    /// A voter that was added by hand and never started. If its peer URL leads to a new server, etcd there takes that voter's ID.
+    pub unstarted_voter: Option<u64>,
     /// Which peer URL the list has of this member.
     pub peer_url: PeerUrl,
 }
@@ -431,6 +433,7 @@ pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<
         learner,
         given_up,
         unnamed,
+        unstarted_voter,
         peer_url,
         ..
     } = match memory.cluster {
@@ -447,6 +450,9 @@ pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<
     if let Some(other) = other {
         let minor = desired.minor;
         return Step::Refuse(MemberRefusal::JoinsApart { minor, other });
+    }
+    if let Some(id) = unstarted_voter {
+        return Step::Refuse(MemberRefusal::UnstartedVoter(id));
     }
     match own {
         _ if unnamed => Step::Refuse(MemberRefusal::JoinUnreachable),

@@ -115,6 +115,9 @@ impl MemberList {
                 false => OtherLearner::Down,
             }),
             given_up: self.given_up().is_some(),
+            unstarted_voter: others()
+                .find(|one| !one.started && one.server.is_none())
+                .map(|one| one.id),
             unnamed: self.others().next().is_some()
                 && self.others().all(|one| one.server.is_none() || one.has_foreign_url),
             peer_url,

@@ -140,10 +140,20 @@ impl ClusterComplaints<'_> {
             .then(|| Finding::MembersDiffer { name, found }.into())
     }
 
-    /// A warning if started voters or any learners are in no `servers`. Once for a cluster and run.
+    /// A warning if voters or learners are in no `servers`. Once for a cluster and run.
     pub fn of_strangers(&self, members: &[Member]) -> Option<Diagnostic> {
         let servers = self.connections.session(self.cluster.token()).seen.servers()?;
         let known = self.etcd_client.names_of(members);
+        let domain = self.etcd_client.topology().domain().as_ref();
+        let mut unstarted = members.iter().filter(|one| !one.is_learner && !one.has_started());
+        if let Some(voter) =
+            unstarted.find(|one| !known.contains_key(&one.id) && super::survey::server_of(one, domain).is_none())
+        {
+            let (name, id) = (self.name, voter.id);
+            return self
+                .claim_message("unstarted voter")
+                .then(|| Finding::MemberUnstartedVoter { name, id }.into());
+        }
         let is_stranger = |one: &&Member| {
             // k3s appends characters of its own to the name of a member.
             let names = [

@@ -65,7 +65,7 @@ impl Survey {
 }
 
 /// The server that a member's peer URL has by its name in the cluster's domain.
-fn server_of<'m>(one: &'m Member, domain: &str) -> Option<&'m str> {
+pub(super) fn server_of<'m>(one: &'m Member, domain: &str) -> Option<&'m str> {
     let rest = format!(".{domain}:");
     let stable = one.peer_urls.iter().find_map(|url| Some(url.split_once(&rest)?.0));
     stable.map(|url| url.split_once("://").map_or(url, |(_, name)| name))

@@ -13,6 +13,7 @@ pub(crate) const NEWER_STATE: &str = "Use the newest state and configuration. If
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Finding<'a> {
     MemberWalDeleted { server: &'a str },
+    MemberUnstartedVoter { name: &'a str, id: u64 },
     ConnectionsNotVerified { servers: &'a [String] },
     MembersDiffer { name: &'a str, found: String },
     PeerPortClosed { server: &'a str, closed: Vec<Closed> },
@@ -27,6 +28,10 @@ impl From<Finding<'_>> for Diagnostic {
             Finding::MemberWalDeleted { server } => {
                 let detail = format!("On server {server}, {}.", MemberRefusal::WalDeleted);
                 Diagnostic::warning(code, "A running member has lost its WAL", detail)
+            }
+            Finding::MemberUnstartedVoter { name, id } => {
+                let detail = format!("In the cluster {name}, {}.", MemberRefusal::UnstartedVoter(id));
+                Diagnostic::warning(code, "A voting member has never started", detail)
             }
             Finding::ConnectionsNotVerified { servers } => {
                 let detail = format!(

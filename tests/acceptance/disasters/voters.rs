@@ -1,13 +1,13 @@
 //! Outages in which the state's servers are not the cluster's voters, and members that look worse than they are.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::disasters::lost_quorum::recovery;
 use crate::disasters::ways_out::has_its_key;
 use crate::harness::codes::Coded;
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::{ctl, eventually, on, started};
+use crate::harness::outside::{ctl, eventually, member_list, on, started};
 use crate::harness::scene::{Scene, VERSION};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
@@ -160,4 +160,31 @@ fn a_slow_restart_ends_with_the_actions_timeout() -> Result<()> {
     ensure!(!said.text().contains("`timeouts`"), "{said}");
     eventually("the member is back", || has_its_key(&lab, &["a1"]).map(|()| true))?;
     within("5m")?.ok().map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_voter_that_was_added_by_hand_is_removed_before_its_server_joins() -> Result<()> {
+    let four = ["a1", "b1", "c1", "a2"];
+    let lab = Builder::standard(&prefix("ghost")).only(&four).up()?;
+    let terraform = with_a_key(&lab, &THREE)?;
+    let add = "member add ghost --peer-urls=https://10.0.0.12:2380";
+    eventually("the voter is added", || ctl(&lab, "a1", add).map(|_| true))?;
+    let listed = member_list(&lab, "a1")?;
+    let ghost = listed
+        .iter()
+        .find(|one| one.name.is_empty())
+        .context("it is not listed")?;
+    let remove = format!("member remove {:x}", ghost.id);
+    terraform
+        .coded("plan", &[])?
+        .warned("member-unstarted-voter", &[&remove])?;
+    let grown = Configuration::new(&lab, &four, VERSION)?.render();
+    terraform.write("main.tf", &grown)?;
+    terraform
+        .coded("apply", &[])?
+        .refused("member-unstarted-voter", &[&remove])?;
+    ctl(&lab, "a1", &remove)?;
+    terraform.converge(&grown)?;
+    has_its_key(&lab, &four)
 }

@@ -243,6 +243,7 @@ mod tests {
             learner: None,
             given_up: false,
             unnamed: false,
+            unstarted_voter: None,
             peer_url: PeerUrl::Wanted,
         })
     }

@@ -40,12 +40,19 @@ pub enum MemberRefusal {
     ClusterLost,
     /// Its data is lost, and without it too few of the others are healthy to take it out of the cluster.
     #[strum(serialize = "replacement-unsafe")]
-    Quorum { others: usize, healthy: usize },
+    Quorum {
+        others: usize,
+        healthy: usize,
+    },
     /// Too few of the voters are healthy for another member.
     #[strum(serialize = "join-unsafe")]
-    NoRoom { voters: usize, healthy: usize },
+    NoRoom {
+        voters: usize,
+        healthy: usize,
+    },
     /// It is to join, and no other member is listed at the peer URL of its server.
     JoinUnreachable,
+    UnstartedVoter(u64),
     /// It is to join, and the members of these servers don't listen yet where it dials them.
     #[strum(serialize = "join-before-restart")]
     RestartFirst(Vec<String>),
@@ -211,6 +218,11 @@ impl fmt::Display for MemberRefusal {
                  quorum of the enlarged cluster: {} of {}. Bring the unhealthy members back, or remove them from the configuration. {declare} Then apply again",
                 quorum(voters + 1),
                 voters + 1
+            ),
+            MemberRefusal::UnstartedVoter(id) => write!(
+                f,
+                "the voting member {id:x} was added by hand and has never started. It counts as a member that is down, and no member can join beside it. \
+                 Remove it with etcdctl's `member remove {id:x}`, and apply again"
             ),
             MemberRefusal::JoinUnreachable => f.write_str(
                 "no running member is listed at the peer URL of its server, so this member can't reach the cluster to join it. The update of a running \

@@ -136,6 +136,7 @@ fn a_wiped_member_leaves_before_it_joins_again() {
             learner: None,
             given_up: false,
             unnamed: false,
+            unstarted_voter: None,
             peer_url: PeerUrl::Wanted,
         }))
     };
@@ -175,6 +176,7 @@ fn a_wiped_member_leaves_before_it_joins_again() {
         learner: None,
         given_up: false,
         unnamed: false,
+        unstarted_voter: None,
         peer_url: PeerUrl::Wanted,
     }));
     assert_eq!(
@@ -237,6 +239,7 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
             learner: None,
             given_up: false,
             unnamed: false,
+            unstarted_voter: None,
             peer_url: PeerUrl::Wanted,
         }))
     };
@@ -350,6 +353,7 @@ fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
             learner: None,
             given_up: false,
             unnamed: false,
+            unstarted_voter: None,
             peer_url: PeerUrl::Wanted,
         })
     };
@@ -379,6 +383,7 @@ fn members_stay_within_one_minor_version() {
             learner: None,
             given_up: false,
             unnamed: false,
+            unstarted_voter: None,
             peer_url: PeerUrl::Wanted,
         }))
     };
@@ -436,6 +441,7 @@ fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
             learner: None,
             given_up: false,
             unnamed: false,
+            unstarted_voter: None,
             peer_url: PeerUrl::Wanted,
         }))
     };
@@ -479,6 +485,7 @@ fn a_port_for_peers_changes_with_two_urls_for_a_while() {
             learner: None,
             given_up: false,
             unnamed: false,
+            unstarted_voter: None,
             peer_url,
         })),
         permit: None,

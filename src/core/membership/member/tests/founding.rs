@@ -30,6 +30,7 @@ fn a_permit_is_void_once_the_peers_are_others() {
         learner: None,
         given_up: false,
         unnamed: false,
+        unstarted_voter: None,
         peer_url: PeerUrl::Wanted,
     });
     assert_eq!(next_step(&looked(lives), &desired()), Step::Install(Start::Join));
@@ -139,6 +140,7 @@ fn a_founder_that_was_given_up_makes_room() {
             learner: None,
             given_up,
             unnamed: false,
+            unstarted_voter: None,
             peer_url: PeerUrl::Wanted,
         })),
         ..permitted()
@@ -160,6 +162,7 @@ fn a_founder_that_was_given_up_makes_room() {
             learner: None,
             given_up,
             unnamed: false,
+            unstarted_voter: None,
             peer_url: PeerUrl::Wanted,
         })),
         ..joins(0, false)

@@ -120,6 +120,7 @@ impl World {
                         learner: None,
                         given_up: false,
                         unnamed: false,
+                        unstarted_voter: None,
                         peer_url: self.url,
                     })
                 } else {
