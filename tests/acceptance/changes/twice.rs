@@ -72,7 +72,7 @@ fn imported_again(name: &str, extent: Extent) -> Result<()> {
         for configuration in configurations {
             terraform.write("main.tf", &configuration)?;
             let words = refused(terraform, &[]).context(configuration)?;
-            has(&words, &[&format!("The plan would delete {said}"), "moved { from"]).context(from.clone())?;
+            has(&words, &[&format!("The plan would delete {said}"), " moved { from"]).context(from.clone())?;
         }
 
         // The block that the error shows.
