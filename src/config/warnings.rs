@@ -293,7 +293,8 @@ impl From<Warning<'_>> for Diagnostic {
                     Kind::K3s => "",
                 };
                 let detail = format!(
-                    "The provider reached all servers of the cluster, and none of them has member data.{unseen} A cluster that may have had a quorum \
+                    "The provider reached all servers in the state, and none of them has member data.{unseen} If the configuration has further servers, \
+                     apply first: an interrupted apply may have left the data there. A cluster that may have had a quorum \
                      is never bootstrapped again automatically. {ways}."
                 );
                 let summary = format!("No server has data of the {} {name}", kind.cluster());

@@ -87,6 +87,10 @@ impl Stage {
             self.remove_unknown_voters();
             return Ok(());
         };
+        // `cluster-lost`: "If the configuration has further servers, apply first".
+        if remedy == Remedy::Restore && !self.config.servers.is_subset(&self.state.servers()) {
+            return Ok(());
+        }
         if remedy.starts_over() {
             self.judge_recovery()?;
         }
