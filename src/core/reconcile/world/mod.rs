@@ -114,6 +114,7 @@ const CIRCLES: &[&str] = &[
     "only a learner is whole",
     "voter without a server",
     "unknown voter without a warning",
+    "server of another k3s cluster",
 ];
 
 /// The sum of the stories so far.

@@ -94,6 +94,15 @@ impl Stage {
             && matches!(end, End::Refused(all) if !all.is_empty() && all.iter().all(waits))
     }
 
+    fn has_server_of_another_cluster(&self) -> bool {
+        let mut tokens = self
+            .state
+            .servers()
+            .into_iter()
+            .filter_map(|at| self.world().machines[at].token);
+        tokens.any(|token| Some(token) != self.state.token())
+    }
+
     /// The name of a known circle, or a description of any other.
     pub(super) fn circle(&self, last: &End) -> Violation {
         let remedy = self.state.way_to_quorum(&self.world());
@@ -105,6 +114,7 @@ impl Stage {
             None if self.state.members().is_empty() && !self.world().listed().is_subset(&self.state.servers()) => {
                 "unknown voter without a warning"
             }
+            None if self.world().k3s && self.has_server_of_another_cluster() => "server of another k3s cluster",
             _ => return format!("the remedies lead in a circle: {remedy:?}, {last:?}"),
         };
         name.to_owned()
