@@ -118,7 +118,8 @@ pub enum Obstacle {
     /// TLS that is not mutual, or not by files.
     #[error(
         "{option} is not set: a cluster with TLS can only be adopted if it uses mTLS with certificates from files. That needs a certificate \
-         and a trusted-ca-file for both clients and peers. Give all clients certificates of that CA first. Then configure the members that way, one at a time"
+         and a trusted-ca-file for both clients and peers. Give all clients certificates of that CA first. Then configure the members that way{}",
+        if .option.starts_with("peer-") { ". That needs a short outage: restart all members together, since a member with a CA rejects peers without its certificates" } else { ", one at a time" }
     )]
     #[strum(serialize = "unsupported-tls")]
     Tls { option: &'static str },
@@ -397,6 +398,7 @@ mod tests {
         let half = said("listen-peer-urls=https://10.0.0.11:2380 peer-client-cert-auth=true");
         assert!(half.contains("peers are served with TLS and clients without"), "{half}");
         assert!(half.contains("peer-trusted-ca-file is not set"), "{half}");
+        assert!(half.contains("needs a short outage"), "{half}");
         assert!(said("listen-peer-urls=unix://x:1").contains("listen-peer-urls is \"unix://x:1\""));
         assert!(said("listen-peer-urls=http://192.0.2.1:1,https://192.0.2.1:2").contains("all http or all https"));
         assert!(

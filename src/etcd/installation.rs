@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::layout::PACKAGE_DATA;
+use crate::host::Output;
 use crate::host::unit::{blocking, unit_path};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +31,30 @@ impl OtherInstallation {
     pub fn has_binary(&self, host_path: &str) -> bool {
         let folder = host_path.trim_end_matches('/').trim_end_matches("/etcd");
         self.package && ["/usr/bin", "/bin"].contains(&folder)
+    }
+}
+
+/// What a server has recorded of an adoption that is not finished.
+#[derive(Clone, Debug, Default)]
+pub struct HandOver {
+    /// The minor version of the old service.
+    pub minor: Option<u64>,
+    /// The hosts of the member's old peer URLs.
+    pub hosts: Vec<String>,
+    pub can_go_back: bool,
+    pub goes_back: bool,
+}
+
+impl HandOver {
+    #[must_use]
+    pub fn of(output: &Output) -> Self {
+        let hosts = output.value("hand-over.hosts").unwrap_or_default();
+        Self {
+            minor: output.value("hand-over.minor").and_then(|minor| minor.parse().ok()),
+            hosts: hosts.split_whitespace().map(str::to_owned).collect(),
+            can_go_back: output.value("way-back").is_some(),
+            goes_back: output.value("adopting") == Some("back"),
+        }
     }
 }
 

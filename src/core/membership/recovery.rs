@@ -27,6 +27,8 @@ pub struct Holding {
     pub sight: Sight,
     /// Whether its data was made for the cluster that is to be: an earlier run has come that far.
     pub recovered: bool,
+    /// Whether a foreign service may have its member, which a recovery could neither count nor stop.
+    pub is_unadopted: bool,
     /// `None` if its member does not answer.
     pub says: Option<Says>,
 }
@@ -63,6 +65,7 @@ pub enum RecoveryRefusal {
     /// It is named in `lost`, and neither the state nor a member knows it.
     UnknownServer,
     UnknownVoterAnswers,
+    AdoptionUnfinished,
     /// Its member knows a leader.
     #[strum(serialize = "leader-exists")]
     Leader,
@@ -97,6 +100,10 @@ impl fmt::Display for RecoveryRefusal {
             RecoveryRefusal::UnknownVoterAnswers => f.write_str(
                 "is not in the state, but its member votes and accepts connections at its peer port. Remove `recovery`, and import the cluster into an \
                  empty state together with this server. To give the server up instead, shut it down and name it in `lost`",
+            ),
+            RecoveryRefusal::AdoptionUnfinished => f.write_str(
+                "has not finished its adoption, so its old service may still have the member. Remove `recovery`, bring back a quorum, and apply. If that \
+                 is not possible, see \"Recover or restore an adopted cluster\" in the guide \"Adopt an existing cluster\"",
             ),
             RecoveryRefusal::Leader => f.write_str(
                 "has a member that has a leader, so the cluster has a quorum, and there is nothing to recover. Remove `recovery` from the configuration, \
@@ -138,7 +145,12 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
     let (mut standings, mut said) = (BTreeMap::new(), BTreeMap::new());
     for (name, seen) in servers {
-        let (Holding { sight, recovered, says }, is_survivor) = match seen {
+        let (
+            Holding {
+                sight, recovered, says, ..
+            },
+            is_survivor,
+        ) = match seen {
             Seen::Unreached(_) if wanted.lost.contains(name) => {
                 standings.insert(name.clone(), Standing::NotReached);
                 continue;
@@ -153,6 +165,10 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
             }
             Seen::Reached(_) if wanted.lost.contains(name) => {
                 refuse(name, RecoveryRefusal::Answers);
+                continue;
+            }
+            Seen::Reached(holding) if holding.is_unadopted => {
+                refuse(name, RecoveryRefusal::AdoptionUnfinished);
                 continue;
             }
             Seen::Reached(holding) => (holding, *name == wanted.survivor),
@@ -178,7 +194,7 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
         Some(Seen::Reached(holding)) => Some(holding),
         _ => None,
     };
-    if survivor.is_none_or(|holding| !holding.sight.data) {
+    if survivor.is_none_or(|holding| !holding.sight.data && !holding.is_unadopted) {
         refuse(&wanted.survivor, RecoveryRefusal::NoData);
     }
     let votes = standings.iter().filter(|(_, standing)| standing.has_vote());
@@ -275,7 +291,7 @@ mod tests {
         Seen::Reached(Holding {
             sight,
             recovered: false,
-            says: None,
+            ..Holding::default()
         })
     }
 
@@ -373,7 +389,7 @@ mod tests {
                 ..sight("u", true)
             },
             recovered: true,
-            says: None,
+            ..Holding::default()
         });
         let fenced = reached(sight("u", false));
         let seen = [("a", done), ("b", fenced), ("c", gone())];

@@ -82,7 +82,7 @@ impl Topology {
             check_server(server, &mut errors);
             check_name(server, &domain, &mut errors);
         }
-        check_reachable(&sorted, &mut errors);
+        check_reachable(&sorted, scheme, &mut errors);
         check_links(&sorted, &mut errors);
         check_distinct(&sorted, &mut errors);
         if !errors.is_empty() {
@@ -313,10 +313,11 @@ fn unusable(address: IpAddr) -> Option<&'static str> {
 }
 
 /// Every server is dialled by every other one, so one network needs no public addresses and two need all.
-fn check_reachable(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
+fn check_reachable(sorted: &[&Server], scheme: Scheme, errors: &mut Vec<TopologyError>) {
     for server in sorted.iter().filter(|s| s.public_address.is_none() && !s.outbound_only) {
         if let Some(viewer) = sorted.iter().find(|v| v.network != server.network) {
             errors.push(TopologyError::NoPublicAddress {
+                has_tls: scheme != Scheme::Http,
                 server: server.name.clone(),
                 viewer: viewer.name.clone(),
             });

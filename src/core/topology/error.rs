@@ -6,6 +6,10 @@ use std::net::IpAddr;
 use super::address::Endpoint;
 use super::names::{HostName, ServerName};
 
+/// The danger of a public address in a cluster without TLS, and the safe ways.
+pub const PLAIN_PORTS: &str = "This cluster has no TLS, so anyone who reaches a peer port at a public address can read and change all keys. To be safe, \
+    connect the servers by a private tunnel and put them in one network, or restore a snapshot into a new cluster with TLS";
+
 /// Why a server can't be dialled from another one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ViewError {
@@ -92,9 +96,11 @@ pub enum TopologyError {
     #[error(
         "{server} has no public address, but {viewer} is in a different network and has to reach it. Give {server} a public_address. If the two servers \
          reach each other by private address, put both in the same network. If {server} accepts no connections from outside, set outbound_only = true, \
-         and give it a unique peer_port"
+         and give it a unique peer_port{}",
+        if *.has_tls { String::new() } else { format!(". {PLAIN_PORTS}") }
     )]
     NoPublicAddress {
+        has_tls: bool,
         /// The server without a public address.
         server: ServerName,
         /// One of those who have to dial it.

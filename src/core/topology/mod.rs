@@ -34,7 +34,7 @@ pub use address::{Address, Endpoint};
 pub use advertised::Advertised;
 pub use cluster::{Scheme, Topology, View};
 pub use dialled::Dialled;
-pub use error::{AddressField, ServerField, TopologyError, ViewError};
+pub use error::{AddressField, PLAIN_PORTS, ServerField, TopologyError, ViewError};
 pub use failure_domains::{FailureDomainWarning, FailureDomains, quorum};
 pub use names::{ClusterName, Domain, HostName, NameError, NetworkName, ServerName};
 pub use server::{LINK_PORT, Server, address};

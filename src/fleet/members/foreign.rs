@@ -141,7 +141,13 @@ impl Sight {
     /// Whether the server may have data of the member that is in none of the provider's directories yet.
     #[must_use]
     pub fn awaits_adoption(&self) -> bool {
-        self.data.path.is_some() || self.adopting || (self.loaded && self.token.is_none())
+        self.data.path.is_some() || self.is_unfinished()
+    }
+
+    /// Whether the hand-over is still to begin or to end.
+    #[must_use]
+    pub fn is_unfinished(&self) -> bool {
+        self.adopting || (self.loaded && self.token.is_none())
     }
 
     /// The member, if it can be adopted.

@@ -8,7 +8,11 @@ service_values LoadState,Id "$former" 2>/dev/null | tell_pairs former.
 if has_package_of_etcd; then tell package yes; fi
 if [ -d /etc/etcd ]; then tell etc "$(stat -L -c '%u %g %a' /etc/etcd)"; fi
 # What the service does beside running etcd. Only the names: a command may have a secret.
-service_values ExecStartPre,ExecStartPost,ExecStop,ExecStopPost,IPAddressAllow,IPAddressDeny "$former" 2>/dev/null | sed -n 's/=..*//p' | sort -u | tell_lines extra
+usual='Description|Documentation|After|Before|Wants|WantedBy|Alias|Type|NotifyAccess|User|Group|DynamicUser|ExecStart|PermissionsStartOnly'
+usual="$usual|Environment.*|Restart.*|StartLimit.*|Timeout.*|.*Directory|LimitNOFILE"
+for file in $(service_value FragmentPath,DropInPaths "$former"); do
+  if [ -f "$file" ]; then sed -n 's/^[[:space:]]*\([A-Z][A-Za-z]*\)[[:space:]]*=..*/\1/p' "$file"; fi
+done | sed -E "/^($usual)\$/d" | sort -u | head -n 100 | tell_lines extra
 # These units are stopped with it, or would start it again.
 for unit in $(service_value RequiredBy,BoundBy,ConsistsOf,TriggeredBy "$former"); do
   if service_runs "$unit"; then tell_each tied "$unit"; fi
@@ -23,6 +27,7 @@ if [ "${main:-0}" != 0 ]; then
   tell arguments "$(tr '\0' '\n' <"/proc/$main/cmdline" | head -c 200000)"
   # Only what is etcd's: the rest may be secret.
   tell environment "$(tr '\0' '\n' <"/proc/$main/environ" | sed -n '/^ETCD_/p' | head -c 200000)"
+  tr '\0' '\n' <"/proc/$main/environ" | sed -n 's/^\(GO[A-Z]*\)=.*/\1/p' | head -n 20 | tell_lines extra
   file=$(tr '\0' '\n' <"/proc/$main/cmdline" | sed -n -e 's/^--*config-file=//p' -e '/^--*config-file$/{n;p;}' | tail -n 1)
   if [ -z "$file" ]; then file=$(tr '\0' '\n' <"/proc/$main/environ" | sed -n 's/^ETCD_CONFIG_FILE=//p' | tail -n 1); fi
   tell_process_file file "$file"

@@ -9,8 +9,10 @@ use etcd_lab::{Builder, Lab};
 use super::installers::{DROP_IN, old_unit_stays_off};
 use super::plain::{HOSTS, Kind, by_names, configuration, imports, make};
 use super::upgrades::{configure_kept, keep_files, keep_state, kept_folder, put_back, stored};
+use crate::disasters::lost_quorum::recovery;
 use crate::harness::etcd_version::USUAL;
 use crate::harness::outside::{ctl, etcd_configuration, eventually, member_list, on, one_cluster, started};
+use crate::harness::reinstall::{HostKey, reinstall};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
 use crate::prefix;
@@ -138,4 +140,28 @@ fn a_kept_cluster_that_was_adopted_is_followed() -> Result<()> {
     terraform.coded("apply", &["-replace=etcd_member.this[\"b1\"]"])?.ok()?;
     terraform.destroy()?;
     old_unit_stays_off(&lab, "c1")
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kept_cluster_that_was_adopted_is_recovered_and_grows() -> Result<()> {
+    let kept = kept_folder("adopted");
+    let lab = Builder::standard(&prefix("kept-recovered")).only(&HOSTS).up()?;
+    start_kept(&lab, &kept)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let text = configure_kept(&lab, &terraform, &kept)?;
+    lab.power_off_together(&HOSTS[1..])?;
+    let mut alone =
+        configuration(&lab, &HOSTS[..1], USUAL, Kind::Debian)?.cluster("recovery", recovery("a1", &HOSTS[1..]));
+    alone.cluster.remove("advertise_to_clients");
+    terraform.converge(&alone.render())?;
+    old_unit_stays_off(&lab, "a1")?;
+    lab.power_on_together(&HOSTS[1..])?;
+    HOSTS[1..]
+        .iter()
+        .try_for_each(|host| reinstall(&lab, host, HostKey::Kept))?;
+    terraform.converge(&text)?;
+    ensure!(terraform.attributes("etcd_member.this[\"a1\"]")?["data_dir"] == "/var/lib/etcd/default");
+    ensure!(ctl(&lab, "c1", "get before --print-value-only")? == "all-that");
+    Ok(())
 }

@@ -19,7 +19,7 @@ use crate::etcd::restoring;
 use crate::etcd::restoring::MADE_FOR;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::own_list::{self, Told};
-use crate::fleet::members::sight;
+use crate::fleet::members::{foreign, sight};
 use crate::fleet::servers::dialling::{Target, dial_peers};
 use crate::fleet::servers::each::{on_each, root_file, stamp};
 use crate::host::{Fragment, Host, PRIVILEGE, RunError, Script};
@@ -105,10 +105,15 @@ impl Backend for Recovering<'_> {
                     Some(data) => made_for(&host, unit, data, after).await?,
                     None => false,
                 };
+                let old = match &self.before.adopted_from {
+                    Some(service) => foreign::look(&host, &self.before.name, service, None).await?,
+                    None => foreign::Sight::default(),
+                };
                 Ok((
                     Holding {
                         sight,
                         recovered,
+                        is_unadopted: old.is_unfinished(),
                         says: None,
                     },
                     observed.addresses,

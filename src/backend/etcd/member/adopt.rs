@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::install::Plan;
 use super::membership_changes::own_entry;
 use super::observe::Seen;
 use super::old_service::DropIn;
@@ -35,6 +34,7 @@ impl BringUp<'_> {
         self.member.cluster.adopted_from.as_ref()?;
         if seen.adopting {
             return Some(match seen.service {
+                _ if seen.hand_over.goes_back => Adoption::GoingBack,
                 Service::Running => Adoption::Renaming,
                 _ if seen.foreign_runs() => Adoption::Runs,
                 _ => Adoption::Begun,
@@ -60,24 +60,34 @@ impl BringUp<'_> {
     pub(super) async fn adopt(&self, host: &Host, survey: Option<&Survey>, seen: &Seen) -> Result<Seen, BringUpError> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
         let seen = &self.with_program(host, seen).await?;
-        let mut script = Script::new("adopting the member from its previous service")
+        let mut script = self
+            .adoption_script("adopting the member from its previous service", &service)
             .timeout(self.remaining())
-            .set("user", self.layout.user())
-            .set("directory", self.layout.etc_dir().as_str())
             .set("pki", self.layout.pki_dir().as_str())
             .set("data", self.layout.data_dir().as_str())
-            .set("unit", self.layout.unit_name())
-            .set("former", &service)
-            .set("note", self.layout.adopted_from().as_str())
-            .set("adopting", self.layout.adopting().as_str())
             .include(PREPARE);
-        // Once the adoption has begun, all files are there, and perhaps no member can answer.
-        if self.adoption(seen) != Some(Adoption::Begun) {
+        // Once the old service is stopped, perhaps no member can answer.
+        let (hosts, old_data) = if self.adoption(seen) == Some(Adoption::Runs) {
             let survey = survey.ok_or_else(|| self.refused(MemberRefusal::NoQuorum))?;
-            let data = self.still_the_same(host, survey, &service).await?;
-            let plan = self.plan_for(seen, &previous_hosts(survey))?;
-            script = self.asking_etcd(script, &plan, seen)?;
-            script = self.with_files(script, &plan, &service, &data);
+            (
+                previous_hosts(survey),
+                Some(self.still_the_same(host, survey, &service).await?),
+            )
+        } else {
+            self.fits_record(seen, &service)?;
+            (seen.hand_over.hosts.clone(), None)
+        };
+        let mut plan = self.plan_for(seen, &hosts)?;
+        // Earlier providers recorded no hosts. Their certificates have them.
+        if hosts.is_empty() && old_data.is_none() {
+            plan.files.retain(|file| !self.layout.is_of_trust(&file.path));
+        }
+        script = self.asking_etcd(script, &plan, seen)?;
+        for file in &plan.files {
+            script = file.put(script, self.layout);
+        }
+        if let Some(data) = old_data {
+            script = self.with_marks(script, &service, &data, &hosts);
         }
         script = script.include(ADOPT);
         if let Some(drop_in) = DropIn::of(self.member) {
@@ -86,18 +96,53 @@ impl BringUp<'_> {
         script = self
             .keeping_names(script.include(HAND_OVER))
             .set("pending", self.layout.restart_pending().as_str())
-            .set("verb", "start")
+            .set("verb", if plan.other_configuration { "restart" } else { "start" })
             .include(START);
-        self.run_and_observe(host, script, seen).await
+        let started = self.run_and_observe(host, script, seen).await;
+        // An exit of the member is for the loop to decide on.
+        if let Err(BringUpError::Run(_)) = &started
+            && let Ok(now) = self.observe(host).await
+            && now.adopting
+            && !now.foreign_runs()
+            && (now.service == Service::Failed || now.ends_again)
+        {
+            return Ok(now);
+        }
+        started
     }
 
-    fn with_files(&self, mut script: Script, plan: &Plan, service: &str, data: &str) -> Script {
-        for file in &plan.files {
-            script = file.put(script, self.layout);
-        }
+    pub(super) fn adoption_script(&self, title: &str, service: &str) -> Script {
+        Script::new(title)
+            .set("user", self.layout.user())
+            .set("directory", self.layout.etc_dir().as_str())
+            .set("unit", self.layout.unit_name())
+            .set("former", service)
+            .set("note", self.layout.adopted_from().as_str())
+            .set("adopting", self.layout.adopting().as_str())
+            .set("way_back", self.way_back())
+    }
+
+    /// With another minor version or data directory, the old service could not get its data back.
+    fn fits_record(&self, seen: &Seen, service: &str) -> Result<(), BringUpError> {
+        let (setting, value) = match (seen.hand_over.minor.or(seen.last_minor()), seen.configured_data_dir()) {
+            (Some(minor), _) if minor != self.version.number().1 => ("version", format!("a release of 3.{minor}")),
+            (_, Some(data)) if data != self.layout.data_dir().as_str() => ("data_dir", format!("{data:?}")),
+            _ => return Ok(()),
+        };
+        Err(BringUpError::Adoption {
+            server: self.member.server.clone(),
+            service: service.to_owned(),
+            why: format!("the hand-over began with a different `{setting}`. Set it to {value}, and apply again"),
+            code: None,
+        })
+    }
+
+    fn with_marks(&self, script: Script, service: &str, data: &str, hosts: &[String]) -> Script {
         let note = format!(
-            "service={service}\ndata={data}\nadopted-data={}",
-            self.layout.data_dir()
+            "service={service}\ndata={data}\nadopted-data={}\nminor={}\nhosts={}",
+            self.layout.data_dir(),
+            self.version.number().1,
+            hosts.join(" ")
         );
         let token = format!("{}/token", self.layout.etc_dir());
         script
@@ -141,7 +186,7 @@ impl BringUp<'_> {
     }
 
     /// Makes the member's name its peer URL, when every other server can connect to it by that. Returns whether it was another one.
-    pub(super) async fn rename(&self, survey: &Survey) -> Result<bool, BringUpError> {
+    pub(super) async fn rename(&self, host: &Host, survey: &Survey) -> Result<bool, BringUpError> {
         let (Some(own), url) = (own_entry(survey), self.own_peer_url()?) else {
             return Ok(false);
         };
@@ -149,6 +194,7 @@ impl BringUp<'_> {
             return Ok(false);
         }
         self.dialled_by_name(survey, own).await?;
+        self.close_way_back(host).await?;
         self.update_urls(RENAMING, survey, own.id, &[url]).await?;
         self.force_redial(survey, own).await;
         Ok(true)
@@ -167,7 +213,8 @@ impl BringUp<'_> {
     pub(super) async fn end_adoption(&self, host: &Host) -> Result<(), BringUpError> {
         let script = Script::new("noting that the member was adopted")
             .set("adopting", self.layout.adopting().as_str())
-            .line("remove_files \"$adopting\"");
+            .set("way_back", self.way_back())
+            .line("remove_files \"$way_back\" \"$adopting\"");
         Ok(host.run_checked(&script).await.map(drop)?)
     }
 
@@ -292,6 +339,8 @@ mod tests {
         echo data=/var/lib/old >note
         former=etcd.service unit=etcd-main.service user=daemon note=/var/lib/note adopting=/var/lib/note
         service_value() { echo nobody; }
+        way_back=/var/lib/way-back
+        write_text() { :; }
         service_disable() { :; }
         service_enable() { :; }
         service_do() { :; }

@@ -1,5 +1,5 @@
 # Prepares the hand-over of the member from its previous service, which still runs if this fails. All files are in place. Safe to repeat.
-# Given: former, unit, user, data, note, adopting. Needs host/privilege.sh and host/mounts.sh.
+# Given: former, unit, user, data, note, adopting, way_back. Needs host/privilege.sh and host/mounts.sh.
 #
 # Folders on the way may belong to the previous user, who can replace them. So each step enters its folder and checks it first.
 from=$(sed -n 's/^data=//p' "$note")
@@ -42,4 +42,17 @@ if [ -n "$moves" ]; then
     echo "$from/member can't be renamed to $data/member: they are on different file systems" >&2
     exit 4
   fi
+fi
+# The owners and modes that the hand-over changes. They are the original ones only as long as the previous service runs.
+if [ "$(service_value MainPID "$former")" != 0 ]; then
+  record=$(
+    stat -c owner=%u:%g "$from/member"
+    stat -c 'folder=%u:%g %a %n' "$from"
+    above=${data%/*}
+    while [ -n "$above" ]; do
+      if [ -d "$above" ] && [ "$above" != "$from" ]; then find "$above" -prune -type d ! -perm -001 -exec stat -c 'folder=%u:%g %a %n' {} +; fi
+      above=${above%/*}
+    done
+  )
+  write_text "$way_back" "$record"
 fi

@@ -193,6 +193,21 @@ pub(crate) enum BringUpError {
         /// The code of the first option that is in the way, if one is.
         code: Option<&'static str>,
     },
+    #[error(
+        "the member's new service on server {server} exited, so the member was not adopted. Its old service {service} runs again, with its data. Correct \
+         the cause that the log shows, such as an option in `config` that has another server's address, and apply again. The last lines of the new \
+         service's log:\n{log}"
+    )]
+    WentBack {
+        server: String,
+        service: String,
+        log: String,
+    },
+    #[error(
+        "the member on server {server} is down: its new service exited, and the return to its old service did not finish. No data was deleted. Correct \
+         the cause, and apply again, which continues from here.\n\n{why}\n\nThe last lines of the new service's log:\n{log}"
+    )]
+    NotBack { server: String, why: String, log: String },
     /// Others can't dial it by its name.
     #[error(
         "the member of server {server} was adopted, but its peer URL stays {url} for now: {why}. The member keeps running at that URL. The provider \
@@ -230,6 +245,7 @@ pub(crate) enum BringUpError {
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
 pub(crate) enum StepCode {
     TransferUnfinished,
+    AdoptionUndone,
     ChangedSincePlan,
 }
 
@@ -240,6 +256,7 @@ impl BringUpError {
             Self::Refused { refusal, .. } => return refusal.into(),
             Self::AsAnother { code, .. } | Self::Adoption { code: Some(code), .. } => return code,
             Self::Version { refusal, .. } => return refusal.as_ref().into(),
+            Self::WentBack { .. } => return StepCode::AdoptionUndone.into(),
             Self::StillJoining { .. } => return StepCode::TransferUnfinished.into(),
             Self::ChangedSincePlan(_) => return StepCode::ChangedSincePlan.into(),
             Self::Join { refusal, .. } => return refusal.into(),

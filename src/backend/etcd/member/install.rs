@@ -41,6 +41,8 @@ pub(super) struct Plan {
     textfile: Option<WantedFile>,
     pub(super) installed: bool,
     pub(super) restart_needed: bool,
+    /// Whether the configuration on the server differs in what etcd reads only when it starts.
+    pub(super) other_configuration: bool,
     /// Whether other authorities are trusted, or other certificates revoked: etcd reads that only when it starts.
     trusts_others: bool,
 }
@@ -173,6 +175,7 @@ impl BringUp<'_> {
             || seen.restart_pending;
         let trusts_others = other_list || certificates.restart_needed;
         Ok(Plan {
+            other_configuration,
             trusts_others,
             files,
             certificates,

@@ -10,6 +10,7 @@ pub(crate) mod difference;
 pub(crate) mod drift;
 pub(crate) mod errors;
 mod file;
+mod go_back;
 mod install;
 pub(crate) mod join_facts;
 mod leader_timer;

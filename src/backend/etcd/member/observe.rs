@@ -8,7 +8,7 @@ use super::model::MemberModel;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::{Data, Ids, Service, is_damaged_token};
 use crate::etcd::config::CONFIG_VALUE;
-use crate::etcd::installation::{OtherInstallation, drop_in_file};
+use crate::etcd::installation::{HandOver, OtherInstallation, drop_in_file};
 use crate::etcd::layout::{Layout, other_binaries_dir};
 use crate::etcd::leader_timer;
 use crate::etcd::release::Sha256Sum;
@@ -83,6 +83,7 @@ pub(crate) struct Seen {
     pub scheduled: SeenScheduled,
     /// Whether it was to be adopted from its foreign service, and that has not come to its end yet.
     pub adopting: bool,
+    pub hand_over: HandOver,
     /// Whether a member on this server was adopted, this one or an earlier one.
     pub was_adopted: bool,
     pub installation: OtherInstallation,
@@ -133,6 +134,8 @@ pub(crate) struct Seen {
     pub other_place: bool,
     /// A path that the member's user needs and can't use, with the remedy.
     pub closed: Option<String>,
+    /// The same for the member's own directories.
+    pub other_owner: Option<String>,
     pub reset_at_boot: Option<tmpfiles::Reset>,
     /// Whether the binary is a script.
     pub script: bool,
@@ -422,6 +425,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
         leader_timer_fault: timer_fault(ServiceState::of_leader_timer(output)),
         leader_timer_lacks: text("leader-timer-lacks"),
         adopting: output.value("adopting").is_some(),
+        hand_over: HandOver::of(output),
         was_adopted: output.value("former-data").is_some(),
         installation: OtherInstallation {
             package: output.value("package").is_some(),
@@ -456,6 +460,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
         running_sum: sum("running-sum"),
         other_place: output.value("binary-other-place").is_some(),
         closed: text("closed"),
+        other_owner: text("other-owner"),
         reset_at_boot: tmpfiles::Reset::read(output),
         script: output.value("binary-script").is_some(),
         loose: text("binary-loose").filter(|loose| !loose.is_empty()),

@@ -11,7 +11,11 @@ tell_permit "$etc"
 if [ -f "$etc/restore" ]; then tell_pairs restore. <"$etc/restore"; fi
 tell_made_for "$data"
 if [ -f "$etc/restart-pending" ]; then tell restart-pending yes; fi
-if [ -e "$etc/adopting" ]; then tell adopting yes; fi
+if [ -e "$etc/adopting" ]; then
+  tell adopting "$(head -n 1 "$etc/adopting")"
+  if [ -f "$etc/adopted-from" ]; then tell_pairs hand-over. <"$etc/adopted-from"; fi
+  if [ -s "$etc/way-back" ]; then tell way-back yes; fi
+fi
 if [ -n "$former" ]; then
   service_values LoadState,MainPID "$former" 2>/dev/null | tell_pairs former.
   if [ -f "$etc/adopted-from" ]; then tell former-data "$(file_setting data "$etc/adopted-from")"; fi
@@ -97,14 +101,21 @@ if [ -n "$binary" ]; then
   fi
 fi
 if [ -n "$binary" ]; then tell_reset "$user" "$data" "$etc" "${binary%/*}"; fi
-# A member that is adopted gets its folders opened, or its data moved.
-if [ -n "$obstacles" ]; then
-  closed=
-  if [ -z "$former" ]; then closed=$(closed_to "$user" /etc/etcd "${binary%/*}" "${data%/*}"); fi
+if [ -n "$obstacles$binary" ]; then
+  closed='' installed=''
+  if [ -f "$etc/token" ] && [ -f "$etc/etcd.yaml" ] && [ ! -e "$etc/adopting" ]; then installed=yes; fi
+  # An adoption opens the member's folders, or moves its data.
+  if [ -z "$former" ] || [ -n "$installed" ]; then closed=$(closed_to "$user" /etc/etcd "${binary%/*}" "${data%/*}"); fi
+  if [ -n "$installed" ]; then
+    case $(find "$etc" "$etc/etcd.yaml" "$data/" -prune ! -user "$user" ! -group "$user" 2>/dev/null) in
+      "$etc"*) tell other-owner "$etc has a different owner now. Run on the server: chown -hR root:$user $etc" ;;
+      ?*) if [ $content = member ]; then tell other-owner "$data has a different owner now. Run on the server: chown -hR $user:$user $data/"; fi ;;
+    esac
+  fi
   if [ -n "$closed" ]; then
     case $closed in *'(root:'*) why= ;; *) why="chown root:root ${closed%% *} && " ;; esac
     tell closed "the user $user, as which etcd runs, cannot enter $closed. Unless another program needs that directory closed, run on the server: ${why}chmod o+x ${closed%% *}. For data and programs you can also set a different \`data_dir\` or \`binary\`"
-  elif [ -f "$binary" ] && [ ! -x "$binary" ] && { [ -z "$other_place" ] || is_noexec "$binary"; }; then
+  elif [ -n "$obstacles" ] && [ -f "$binary" ] && [ ! -x "$binary" ] && { [ -z "$other_place" ] || is_noexec "$binary"; }; then
     if is_noexec "$binary"; then why='its file system is mounted with noexec'; else why="it has the mode $(stat -L -c %a "$binary")"; fi
     tell closed "$binary can't be executed: $why. Correct that, or set another \`binary\`"
   fi

@@ -21,7 +21,7 @@ use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::identity::{ClusterId, MemberId};
 use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::member::{Answer, Inquiry, MemberRefusal, Observed, PeerUrl, Start, Versions};
+use crate::core::membership::member::{Adoption, Answer, Inquiry, MemberRefusal, Observed, PeerUrl, Start, Versions};
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Obstacle, Pairs};
 use crate::core::reconcile::limits::Limits;
@@ -281,7 +281,11 @@ impl Backend for Reached<'_, '_> {
             authority_ended: plan.certificates.authority_ended,
             port_taken: seen.port_taken.clone(),
             last_minor: seen.last_minor(),
-            adoption: self.member.adoption(seen),
+            adoption: match self.member.adoption(seen) {
+                // It may never answer with the options of the last attempt.
+                Some(Adoption::Renaming) if plan.other_configuration => Some(Adoption::Runs),
+                stage => stage,
+            },
             elsewhere: seen.elsewhere.clone(),
             other_peer_url: seen
                 .advertised()
@@ -479,7 +483,11 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
     }
 
     async fn rename(&self, survey: &Survey) -> Result<bool, BringUpError> {
-        self.member.rename(survey).await
+        self.member.rename(self.host, survey).await
+    }
+
+    async fn go_back(&self, sight: &Sight) -> Result<BringUpError, BringUpError> {
+        self.member.go_back(self.host, &sight.seen).await
     }
 
     async fn undo_rename(&self, survey: &Survey) {

@@ -68,7 +68,9 @@ fn of_adoption(found: &Found) -> Diagnostics {
     let names = of_all(&found.members, |member| &member.lost_names);
     let options = of_all(&found.members, |member| &member.dropped_options);
     let urls = found.members.values().filter_map(|member| member.client_url.as_deref());
+    let lines = differing_options(&found.members);
     let warnings = [
+        (!lines.is_empty()).then_some(Warning::AdoptionOptionsDiffer { lines }),
         (!names.is_empty()).then_some(Warning::NamesLost { names }),
         (!options.is_empty()).then_some(Warning::AdoptionOptionsDropped { options }),
         found
@@ -76,6 +78,23 @@ fn of_adoption(found: &Found) -> Diagnostics {
             .then(|| Warning::AdvertisedKindChanges { urls: urls.collect() }),
     ];
     warnings.into_iter().flatten().map(Diagnostic::from).collect()
+}
+
+fn differing_options(members: &BTreeMap<String, FoundMember>) -> Vec<String> {
+    let options: BTreeSet<&String> = members.values().flat_map(|member| member.config.keys()).collect();
+    let mut lines = Vec::new();
+    for option in options {
+        let values = members
+            .iter()
+            .map(|(server, member)| (server, member.config.get(option)));
+        if values.clone().map(|(_, value)| value).collect::<BTreeSet<_>>().len() > 1 {
+            lines.extend(values.map(|(server, value)| match value {
+                Some(value) => format!("{server}: {option} = {value:?}"),
+                None => format!("{server}: no {option}"),
+            }));
+        }
+    }
+    lines
 }
 
 /// Sorted, and each once.

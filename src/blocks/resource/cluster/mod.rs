@@ -11,6 +11,7 @@ mod founded;
 mod import;
 mod measured;
 mod older;
+mod plain_ports;
 pub mod plan;
 mod preflight;
 mod recovering;

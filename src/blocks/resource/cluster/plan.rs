@@ -103,6 +103,7 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     }
     if planned.known(CLUSTER.tls().enabled()) == Some(false) {
         diagnostics.push(Warning::WithoutTls.into());
+        diagnostics.extend(super::plain_ports::warning(prior, &planned));
     }
     diagnostics.extend(advertising::refine(prior, &mut planned, config, topology.as_ref()));
     authorities::refine(prior, &mut planned, &mut diagnostics);

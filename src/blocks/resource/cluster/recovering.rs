@@ -129,9 +129,6 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
             .known(CLUSTER.servers())
             .map(|servers| servers.keys().cloned().collect::<BTreeSet<String>>())
     };
-    if !prior.get(CLUSTER.adopted_from()).is_null() {
-        diagnostics.push(ClusterRefusal::RecoveryAdoptedCluster.into());
-    }
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
         let wanted = &recovery.wanted;
         // A server that is not lost may be a new machine under an old name. Nothing here knows what became of the old one.

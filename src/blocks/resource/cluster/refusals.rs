@@ -47,7 +47,6 @@ pub(crate) enum ClusterRefusal<'a> {
         phrase: &'a str,
     },
     RecoveryNoCluster,
-    RecoveryAdoptedCluster,
     RecoveryUnknownServer {
         name: &'a str,
     },
@@ -170,12 +169,6 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 let detail = "The plan creates this cluster, so there is nothing to recover. Remove `recovery`. To restore a cluster from a \
                     snapshot, use `restore`.";
                 Diagnostic::error("There is nothing to recover", detail).at(CLUSTER.recovery())
-            }
-            ClusterRefusal::RecoveryAdoptedCluster => {
-                let detail = "`recovery` does not work for an adopted cluster: the cluster was created by other means, and its members have different \
-                    identities than this provider assigns. Remove `recovery`, and bring back enough members for a quorum. If that is not possible, take \
-                    a snapshot from the survivor, and see \"Restore from a snapshot\" in the guide \"Disaster recovery\".";
-                unrecoverable(detail).at(CLUSTER.recovery().survivor())
             }
             ClusterRefusal::RecoveryUnknownServer { name } => unrecoverable(format!(
                 "{name:?} was not a server of the cluster. Correct the name in `recovery`."

@@ -83,6 +83,14 @@ pub(crate) enum Warning<'a> {
     NamesLost {
         names: Vec<&'a str>,
     },
+    /// Each option with its value on each server.
+    AdoptionOptionsDiffer {
+        lines: Vec<String>,
+    },
+    /// Each server with the address and port at which it can be reached from outside.
+    PlainPortOpens {
+        listeners: Vec<String>,
+    },
     AdoptionOptionsDropped {
         options: Vec<&'a str>,
     },
@@ -276,6 +284,22 @@ impl From<Warning<'_>> for Diagnostic {
                      Unless no client uses these names, have this line in `tls` of the etcd_cluster before you apply:\n\n  extra_names = {names:?}"
                 );
                 Diagnostic::warning(code, "New certificates may lack some names of members", detail)
+            }
+            Warning::AdoptionOptionsDiffer { lines } => {
+                let detail = format!(
+                    "One `config` for all members would change these options. A member can't start with an address of another server. Give each member \
+                     its own value, for example from a map by `each.key`:\n\n  {}",
+                    lines.join("\n  ")
+                );
+                Diagnostic::warning(code, "The members' options differ", detail)
+            }
+            Warning::PlainPortOpens { listeners } => {
+                let detail = format!(
+                    "With a `public_address`, these members listen for peers on all addresses: {}. {}.",
+                    listeners.join(", "),
+                    crate::core::topology::PLAIN_PORTS
+                );
+                Diagnostic::warning(code, "The plan opens ports without TLS", detail).at(CLUSTER.servers())
             }
             Warning::AdoptionOptionsDropped { options } => {
                 let detail = format!(

@@ -88,15 +88,16 @@ fn hand_over(
     findings.extend(commands.map(|commands| MemberBlockRefusal::AdoptionFolderUnfit { server, commands }.into()));
     findings.extend(of_options(server, &old.config, planned));
     findings.extend(of_revocations(server, old, planned));
-    if !sight.extras.is_empty() {
-        findings.push(
-            Warning::AdoptionDropsUnitSettings {
-                server,
-                settings: &sight.extras,
-            }
-            .into(),
-        );
-    }
+    let paths = sight.data.path.as_deref().zip(planned.known(MEMBER.data_dir()));
+    let (moves, settings) = (paths.filter(|(from, to)| from != to), &sight.extras);
+    findings.push(
+        Warning::AdoptionFirstSteps {
+            server,
+            moves,
+            settings,
+        }
+        .into(),
+    );
     let now = topology_in(planned, MEMBER.cluster(), &mut Diagnostics::new());
     if let Some((now, (_, own))) = now.as_ref().and_then(|now| Some((now, now.find(server).ok()?))) {
         findings.extend(of_listeners(old, now, own));

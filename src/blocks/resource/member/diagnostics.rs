@@ -60,7 +60,9 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &BringUpError)
         },
         _ => MEMBER.server().to_path(),
     };
-    let what = if existed && error.changed_nothing() {
+    let what = if matches!(error, BringUpError::WentBack { .. }) {
+        "was not adopted"
+    } else if existed && error.changed_nothing() {
         "was not changed"
     } else if existed && matches!(error, BringUpError::Connections(_) | BringUpError::Binary(_)) {
         "could not be updated"

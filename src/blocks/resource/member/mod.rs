@@ -28,6 +28,7 @@ pub(crate) mod refusals;
 mod restarts;
 mod snapshots;
 mod state;
+mod v2;
 mod versions;
 pub(crate) mod warnings;
 
@@ -172,6 +173,7 @@ impl Resource for MemberResource {
             diagnostics.append(self.plan_room(&request.prior, &planned, &request.config).await);
             diagnostics.append(Box::pin(self.plan_join(&request.prior, &planned, &request.config)).await);
         }
+        diagnostics.extend(v2::warning(&self.connections, &request.prior, &planned));
         diagnostics.append(of_adoption);
         diagnostics.extend(ciphers::check(&planned));
         diagnostics.append(plan::wrong_keys(&planned, &request.config));

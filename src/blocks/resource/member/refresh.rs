@@ -25,7 +25,7 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::warnings::Finding;
 use crate::fleet::servers;
 use crate::fleet::servers::blind;
-use crate::host::Host;
+use crate::host::{Host, said};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -107,10 +107,19 @@ impl MemberResource {
         }
         let other = is_superseded(private.object.as_ref(), seen.object.as_ref());
         let without_wal = (seen.data == Data::Deleted).then(|| Finding::MemberWalDeleted { server }.into());
+        let locked_out = seen
+            .closed
+            .iter()
+            .chain(&seen.other_owner)
+            .map(|why| said::one_line(why));
+        let locked_out: Vec<Diagnostic> = locked_out
+            .map(|why| Warning::MemberLockedOut { server, why }.into())
+            .collect();
         let reset = seen.reset_at_boot.clone();
         let installation = seen.installation.clone();
         let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen, asked).await;
         diagnostics.extend(without_wal);
+        diagnostics.extend(locked_out);
         if !drift::is_to_be_adopted(&state) {
             diagnostics.extend(adoption::of_installation(&installation, &state, true));
         }

@@ -11,6 +11,12 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
+    MemberLockedOut {
+        server: &'a str,
+        why: String,
+    },
+    #[strum(serialize = "v2-keys-lost")]
+    V2KeysLost,
     FolderResetAtBoot {
         server: &'a str,
         reset: crate::host::tmpfiles::Reset,
@@ -144,6 +150,18 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            Warning::MemberLockedOut { server, why } => {
+                let detail = format!(
+                    "On server {server}, {why}\n\nUntil then the member can't start, and it may exit while it runs. An upgrade of an etcd package or a run of \
+                     Puppet, Chef or Salt can do this again: see \"Retire the old installation\" in the guide \"Adopt an existing cluster\"."
+                );
+                Diagnostic::warning(code, format!("The member on {server} can't reach its files"), detail)
+            }
+            Warning::V2KeysLost => {
+                let detail = "`enable-v2` is on. A recovery or a restore keeps only the keys of the v3 API. If clients use the v2 API, first save \
+                    `/v2/keys/?recursive=true` of a running member, which needs no quorum. Write those keys again afterwards.";
+                Diagnostic::warning(code, "A recovery or a restore loses the keys of the v2 API", detail)
+            }
             Warning::FolderResetAtBoot { server, reset } => Diagnostic::warning(
                 code,
                 "A reboot may lock a member out of its directories",

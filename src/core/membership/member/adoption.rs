@@ -20,6 +20,8 @@ pub enum Adoption {
     Begun,
     /// It runs under its own service; the cluster has its previous peer URLs, or others may not dial it by its name yet.
     Renaming,
+    /// Its own service has exited, and its return to its foreign service is not finished.
+    GoingBack,
 }
 
 /// The next step of an adoption. Only the hand-over is a disturbance, and as much of one as a restart.
@@ -28,6 +30,8 @@ pub(super) fn adopt(adoption: Adoption, memory: &Memory, desired: &Desired) -> S
         Adoption::Runs => before_restart(memory, desired).unwrap_or(Step::Perform(Operation::Adopt)),
         Adoption::Stopped => Step::Refuse(MemberRefusal::ForeignServiceStopped),
         Adoption::NotImported => Step::Refuse(MemberRefusal::NotImported),
+        Adoption::GoingBack => Step::Perform(Operation::GoBack),
+        Adoption::Begun if memory.handed_over => Step::Perform(Operation::GoBack),
         // The member is already down, so starting it need not wait for the others.
         Adoption::Begun => Step::Perform(Operation::Adopt),
         Adoption::Renaming => match memory.answers {

@@ -9,6 +9,8 @@ pub struct Memory {
     /// The cluster as its other members see it. It is forgotten with every change.
     pub cluster: Option<Cluster>,
     pub answers: Option<Answer>,
+    /// This run has started it for its adoption, and has not changed its peer URL yet.
+    pub handed_over: bool,
     /// How many founding members had started when they were counted, this one included.
     pub founders_started: Option<usize>,
     /// Set if the member has another server's data, or another server runs with this member's data.

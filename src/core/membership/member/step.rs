@@ -66,6 +66,8 @@ pub enum Operation {
     AddLearner,
     /// Adopt it from its foreign service: stop it there, and start it with its data under its own.
     Adopt,
+    /// Return it to its foreign service, with its present data.
+    GoBack,
     /// Make its name its peer URL in the member list.
     Rename,
     /// Add the wanted peer URL to what the member list has of it: the others reach it before its restart and after.

@@ -37,6 +37,8 @@ pub trait Backend: super::Backend {
     async fn redial(&self) -> Result<(), Self::Error>;
     /// Stops the member's foreign service, and starts the member with the same data.
     async fn adopt(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Result<Self::Seen, Self::Error>;
+    /// Returns the member to its foreign service. `Ok` has the error that says so. Fails if its peer URL may have changed.
+    async fn go_back(&self, seen: &Self::Seen) -> Result<Self::Error, Self::Error>;
     /// Makes the member's name its peer URL, if the others can connect to it by that. Returns whether that changed anything.
     async fn rename(&self, survey: &Self::Survey) -> Result<bool, Self::Error>;
     /// Gives the member the peer URLs again that it had in `survey`.
@@ -117,7 +119,15 @@ impl<B: Backend> Kind<B> for Etcd {
                 run.may_restart()?;
                 let survey = run.use_survey();
                 run.seen = backend.adopt(&run.seen, survey.as_ref()).await?;
-                run.memory.answers = None;
+                (run.memory.answers, run.memory.handed_over) = (None, true);
+            }
+            Operation::GoBack => {
+                let went_back = backend.go_back(&run.seen).await?;
+                if run.memory.handed_over {
+                    return Err(went_back.into());
+                }
+                run.seen = backend.observe().await?;
+                run.memory.cluster = None;
             }
             Operation::BeginDowngrade | Operation::CancelDowngrade => {
                 run.use_survey();
@@ -251,6 +261,10 @@ impl<B: Backend> Run<'_, B> {
     /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its previous one.
     async fn rename(&mut self) -> Result<(), Obstacle<B::Error>> {
         self.look().await?;
+        if self.backend.observed(&self.seen).adoption == Some(Adoption::Begun) {
+            return Ok(());
+        }
+        self.memory.handed_over = false;
         let Some(survey) = self.use_survey() else {
             return Err(Obstacle::Refused(MemberRefusal::NoQuorum, None));
         };

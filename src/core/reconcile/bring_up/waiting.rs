@@ -174,7 +174,8 @@ impl<B: Backend> Run<'_, B> {
                 Err(last) => last,
             };
             if !backend.runs().await? {
-                if std::mem::take(&mut self.may_resume) && !self.restarted {
+                let may_go_back = self.memory.handed_over && Instant::now() < self.limits.deadline;
+                if may_go_back || (std::mem::take(&mut self.may_resume) && !self.restarted) {
                     self.seen = backend.observe().await?;
                     return Ok(());
                 }

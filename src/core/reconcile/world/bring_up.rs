@@ -254,6 +254,7 @@ impl Backend for Member<'_> {
             port_taken: (machine.port_taken && !machine.runs()).then(|| (2380, "nginx".to_owned())),
             last_minor: machine.last_minor(),
             adoption: match (machine.foreign, machine.adopting, machine.runs()) {
+                _ if machine.goes_back => Some(Adoption::GoingBack),
                 (false, false, _) => None,
                 (true, _, true) => Some(Adoption::Runs),
                 (true, false, false) => Some(Adoption::Stopped),

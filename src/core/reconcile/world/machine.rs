@@ -139,6 +139,9 @@ pub(super) struct Machine {
     pub foreign: bool,
     /// The mark that an adoption has begun.
     pub adopting: bool,
+    /// The options of the foreign service, as long as the member may go back to it.
+    pub way_back: Option<Wanted>,
+    pub goes_back: bool,
     pub process: Process,
     /// Whether its etcd believes that there is a leader. It notices a lost leader only after a while.
     pub knows_leader: bool,
@@ -181,6 +184,8 @@ impl Machine {
             tombstone: false,
             foreign: false,
             adopting: false,
+            way_back: None,
+            goes_back: false,
             process: Process::Stopped,
             knows_leader: false,
         }

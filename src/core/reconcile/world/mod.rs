@@ -95,6 +95,7 @@ const WANTED: &[&str] = &[
     "data copied",
     "copy replaced",
     "adopted",
+    "gone back",
     "recovered",
     "recovered as advised",
     "member that can't start replaced",

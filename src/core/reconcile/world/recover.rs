@@ -75,6 +75,7 @@ impl Backend for Recovering<'_> {
         let seen = |server: Server| match &world.machines[server] {
             machine if !self.servers.contains(&server) && machine.runs() => Seen::Stranger,
             machine if self.servers.contains(&server) && machine.up => Seen::Reached(Holding {
+                is_unadopted: machine.foreign || machine.adopting,
                 sight: machine.sight(),
                 says: world.says(server),
                 recovered: machine.log.is_some_and(|log| log.history != self.history),

@@ -109,8 +109,6 @@ pub(super) struct Stage {
     rounds: usize,
     /// How many applies have run to their end.
     applies: Cell<usize>,
-    /// Whether the cluster was made by other means.
-    adopted: bool,
 }
 
 impl Stage {
@@ -137,7 +135,6 @@ impl Stage {
             processes: story.processes,
             rounds: 0,
             applies: Cell::new(0),
-            adopted: false,
         }
     }
 

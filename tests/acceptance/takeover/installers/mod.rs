@@ -1,5 +1,6 @@
 //! Clusters as public installers lay them out. Each test goes on after the apply, with the old client, the old unit and a reboot.
 
+mod afterwards;
 mod layouts;
 mod user;
 
@@ -239,7 +240,8 @@ fn the_plan_sees_what_the_import_could_not() -> Result<()> {
 fn a_unit_with_a_dynamic_user_and_relative_paths_is_adopted() -> Result<()> {
     let lab = lab_of_one("by-hand")?;
     let mut user = User::with(&lab, &ETCDADM, &ONE)?;
-    let settings = "[Service]\nDynamicUser=yes\nUser=dynamic\nStateDirectory=etcd\nWorkingDirectory=/etc/etcd/pki\nExecStopPost=/bin/true\n";
+    let settings = "[Service]\nDynamicUser=yes\nUser=dynamic\nStateDirectory=etcd\nWorkingDirectory=/etc/etcd/pki\nExecStopPost=/bin/true\n\
+        Environment=GOMEMLIMIT=1GiB\n[Unit]\nRequires=dbus.socket\nOnFailure=alarm.service\n";
     on(
         &lab,
         "a1",
@@ -253,7 +255,17 @@ fn a_unit_with_a_dynamic_user_and_relative_paths_is_adopted() -> Result<()> {
         &format!("sed -i '{edit}' /etc/etcd/etcd.env; systemctl daemon-reload; systemctl start etcd"),
     )?;
     user.plan()?
-        .warned("adoption-drops-unit-settings", &["has ExecStopPost, and"])?
+        .warned(
+            "adoption-first-steps",
+            &[
+                "ExecStopPost",
+                "OnFailure",
+                "Requires",
+                "GOMEMLIMIT",
+                "Puppet",
+                "to /var/lib/etcd-members/main",
+            ],
+        )?
         .warned("adoption-closes-listeners", &["for clients at 127.0.1.1:4001."])?;
     user.adopt()?;
     user.terraform.nothing_to_do()

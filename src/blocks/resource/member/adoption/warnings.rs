@@ -34,7 +34,9 @@ pub(crate) enum Warning<'a> {
         closed: Vec<SocketAddr>,
         remaining: Vec<SocketAddr>,
     },
-    AdoptionDropsUnitSettings {
+    AdoptionFirstSteps {
+        /// The old and the new data directory, if they differ.
+        moves: Option<(&'a str, &'a str)>,
         server: &'a str,
         settings: &'a [String],
     },
@@ -73,7 +75,7 @@ impl From<Warning<'_>> for Diagnostic {
                     ),
                     false => (
                         "Another run of the old installer can lock the member out of it, or delete it",
-                        " Or retire that installer after the adoption, delete the old service's unit file, and reload systemd.",
+                        " Or retire that installer now. Once the member is adopted, delete the old service's unit file, and reload systemd.",
                     ),
                 };
                 let way = match is_there {
@@ -116,14 +118,32 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "The adoption closes addresses for clients", detail).at(MEMBER.server())
             }
-            Warning::AdoptionDropsUnitSettings { server, settings } => {
+            Warning::AdoptionFirstSteps {
+                server,
+                moves,
+                settings,
+            } => {
+                let mut steps = vec![
+                    "Take a snapshot with `etcdctl snapshot save`, and copy it off the server.".to_owned(),
+                    "Stop Puppet, Chef, Salt or any other tool from managing etcd there. If it resets the owner or mode of a directory, the member exits.".to_owned(),
+                ];
+                steps.extend(moves.map(|(from, to)| {
+                    format!(
+                        "Change backups and other jobs that read {from} to {to}. The old directory will have no data."
+                    )
+                }));
+                if !settings.is_empty() {
+                    steps.push(format!(
+                        "These settings of the old service are not carried over: {}. Put those that you need into a drop-in of the new service. Stop \
+                         commands run once more, so move firewall rules into a unit of their own.",
+                        settings.join(", ")
+                    ));
+                }
                 let detail = format!(
-                    "The old service on server {server} has {}, and the member's new service will not. Its stop commands run once more, in the \
-                     hand-over. If these settings do something that has to last, such as firewall rules for etcd's ports, move that into a unit of \
-                     its own before you apply.",
-                    settings.join(", ")
+                    "Before the member on server {server} is adopted:\n- {}",
+                    steps.join("\n- ")
                 );
-                Diagnostic::warning(code, "The old service does more than run etcd", detail).at(MEMBER.server())
+                Diagnostic::warning(code, "Prepare the adoption before you apply", detail).at(MEMBER.server())
             }
         }
     }

@@ -130,12 +130,16 @@ impl bring_up::etcd::Backend for Member<'_> {
             }
             let machine = &mut world.machines[server];
             (machine.adopting, machine.token) = (true, Some(self.token));
+            if machine.foreign {
+                machine.way_back = machine.files;
+            }
             machine.give_to(Some(self.plan.object.clone()));
             if world.chance.once_in(2) {
                 world.survives(server)?;
             }
             (world.machines[server].foreign, world.machines[server].enabled) = (false, false);
             world.survives(server)?;
+            world.machines[server].files = Some(self.plan.wanted);
             world.machines[server].enabled = true;
             if let Err(violation) = world.restart(server) {
                 world.violated(violation);
@@ -145,9 +149,45 @@ impl bring_up::etcd::Backend for Member<'_> {
         .await
     }
 
+    /// `go_back.sh`. The server may go down while neither service has the member, or before the mark is removed.
+    async fn go_back(&self, _: &Machine) -> Result<Why, Why> {
+        let server = self.plan.server;
+        self.script(|world| {
+            let files = world.machines[server].way_back.ok_or(Why::EndedWhileStarting)?;
+            let listed = world.machines[server]
+                .log
+                .and_then(|log| world.histories[log.history].list().get(&log.id));
+            if listed.is_some_and(|own| !own.by_address) {
+                world.violated(format!("s{server} goes back, and is listed by its name"));
+            }
+            let machine = &mut world.machines[server];
+            if !machine.foreign {
+                machine.end(Runs::Stopped);
+                (machine.enabled, machine.goes_back) = (false, true);
+            }
+            if world.chance.once_in(2) {
+                world.survives(server)?;
+            }
+            let machine = &mut world.machines[server];
+            (machine.foreign, machine.enabled, machine.files) = (true, true, Some(files));
+            if !machine.runs()
+                && let Err(violation) = world.start(server)
+            {
+                world.violated(violation);
+            }
+            world.survives(server)?;
+            world.note("gone back");
+            let machine = &mut world.machines[server];
+            (machine.adopting, machine.goes_back, machine.token) = (false, false, None);
+            Ok(Why::EndedWhileStarting)
+        })
+        .await
+    }
+
     async fn rename(&self, survey: &Survey) -> Result<bool, Why> {
         let by_address = survey.own.is_some_and(|own| survey.list[&own].by_address);
         if by_address {
+            self.world.lock().machines[self.plan.server].way_back = None;
             self.update(survey, |own| own.by_address = false).await?;
         }
         Ok(by_address)

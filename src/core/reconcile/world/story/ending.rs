@@ -52,7 +52,7 @@ impl Stage {
                 of.led && !of.over && is_member && log.length > 0
             })
         };
-        can_live || (!world.k3s && !self.adopted && self.state.servers().into_iter().any(survives))
+        can_live || (!world.k3s && self.state.servers().into_iter().any(survives))
     }
 
     pub(super) fn judge_recovery(&self) -> Result<(), Violation> {

@@ -14,7 +14,7 @@ use crate::core::reconcile::world::upkeep::Action;
 /// An act that is no ordinary change of the configuration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event {
-    /// The members run under a foreign service, and were imported.
+    /// The members run under a foreign service, and were imported. If the act changes options, the new service can't start with them.
     Adoption,
     /// The servers of these bits are gone for good, and the user asks for a recovery.
     Disaster(u16),
@@ -66,7 +66,10 @@ impl Stage {
                 Fault::Wipe(_) | Fault::Corrupt(_) | Fault::Copy(..) | Fault::Stop(_)
             )
         };
+        let cannot_start = matches!(event, Event::Adoption) && act.roll;
         let act = Act {
+            roll: cannot_start,
+            unfit: cannot_start,
             parallelism: act.parallelism,
             killed: act.killed,
             stopped: act.stopped,
@@ -171,12 +174,15 @@ impl Stage {
         {
             return Ok(());
         }
-        self.adopted = true;
         for server in &self.config.members {
             let machine = &mut self.world().machines[*server];
             (machine.foreign, machine.token, machine.object) = (true, None, None);
         }
         self.act(act).await?;
+        let undisturbed = act.faults.is_empty() && act.stopped.is_none() && act.killed.is_none();
+        if undisturbed && self.config.members.iter().any(|at| !self.world().machines[*at].runs()) {
+            return Err("an adoption has left a member down".to_owned());
+        }
         let end = self.bring_to_its_end().await?;
         match self.world().histories[history].list() {
             now if *now == before && end == End::Converged => Ok(()),

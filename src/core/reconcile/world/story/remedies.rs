@@ -1,5 +1,5 @@
 //! The user follows the remedies. Once the faults have ended, that has to reach a healthy cluster within [`MOST_APPLIES`], if one member has whole
-//! data. k3s and adopted clusters have no recovery, so they need the data of a quorum.
+//! data. k3s has no recovery, so it needs the data of a quorum.
 //!
 //! The user knows the configuration, the state, the messages, and what a command that a message names prints. Only the judge, in [`super::ending`],
 //! knows more.
@@ -177,7 +177,7 @@ impl Stage {
     async fn bring_back(&mut self, named: Servers) -> Result<(), Violation> {
         // The user logs in there, and sees whether a member is left.
         let is_lost = |server: &Server| self.world().machines[*server].whole_log().is_none();
-        if self.adopted || self.world().k3s || !named.iter().all(is_lost) {
+        if self.world().k3s || !named.iter().all(is_lost) {
             return Ok(());
         }
         self.judge_recovery()?;

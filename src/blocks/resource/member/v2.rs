@@ -1,0 +1,18 @@
+//! The keys of etcd's v2 API are in no database, so a recovery or a restore loses them.
+
+use super::warnings::Warning;
+use crate::config::schema::member::MEMBER;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+/// Warns if the cluster is recovered, or has no quorum and so gets that advice.
+pub(super) fn warning(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let is_on = prior
+        .known(MEMBER.configuration())?
+        .lines()
+        .any(|line| line == "enable-v2: true");
+    let token = prior.known(MEMBER.cluster().token()).filter(|_| is_on)?;
+    let starts_over = planned.known(MEMBER.cluster().token()) != Some(token);
+    (starts_over || connections.session(token).seen.has_no_quorum()).then(|| Warning::V2KeysLost.into())
+}
