@@ -332,6 +332,12 @@ impl Stage {
             true => run.kill(&mut self.world()),
             false => run.state,
         };
+        // The state of the second run is lost. If only that run saw the quorum, the proof of it lasts only as long as the servers' disks.
+        if second.is_some() && self.state.members().is_empty() && !self.state.is_founded() {
+            self.world()
+                .had_quorum
+                .retain(|token| Some(*token) != self.state.token());
+        }
         Ok(())
     }
 

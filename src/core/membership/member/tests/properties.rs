@@ -190,6 +190,7 @@ impl World {
                 (observed.cluster, observed.answers, observed.port_taken) = (None, None, None);
                 self.leads = false;
             }
+            Step::Perform(Operation::GoBack) => prop_assert!(false, "it goes back, and has not exited"),
             Step::Perform(Operation::Rename) => {
                 prop_assert!(observed.adoption == Some(Adoption::Renaming) && observed.service == Service::Running);
                 observed.adoption = None;
