@@ -339,6 +339,7 @@ fn the_data_directory_is_worked_in_as_its_owner() {
         "etcd/release/fetch.sh",
         "host/hosts_file/edit.sh",
         "backend/etcd/member/hand_over.sh",
+        "backend/etcd/member/go_back.sh",
     ];
     only_in("root works in the data directory", &others, |line| {
         let touches = [

@@ -149,7 +149,7 @@ async fn bring_up<B: Backend, K: Kind<B>>(
         scope: None,
         turn: None,
         restarting: None,
-        joining: (there.data != Data::Member).then(|| session.joins.begin(&desired.server)),
+        joining: (there.data != Data::Member && there.adoption.is_none()).then(|| session.joins.begin(&desired.server)),
         last_hope: None,
         restarted: false,
         began_empty: false,

@@ -11,7 +11,9 @@ if [ "$verb" = start ]; then
   case $now in *MainPID=0*) ;; *MainPID=*) ran=yes ;; esac
 fi
 # The unit is under way once its program is executed; a refusal of the guard shows right after.
-service_do "$verb" "$unit" 2>/dev/null || true
+# If a unit that it requires is missing or fails, it stays inactive.
+given_up=failed
+service_do "$verb" "$unit" 2>/dev/null || given_up=inactive
 tries=0
 while :; do
   # has_log starts a process even if there is nothing to find.
@@ -22,7 +24,7 @@ while :; do
     if [ "$active" = activating ]; then again=$(service_value NRestarts "$unit"); fi
     # A process that runs may only be slow.
     case $active in active | activating) tries=$((tries % 25)) ;; esac
-    if [ "$active" = failed ] || [ "${again:-0}" -ge 5 ] || [ $tries -gt 2000 ] || time_is_up; then
+    if [ "$active" = failed ] || [ "$active" = $given_up ] || [ "${again:-0}" -ge 5 ] || [ $tries -gt 2000 ] || time_is_up; then
       service_log "$unit" 12 >&2 || true
       echo "the service $unit did not start (it is $active)" >&2
       exit 3

@@ -170,3 +170,24 @@ fn the_way_back_outlasts_kills_and_power_cuts() -> Result<()> {
     ensure!(one_cluster(&lab, &["c1"])? == cluster, "it is another cluster");
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_goes_back_if_a_drop_in_keeps_its_service_from_starting() -> Result<()> {
+    let lab = Builder::standard(&prefix("back-drop-in")).only(&["c1"]).up()?;
+    let old = Old::new(&lab, &["c1"], Kind::Debian)?;
+    let drop_in = "/etc/systemd/system/etcd-main.service.d/own.conf";
+    old.configure("127.0.0.1")?;
+    for text in [
+        "[Unit]\nRequires=missing.service\n",
+        "[Service]\nEnvironmentFile=/missing\n",
+    ] {
+        lab.write_file("c1", drop_in, text.as_bytes())?;
+        old.terraform
+            .coded("apply", &[])?
+            .refused("member-adoption-undone", &["drop-in"])?;
+        old.serves()?;
+    }
+    on(&lab, "c1", &format!("rm {drop_in}"))?;
+    old.is_adopted()
+}

@@ -121,7 +121,8 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     let id = added.split_whitespace().nth(1).context("no ID")?;
     ctl(&lab, "a1", &format!("member remove {id}"))?;
 
-    // A process can name any folder.
+    // A process can name any folder. etcd exits if it can't enter its own when it purges old files.
+    lab.exec("c1", "chmod g+rwx /var/lib/etcd/*/member")?.ok()?;
     let owned_by = |user: &str| lab.exec("c1", &format!("chown {user} /var/lib/etcd/*/member"))?.ok();
     owned_by("nobody")?;
     refused(

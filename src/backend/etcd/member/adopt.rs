@@ -19,12 +19,14 @@ use crate::fleet::scripts::START;
 use crate::fleet::servers::dialling::{self, Target};
 use crate::fleet::servers::each::{StepError, on_each, root_file};
 use crate::host::hosts_file::{HOSTS_AGE, RESOLVER, hosts_age};
-use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, Script};
+use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, RunError, Script};
 
 /// Describes, for errors, the step that makes the member's name its peer URL.
 const RENAMING: &str = "changing the peer URL to the member's name";
 /// How long the other servers may take to dial the member by its name.
 const DIALLING: u64 = 5;
+/// The exit status of `start.sh`.
+const NOT_STARTED: i32 = 3;
 const ADOPT: Fragment = Fragment::steps(include_str!("adopt.sh"), &[MOUNTS, PRIVILEGE]);
 const HAND_OVER: Fragment = Fragment::steps(include_str!("hand_over.sh"), &[MOUNTS, PRIVILEGE]);
 
@@ -99,12 +101,14 @@ impl BringUp<'_> {
             .set("verb", if plan.other_configuration { "restart" } else { "start" })
             .include(START);
         let started = self.run_and_observe(host, script, seen).await;
-        // An exit of the member is for the loop to decide on.
-        if let Err(BringUpError::Run(_)) = &started
+        // A service that has exited or never ran is for the loop to decide on.
+        if let Err(BringUpError::Run(RunError::Failed {
+            exit_code: NOT_STARTED, ..
+        })) = &started
             && let Ok(now) = self.observe(host).await
             && now.adopting
             && !now.foreign_runs()
-            && (now.service == Service::Failed || now.ends_again)
+            && (now.service != Service::Running || now.ends_again)
         {
             return Ok(now);
         }

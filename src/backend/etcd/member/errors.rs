@@ -194,9 +194,9 @@ pub(crate) enum BringUpError {
         code: Option<&'static str>,
     },
     #[error(
-        "the member's new service on server {server} exited, so the member was not adopted. Its old service {service} runs again, with its data. Correct \
-         the cause that the log shows, such as an option in `config` that has another server's address, and apply again. The last lines of the new \
-         service's log:\n{log}"
+        "the member's new service on server {server} exited or did not start, so the member was not adopted. Its old service {service} runs again, with \
+         its data. Correct the cause, and apply again. It may be an option in `config` with another server's address, or a drop-in of the new service \
+         that needs a missing unit. The last lines of the new service's log:\n{log}"
     )]
     WentBack {
         server: String,

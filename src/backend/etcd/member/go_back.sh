@@ -37,7 +37,7 @@ if [ -e "$drop_in" ]; then
     (enter_as_left "$folder" "$ids"; chmod "$mode" .; chown "$ids" .)
   done
   if [ "$from" != "$data" ]; then rmdir "$data" 2>/dev/null || true; fi
-  sync_names "$from/member/wal" "$data/member"
+  sync_names "$from/member/." "$data/member"
   if ! has_log "$from"; then
     echo "$from has no member data, so $former stays blocked. Mount its disk" >&2
     exit 4

@@ -109,7 +109,7 @@ if [ -n "$obstacles$binary" ]; then
   if [ -n "$installed" ]; then
     case $(find "$etc" "$etc/etcd.yaml" "$data/" -prune ! -user "$user" ! -group "$user" 2>/dev/null) in
       "$etc"*) tell other-owner "$etc has a different owner now. Run on the server: chown -hR root:$user $etc" ;;
-      ?*) if [ $content = member ]; then tell other-owner "$data has a different owner now. Run on the server: chown -hR $user:$user $data/"; fi ;;
+      ?*) if [ $content = member ]; then tell other-owner "$data has a different owner now. Run on the server: chown -hR $user:$user $data"; fi ;;
     esac
   fi
   if [ -n "$closed" ]; then

@@ -109,7 +109,9 @@ impl Stage {
         let name = match &remedy {
             Some(Remedy::Connect) if !self.copies().is_empty() => "copy without a leader",
             Some(Remedy::Connect) if !self.can_live() && self.has_outdated_list() => "outdated member list",
-            Some(Remedy::RestoreDatabase { .. }) if self.has_only_learners() => "only a learner is whole",
+            Some(Remedy::Restore | Remedy::RestoreDatabase { .. }) if self.has_only_learners() => {
+                "only a learner is whole"
+            }
             Some(Remedy::BringBack { .. }) => "voter without a server",
             None if self.state.members().is_empty() && !self.world().listed().is_subset(&self.state.servers()) => {
                 "unknown voter without a warning"
