@@ -21,8 +21,8 @@ find_own -type l -printf 'link %p %l\n'
 # The judge's writes change a database, which is small before etcd 3.6.
 find_own -type f -path '*/snap/db' -printf 'file %p %m %U %G\n' -o -type f -printf 'file %p %m %U %G %s\n'
 find_own -type f -size -100k ! -path '*/snap/db' -print0 | xargs -0 sha256sum
-# A session of SSH's may be about to end.
-systemctl list-unit-files --no-legend --no-pager 2>/dev/null | grep -v '^session-[^ ]*\.scope ' | sed 's/^/unit /'
+# A session of SSH's may be about to end. Its unit also widens the columns of the others.
+systemctl list-unit-files --no-legend --no-pager 2>/dev/null | grep -v '^session-[^ ]*\.scope ' | tr -s ' ' | sed 's/^/unit /'
 systemctl list-units --all --no-legend --plain --no-pager '*etcd*' 2>/dev/null | sed 's/^/loaded /'
 ss -Hltun | awk '{print "port", $1, $5}'
 pgrep -a etcd | sed 's/^/process /'

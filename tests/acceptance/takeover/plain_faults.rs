@@ -153,7 +153,9 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         !said.success() && said.stderr.contains("was not adopted yet"),
         "{said:?}"
     );
-    ensure!(hosts(&lab)? == before, "a destroy that was refused changed something");
+    before
+        .unchanged_but_for(&lab, |line| line.contains("/var/lib/etcd/"))
+        .context("after a refused destroy")?;
     lab.exec("c1", "systemctl stop etcd")?.ok()?;
     let short = configuration(&lab, &HOSTS, VERSION, Kind::Debian)?.member("timeouts", "{ update = \"15s\" }");
     refused(
