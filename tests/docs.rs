@@ -257,7 +257,11 @@ fn the_readmes_of_modules_list_their_inputs_and_outputs() {
         // The table's own heading comes first.
         rows.skip(1).map(str::to_owned).collect()
     };
-    for module in ["examples/modules/region", "examples/modules/cluster"] {
+    for module in [
+        "examples/modules/region",
+        "examples/modules/cluster",
+        "examples/modules/k3s-agent",
+    ] {
         let readme = read(format!("{module}/README.md"));
         let inputs = names(&read(format!("{module}/variables.tf")), "variable ");
         let outputs = names(&read(format!("{module}/outputs.tf")), "output ");

@@ -45,9 +45,9 @@ resource "hcloud_ssh_key" "admin" {
 
 resource "hcloud_server" "etcd" {
   name        = "etcd"
-  server_type = "cx23"
+  server_type = var.hetzner_server_type
   image       = "debian-12"
-  location    = "fsn1"
+  location    = var.hetzner_location
   ssh_keys    = [hcloud_ssh_key.admin.id]
 
   # A change of any of these arguments would replace the machine, regardless of etcd's quorum.
@@ -63,9 +63,9 @@ resource "digitalocean_ssh_key" "admin" {
 
 resource "digitalocean_droplet" "etcd" {
   name     = "etcd"
-  size     = "s-1vcpu-2gb"
+  size     = var.digitalocean_size
   image    = "debian-13-x64"
-  region   = "fra1"
+  region   = var.digitalocean_region
   ssh_keys = [digitalocean_ssh_key.admin.fingerprint]
 
   # A change of any of these arguments would replace the machine, regardless of etcd's quorum.

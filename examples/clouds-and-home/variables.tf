@@ -37,3 +37,27 @@ variable "etcd_version" {
   type        = string
   default     = "3.6.16"
 }
+
+variable "hetzner_server_type" {
+  description = "The type of the server at Hetzner."
+  type        = string
+  default     = "cx23"
+}
+
+variable "hetzner_location" {
+  description = "The location of the server at Hetzner."
+  type        = string
+  default     = "fsn1"
+}
+
+variable "digitalocean_size" {
+  description = "The size of the server at DigitalOcean."
+  type        = string
+  default     = "s-1vcpu-2gb"
+}
+
+variable "digitalocean_region" {
+  description = "The region of the server at DigitalOcean."
+  type        = string
+  default     = "fra1"
+}

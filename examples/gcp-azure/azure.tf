@@ -45,7 +45,7 @@ resource "azurerm_linux_virtual_machine" "etcd" {
   name                  = "etcd"
   resource_group_name   = azurerm_resource_group.etcd.name
   location              = var.azure_location
-  size                  = "Standard_B2s"
+  size                  = var.azure_size
   network_interface_ids = [azurerm_network_interface.etcd.id]
   admin_username        = "ubuntu"
   custom_data           = base64encode(local.cloud_config["azure"])

@@ -13,7 +13,7 @@ resource "google_compute_instance" "etcd" {
 
   name         = "etcd-${each.key}"
   zone         = "${each.key}-b"
-  machine_type = "e2-small"
+  machine_type = var.google_machine_type
   tags         = ["etcd-${each.key}"]
   metadata = {
     ssh-keys  = "ubuntu:${var.public_key}"

@@ -69,12 +69,12 @@ resource "etcd_member" "this" {
   version = "3.6.16"
   snapshots = {
     schedule = "hourly"
-    s3 = {
+    s3 = !var.snapshot_bucket ? null : {
       endpoint      = "https://storage.googleapis.com"
       region        = "auto"
-      bucket        = google_storage_bucket.snapshots.name
-      access_key    = google_storage_hmac_key.snapshots.access_id
-      secret_key_wo = google_storage_hmac_key.snapshots.secret
+      bucket        = google_storage_bucket.snapshots[0].name
+      access_key    = google_storage_hmac_key.snapshots[0].access_id
+      secret_key_wo = google_storage_hmac_key.snapshots[0].secret
       max_age       = "30d"
     }
   }

@@ -1,16 +1,22 @@
 # Google Cloud Storage offers the S3 API to clients with an HMAC key.
 
 resource "google_service_account" "snapshots" {
+  count = var.snapshot_bucket ? 1 : 0
+
   account_id = "etcd-snapshots"
 }
 
 resource "google_storage_hmac_key" "snapshots" {
-  service_account_email = google_service_account.snapshots.email
+  count = var.snapshot_bucket ? 1 : 0
+
+  service_account_email = google_service_account.snapshots[0].email
 }
 
 resource "google_storage_bucket" "snapshots" {
-  name                        = "etcd-snapshots-${google_service_account.snapshots.unique_id}"
-  location                    = "EU"
+  count = var.snapshot_bucket ? 1 : 0
+
+  name                        = "etcd-snapshots-${google_service_account.snapshots[0].unique_id}"
+  location                    = var.bucket_location
   uniform_bucket_level_access = true
   public_access_prevention    = "enforced"
 
@@ -21,7 +27,9 @@ resource "google_storage_bucket" "snapshots" {
 }
 
 resource "google_storage_bucket_iam_member" "snapshots" {
-  bucket = google_storage_bucket.snapshots.name
+  count = var.snapshot_bucket ? 1 : 0
+
+  bucket = google_storage_bucket.snapshots[0].name
   role   = "roles/storage.objectUser"
-  member = google_service_account.snapshots.member
+  member = google_service_account.snapshots[0].member
 }

@@ -24,3 +24,27 @@ variable "azure_location" {
   type        = string
   default     = "westeurope"
 }
+
+variable "azure_size" {
+  description = "The size of the server at Azure."
+  type        = string
+  default     = "Standard_B2s"
+}
+
+variable "google_machine_type" {
+  description = "The type of the servers at Google Cloud."
+  type        = string
+  default     = "e2-small"
+}
+
+variable "bucket_location" {
+  description = "The location of the bucket for snapshots."
+  type        = string
+  default     = "EU"
+}
+
+variable "snapshot_bucket" {
+  description = "Whether the servers copy their snapshots to a bucket, which needs an HMAC key."
+  type        = bool
+  default     = true
+}

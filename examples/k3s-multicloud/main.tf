@@ -50,8 +50,25 @@ variable "agents" {
   default     = {}
 }
 
+module "agent" {
+  source   = "../modules/k3s-agent"
+  for_each = var.agents
+
+  server          = etcd_k3s_server.this["a1"]
+  name            = each.key
+  same_network    = each.value.network == local.servers.a1.network
+  private_address = each.value.private_address
+  public_address  = each.value.public_address
+}
+
+output "agent_scripts" {
+  description = "The script that installs each agent. Run it there as root."
+  sensitive   = true
+  value       = { for name, agent in module.agent : name => agent.script }
+}
+
 output "agent_configurations" {
-  description = "/etc/rancher/k3s/config.yaml of each agent. Write it there, and run `k3s agent`."
+  description = "/etc/rancher/k3s/config.yaml of each agent. Use it if you install k3s by other means than `agent_scripts`."
   sensitive   = true
   value = { for name, agent in var.agents : name => yamlencode({
     server           = etcd_k3s_server.this["a1"][agent.network == local.servers.a1.network ? "private_url" : "url"]
@@ -68,4 +85,12 @@ output "flows" {
     { for name, server in local.servers : name => { network = server.network, private_address = server.private, public_address = server.public } },
     { for name, agent in var.agents : name => merge(agent, { agent = true }) },
   ), { remote_agents = local.remote_agents })
+}
+
+output "access_flows" {
+  description = "The connections that firewalls have to allow for Terraform and kubectl."
+  value = provider::etcd::access_flows(
+    { for name, server in local.servers : name => { network = server.network, private_address = server.private, public_address = server.public } },
+    { ssh = var.admin_ranges, kubernetes = var.admin_ranges },
+  )
 }

@@ -9,3 +9,9 @@ variable "agent_token" {
   type        = string
   sensitive   = true
 }
+
+variable "admin_ranges" {
+  description = "The address ranges that Terraform and kubectl connect from, by name."
+  type        = map(string)
+  default     = {}
+}

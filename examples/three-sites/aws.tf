@@ -67,7 +67,7 @@ resource "aws_key_pair" "admin" {
 
 resource "aws_instance" "etcd" {
   ami                    = data.aws_ami.debian.id
-  instance_type          = "t3.small"
+  instance_type          = var.aws_instance_type
   subnet_id              = aws_subnet.etcd.id
   vpc_security_group_ids = [aws_security_group.etcd.id]
   key_name               = aws_key_pair.admin.key_name

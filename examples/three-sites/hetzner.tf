@@ -5,9 +5,9 @@ resource "hcloud_ssh_key" "admin" {
 
 resource "hcloud_server" "etcd" {
   name        = "etcd"
-  server_type = "cx23"
+  server_type = var.hetzner_server_type
   image       = "debian-12"
-  location    = "hel1"
+  location    = var.hetzner_location
   ssh_keys    = [hcloud_ssh_key.admin.id]
   user_data   = local.cloud_config["hetzner"]
 

@@ -27,3 +27,21 @@ variable "aws_region" {
   type        = string
   default     = "eu-central-1"
 }
+
+variable "aws_instance_type" {
+  description = "The type of the server at AWS."
+  type        = string
+  default     = "t3.small"
+}
+
+variable "hetzner_server_type" {
+  description = "The type of the server at Hetzner."
+  type        = string
+  default     = "cx23"
+}
+
+variable "hetzner_location" {
+  description = "The location of the server at Hetzner."
+  type        = string
+  default     = "hel1"
+}

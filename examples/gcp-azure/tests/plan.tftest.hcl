@@ -15,3 +15,16 @@ run "the_plan_knows_all_rules" {
     error_message = "Each server at Google needs two rules for peers and one for SSH."
   }
 }
+
+run "a_cluster_without_a_bucket_needs_no_key" {
+  command = plan
+
+  variables {
+    snapshot_bucket = false
+  }
+
+  assert {
+    condition     = length(google_storage_hmac_key.snapshots) == 0 && etcd_member.this["azure"].snapshots.s3 == null
+    error_message = "Without a bucket, the snapshots stay on the servers."
+  }
+}

@@ -38,26 +38,42 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
         .collect()
 }
 
-/// Runs `kubectl delete` on the first of these servers on which it succeeds. The object belongs to `node`. If that is an agent, the object stays.
+/// What Kubernetes keeps of a node.
+#[derive(Clone, Copy)]
+pub enum Object<'a> {
+    Password,
+    Node,
+    /// The Node, if its InternalIP is not this address.
+    StaleNode(&'a str),
+}
+
+/// Runs `kubectl delete` on the first of these servers on which it succeeds, and returns whether there was one. If `node` is an agent, the object stays.
 pub async fn delete_object(
     connections: &Connections,
     cluster: &K3sClusterModel,
     on: &[&String],
     node: &str,
-    object: &str,
-) {
+    object: Object<'_>,
+) -> bool {
+    let (object, address) = match object {
+        Object::Password => (format!("secret/{node}.node-password.k3s"), ""),
+        Object::Node => (format!("node/{node}"), ""),
+        Object::StaleNode(address) => (format!("node/{node}"), address),
+    };
     let script = Script::new("deleting an object of Kubernetes")
         .set("cluster", &cluster.name)
         .set("node", node)
         .set("object", object)
-        .timeout(QUESTION * 2)
+        .set("address", address)
+        .timeout(QUESTION * 3)
         .include(DELETE);
     for name in on {
         if let Some(server) = cluster.servers.get(*name)
             && let Ok(host) = connections.connect(server, QUESTION / 3, false).await
             && host.run_checked(&script).await.is_ok()
         {
-            return;
+            return true;
         }
     }
+    false
 }

@@ -79,6 +79,8 @@ unmount_pods() {
 put_k3s_aside() (
   top=/var/lib/rancher/k3s stamp=$1 asides=
   cd "$top"
+  # k3s would skip the images that this file lists, although their store goes.
+  if [ -s agent/images/.cache.json ]; then write_text "$top/agent/images/.cache.json" '{}'; fi
   disks=$(mounts at "$top" "$top/agent" "$top/agent/containerd" "$top/data" "$top/server" "$top/server/db") || exit 4
   is_disk() { [ -L "$1" ] || { [ -n "$disks" ] && [ -n "$(mounts at "$1")" ]; }; }
   set --

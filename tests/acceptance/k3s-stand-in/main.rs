@@ -8,6 +8,7 @@
 mod certificates;
 mod credentials;
 mod etcd;
+mod nodes;
 mod snapshots;
 mod supervisor;
 
@@ -139,10 +140,7 @@ fn main() -> Result<()> {
         }
         Some("server") => serve(&arguments),
         Some("etcd-snapshot") => snapshots::save(),
-        Some("kubectl") if arguments.contains(&"get".to_owned()) => Ok(()),
-        Some("kubectl") => {
-            etcd::local(&["del", &format!("/stand-in/{}", arguments.get(2).context("no object")?)]).map(drop)
-        }
+        Some("kubectl") => nodes::kubectl(&arguments),
         Some("secrets-encrypt") => credentials::secrets_encrypt(arguments.get(1).context("no command")?),
         Some("token") => {
             let new = arguments.last().context("no token")?;
@@ -256,6 +254,7 @@ fn serve(arguments: &[String]) -> Result<()> {
                 return Ok(());
             }
             credentials::reconcile_encryption(&options)?;
+            nodes::register(&options, node, &own)?;
             say_ready()?;
             start_flannel(&options)?;
         }

@@ -177,3 +177,18 @@ fn a_pool_that_tailscale_drops_is_refused_before_it_is_stored() -> Result<()> {
     let applied = terraform.coded("apply", &[])?;
     applied.warned("k3s-address-blocked", &["198.18.77.2"]).map(drop)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_new_machine_joins_without_the_node_of_its_predecessor() -> Result<()> {
+    let (mut lab, mut state) = (one_network("k3s-node")?, String::new());
+    let mut apply = |lab: &Lab| {
+        let with_agents = private(lab, &HOSTS)?.replace("\"disable-agent\" = \"true\", ", "");
+        with_state(lab, &mut state, |terraform| terraform.converge(&with_agents).map(drop))
+    };
+    apply(&lab)?;
+    new_machine(&mut lab, "a2", 14)?;
+    apply(&lab)?;
+    ensure!(on(&lab, "a1", &format!("{PROGRAM} kubectl get node/a2 -o wide"))?.contains("10.0.0.14"));
+    has_members(&lab, [11, 14, 13])
+}

@@ -105,3 +105,45 @@ fn an_agent_in_the_servers_network_joins_at_the_private_url() -> Result<()> {
     ensure!(leftovers(&lab, "a1")?.is_empty());
     Ok(())
 }
+
+#[test]
+fn the_script_of_the_module_installs_an_agent_of_the_servers_version() -> Result<()> {
+    const LABEL: &str = "it's $(touch /root/ran)\nEND\n`touch /root/ran`";
+    let lab = lab("k3s-agent-module", &["a1", "a2"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let module = format!(
+        "module \"agent\" {{\n source = {}\n server = etcd_k3s_server.this[\"a1\"]\n name = \"a2\"\n same_network = true\n \
+         private_address = \"10.0.0.12\"\n config = {{ node-label = [{LABEL:?}] }}\n installer_url = \"file:///root/it's\"\n}}\n\
+         output \"script\" {{\n sensitive = true\n value = module.agent.script\n}}\n",
+        crate::usage::modules::source(&terraform, "modules/k3s-agent")?
+    );
+    terraform.converge(&(K3s::new(&lab, &["a1"])?.cluster("agent_token", quoted(SECRET)).render() + &module))?;
+    let script = terraform
+        .shell("terraform output -raw script >agent.sh && shellcheck agent.sh && cat agent.sh")?
+        .ok()?;
+    let run = |host| {
+        lab.write_file(
+            host,
+            "/root/it's",
+            b"echo \"$INSTALL_K3S_VERSION $*\"; { env; cat /proc/[0-9]*/cmdline; } >/root/seen; true",
+        )?;
+        lab.write_file(host, "/root/agent.sh", script.as_bytes())?;
+        on(&lab, host, "sh </root/agent.sh")
+    };
+    ensure!(run("a1").is_err(), "it ran on a server");
+    assert_eq!(
+        run("a2")?,
+        format!("{} agent", attribute(&terraform, "a1", "running_version")?)
+    );
+    ensure!(!lab.read_file("a2", "/root/seen")?.contains(SECRET));
+    let file = "/etc/rancher/k3s/config.yaml";
+    assert_eq!(
+        on(&lab, "a2", &format!("test ! -e /root/ran && stat -c %a {file}"))?,
+        "600"
+    );
+    let options: serde_json::Value = serde_json::from_str(&lab.read_file("a2", file)?)?;
+    assert_eq!(options["node-label"][0], LABEL);
+    let [url, token] = ["server", "token"].map(|name| options[name].as_str().unwrap_or_default());
+    ensure!(admits(&lab, "a2", url, token)?);
+    Ok(())
+}

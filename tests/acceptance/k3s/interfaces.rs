@@ -72,10 +72,24 @@ fn the_server_whose_private_link_is_down_is_named() -> Result<()> {
     let hasty = restarted.clone().server("timeouts", r#"{ update = "60s" }"#);
     terraform.write("main.tf", &hasty.render())?;
     let applied = terraform.coded("apply", &[])?;
-    applied.refused(
-        "member-step-failed",
-        &["private network is down on a2", "ip -brief address"],
+    // If a1 leads, a2 loses its leader with the link. Once a2 has noticed that, the restart is refused.
+    let code = if applied.errors.contains("member-restart-unsafe") {
+        "member-restart-unsafe"
+    } else {
+        "member-step-failed"
+    };
+    applied.refused(code, &["private network is down on a2", "ip -brief address"])?;
+    on(&lab, "b1", "systemctl stop k3s")?;
+    terraform.write(
+        "main.tf",
+        &hasty.render().replace("a = 1", "a = 2").replace("60s", "20s"),
     )?;
+    let refused = terraform.coded("apply", &["-target=etcd_k3s_server.this[\"a1\"]"])?;
+    ensure!(
+        refused.text().contains("was not changed") && refused.text().contains("private network is down on a2"),
+        "{refused}"
+    );
+    on(&lab, "b1", "systemctl start --no-block k3s")?;
     on(&lab, "a2", "ip link set eth0 up")?;
     terraform.converge(&restarted.render()).map(drop)
 }

@@ -58,6 +58,8 @@ fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
     refused.refused("k3s-no-permit", &["terraform state pull", "Restore on new machines"])?;
     let mut anew = Section::of_page(PAGE, "Restore on new machines")?;
     ensure!(anew.next("terraform")?.contains("token = var.k3s_token"));
+    // With another pool, a1 and b1 get other addresses than their Nodes have.
+    let three = three.cluster("pool", quoted("198.18.77.0/24"));
     terraform.write("main.tf", &three.cluster("token", token.trim()).render())?;
     terraform
         .shell(&anew.next("shell")?.replace("apply", "apply -auto-approve"))?

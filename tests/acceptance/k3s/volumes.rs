@@ -83,7 +83,9 @@ fn a_replaced_server_keeps_what_the_user_and_the_pods_put_there() -> Result<()> 
     };
     let both = K3s::new(&lab, &["a1", "a2"])?;
     terraform.configure(&both.render())?;
-    terraform.apply()?;
+    terraform
+        .coded("apply", &[])?
+        .warned("k3s-volumes-deleted", &["replace_triggered_by"])?;
     for way in [REPLACE, "-destroy"] {
         terraform
             .coded("plan", &[way])?
@@ -101,7 +103,9 @@ fn a_replaced_server_keeps_what_the_user_and_the_pods_put_there() -> Result<()> 
     on_a2(&format!(
         "for file in {FILES}; do mkdir -p $(dirname $file); echo precious >$file; done"
     ))?;
+    on_a2("echo own.tar >agent/images/.cache.json")?;
     let replaced = terraform.coded("apply", &[REPLACE])?.ok()?;
+    assert_eq!(on_a2("cat agent/images/.cache.json")?.trim(), "{}");
     ensure!(!replaced.warnings.contains("k3s-volumes-deleted"), "{replaced}");
     on_a2(&format!(
         "cat {FILES}; ls ../k3s.removed-*/server/db/etcd/member ../k3s.removed-*/server/token"

@@ -7,7 +7,7 @@ mod installed_files;
 mod installing;
 pub(crate) mod kubernetes;
 mod mocks;
-mod modules;
+pub(crate) mod modules;
 pub(crate) mod patroni;
 pub(crate) mod pipelines;
 mod production;

@@ -37,7 +37,7 @@ fn client_port(number: u16) -> u16 {
 
 /// An example's folder as a module's source. It has to be a relative path: Terraform takes an absolute one for a package, in which
 /// `../modules/region` would lead nowhere.
-fn source(terraform: &Terraform<'_>, example: &str) -> Result<String> {
+pub(crate) fn source(terraform: &Terraform<'_>, example: &str) -> Result<String> {
     let up: PathBuf = terraform
         .work()
         .canonicalize()?

@@ -217,7 +217,11 @@ impl BringUp<'_> {
                 Some(first) => not_now(format!("the error for server {first} gives the reason"), Vec::new()),
                 None => {
                     let down = self.others_down().await;
-                    not_now(reason(&refusal, &down), down)
+                    let cause = self
+                        .unplugged()
+                        .await
+                        .map(|error| format!(". {}", error.to_string().trim_end_matches('.')));
+                    not_now(reason(&refusal, &down) + &cause.unwrap_or_default(), down)
                 }
             },
             Obstacle::Refused(refusal, _) => not_now(refusal.to_string(), Vec::new()),

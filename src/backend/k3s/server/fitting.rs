@@ -4,10 +4,11 @@ use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::install::{self, Installed};
 use super::model::{TOKEN, shared};
-use crate::backend::k3s::peers::{delete_object, peers};
+use crate::backend::k3s::peers::{Object, delete_object, peers};
 use crate::core::membership::k3s::needs::{Need, needs};
 use crate::core::membership::k3s::tokens;
 use crate::core::membership::k3s::versions::{Misstep, misfit};
+use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::each::{on_each, root_file};
 use crate::host::{Host, Script, Secret};
 
@@ -131,16 +132,59 @@ impl BringUp<'_> {
         }
         if is_new_node {
             // If no server can delete it, k3s' log says "Node password rejected", and the error shows that log.
-            let secret = format!("secret/{}.node-password.k3s", self.server.node());
-            delete_object(
-                self.connections,
-                cluster,
-                &running.keys().collect::<Vec<_>>(),
-                self.server.node(),
-                &secret,
-            )
-            .await;
+            let (on, node) = (Vec::from_iter(running.keys()), self.server.node());
+            delete_object(self.connections, cluster, &on, node, Object::Password).await;
+            // With a datastore, no member depends on the Node.
+            if !self.server.has_etcd()
+                && let Some(own) = cluster.servers.get(&self.server.server)
+            {
+                delete_object(
+                    self.connections,
+                    cluster,
+                    &on,
+                    node,
+                    Object::StaleNode(&own.private_address),
+                )
+                .await;
+            }
         }
         Ok(())
+    }
+
+    /// Before a join: k3s' network policy controller exits if the Node has the address of a previous machine.
+    pub(super) async fn delete_stale_node(&self, survey: &Survey) -> Result<(), BringUpError> {
+        let (node, answering) = (self.server.node(), survey.list.answering());
+        let has_member = survey
+            .members
+            .iter()
+            .any(|one| one.name.rsplit_once('-').is_some_and(|(name, _)| name == node));
+        let address = self
+            .translation
+            .and_then(|all| all.members().get(self.topology.find(&self.server.server).ok()?.0));
+        let Some(address) = address
+            .filter(|_| self.server.has_agent() && !has_member)
+            .map(ToString::to_string)
+        else {
+            return Ok(());
+        };
+        // An outbound-only server runs no API server.
+        let has_api = |name: &&String| self.topology.find(name).is_ok_and(|(_, server)| !server.outbound_only);
+        let on: Vec<&String> = answering.iter().filter(has_api).collect();
+        if on.is_empty()
+            || delete_object(
+                self.connections,
+                &self.server.cluster,
+                &on,
+                node,
+                Object::StaleNode(&address),
+            )
+            .await
+        {
+            return Ok(());
+        }
+        Err(self.not_now(format!(
+            "no server could confirm that the Node {node} of a previous machine is gone. Run `k3s kubectl delete node {node} --ignore-not-found` on a \
+             running server, and apply again once that has succeeded"
+        )))
     }
 }

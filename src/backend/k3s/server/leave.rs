@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use super::install::stop_joining;
 use super::model::K3sServerModel;
 use super::thing;
-use crate::backend::k3s::peers::delete_object;
+use crate::backend::k3s::peers::{Object, delete_object};
 use crate::backend::k3s::{REMOVE, etcd_client, observe};
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
@@ -128,13 +128,6 @@ impl Steps for Leave<'_> {
             .keys()
             .filter(|name| **name != self.server.server)
             .collect();
-        delete_object(
-            self.connections,
-            cluster,
-            &others,
-            self.server.node(),
-            &format!("node/{}", self.server.node()),
-        )
-        .await;
+        delete_object(self.connections, cluster, &others, self.server.node(), Object::Node).await;
     }
 }

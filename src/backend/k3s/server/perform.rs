@@ -331,6 +331,7 @@ impl Backend for Reached<'_, '_> {
             (Start::Found, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Found),
             (Start::Found, _) => (self.up.token.cloned(), Permit::None),
             (Start::Join, Some(survey)) => {
+                self.up.delete_stale_node(survey).await?;
                 let (url, token) = self.up.way_in(survey).await?;
                 (Some(token), Permit::Join(url))
             }

@@ -382,7 +382,7 @@ impl Resource for K3sServerResource {
             let of_families = plan::of_families(before.as_ref(), &now);
             diagnostics.extend([of_restart, of_families].into_iter().flatten());
         }
-        diagnostics.append(volumes::of_plan(&self.connections, &request.prior, &planned));
+        diagnostics.append(volumes::of_plan(&request.prior, &planned));
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);
         let private = volumes::noted(&request.prior, &planned, private);
@@ -405,7 +405,6 @@ impl Resource for K3sServerResource {
             self.connections.session(id).plans.note_refresh();
         }
         let (state, diagnostics) = self.refresh(request.state, &request.private).await;
-        volumes::note(&self.connections, &state);
         ReadResponse {
             state,
             private: request.private,

@@ -88,7 +88,8 @@ impl From<Warning<'_>> for Diagnostic {
         match warning {
             Warning::VolumesDeleted { server } => {
                 let detail = format!(
-                    "The k3s on server {server} has `on_destroy = \"delete_data\"`. If this plan destroys or replaces it, the local volumes in \
+                    "The k3s on server {server} has `on_destroy = \"delete_data\"`. Whenever it is destroyed or replaced, also by \
+                     `replace_triggered_by`, the local volumes in \
                      {DATA}/storage are deleted. To keep them in a replacement, set `on_destroy = \"keep_data\"`. Before a destroy or a removal, \
                      apply that change first."
                 );
