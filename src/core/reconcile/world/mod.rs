@@ -116,6 +116,7 @@ const CIRCLES: &[&str] = &[
     "voter without a server",
     "unknown voter without a warning",
     "server of another k3s cluster",
+    "damaged member with an old state",
 ];
 
 /// The sum of the stories so far.

@@ -103,6 +103,17 @@ impl Stage {
         tokens.any(|token| Some(token) != self.state.token())
     }
 
+    fn has_damaged_member_with_old_state(&self) -> bool {
+        let world = self.world();
+        let listed = world.listed();
+        listed.iter().any(|at| {
+            let is_damaged = world.machines[*at].log.is_some() && world.machines[*at].whole_log().is_none();
+            is_damaged
+                && self.state.members().contains(at)
+                && listed.iter().all(|other| other == at || !self.state.knows(*at, *other))
+        })
+    }
+
     /// The name of a known circle, or a description of any other.
     pub(super) fn circle(&self, last: &End) -> Violation {
         let remedy = self.state.way_to_quorum(&self.world());
@@ -117,6 +128,7 @@ impl Stage {
                 "unknown voter without a warning"
             }
             None if self.world().k3s && self.has_server_of_another_cluster() => "server of another k3s cluster",
+            None if self.has_damaged_member_with_old_state() => "damaged member with an old state",
             _ => return format!("the remedies lead in a circle: {remedy:?}, {last:?}"),
         };
         name.to_owned()
