@@ -6,7 +6,7 @@ use crate::harness::page::Section;
 use crate::harness::reinstall::{HostKey, reinstall};
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const PAGE: &str = "docs/guides/k3s-snapshots.md";
+const PAGE: &str = "docs/guides/k3s-operations.md";
 
 fn run(lab: &Lab, hosts: &[&str], block: &str) -> Result<()> {
     let mut hosts = hosts.iter();
