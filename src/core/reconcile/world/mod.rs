@@ -117,6 +117,7 @@ const CIRCLES: &[&str] = &[
     "unknown voter without a warning",
     "server of another k3s cluster",
     "damaged member with an old state",
+    "swap of all running members",
 ];
 
 /// The sum of the stories so far.

@@ -8,7 +8,7 @@ use crate::core::reconcile::world::call::Why;
 use crate::core::reconcile::world::etcd::Violation;
 use crate::core::reconcile::world::history::voters;
 use crate::core::reconcile::world::machine::{Process as Runs, Server, Servers};
-use crate::core::reconcile::world::terraform::Replace;
+use crate::core::reconcile::world::terraform::{PlanRefused, Replace};
 
 impl Stage {
     /// All faults are gone. The user follows the remedies to a healthy cluster, and then asks for the desired one again.
@@ -114,6 +114,12 @@ impl Stage {
         })
     }
 
+    fn swaps_all_running_members(&self, last: &End) -> bool {
+        let world = self.world();
+        matches!(last, End::PlanRefused(PlanRefused::TwoApplies { .. }))
+            && !self.config.servers.iter().any(|at| world.machines[*at].runs())
+    }
+
     /// The name of a known circle, or a description of any other.
     pub(super) fn circle(&self, last: &End) -> Violation {
         let remedy = self.state.way_to_quorum(&self.world());
@@ -129,6 +135,7 @@ impl Stage {
             }
             None if self.world().k3s && self.has_server_of_another_cluster() => "server of another k3s cluster",
             None if self.has_damaged_member_with_old_state() => "damaged member with an old state",
+            None if self.swaps_all_running_members(last) => "swap of all running members",
             _ => return format!("the remedies lead in a circle: {remedy:?}, {last:?}"),
         };
         name.to_owned()
