@@ -142,7 +142,8 @@ impl fmt::Display for LeavingRefusal {
             LeavingRefusal::Awaited { coming } => write!(
                 f,
                 "this is the last member of its cluster, so removing it would destroy the cluster. The members that are to remain ({}) have not joined \
-                 yet. Fix the errors that are reported for those members, and apply again",
+                 yet. Fix the errors that are reported for those members, and apply again. If this member is down, put it back into \
+                 the configuration first: the apply then repairs it, so that the others can join",
                 coming.join(", ")
             ),
         }

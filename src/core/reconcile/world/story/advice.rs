@@ -22,6 +22,7 @@ pub(super) enum Deed {
     RevertSettings,
     /// Puts the servers that the plan removes back, with members.
     KeepServers,
+    KeepIfDown,
     RevertServers,
     /// Removes the servers without a member from `servers`.
     DropEmptyServers,
@@ -124,7 +125,8 @@ fn of_leaving(refusal: &LeavingRefusal) -> Quotes {
             ("terraform state rm", Deed::ForgetDeposed),
             ("remove this member in the next", Deed::KeepServers),
         ],
-        LastServer | Awaited { .. } | Disagree(_) => vec![],
+        Awaited { .. } => vec![("If this member is down, put it back", Deed::KeepIfDown)],
+        LastServer | Disagree(_) => vec![],
     }
 }
 

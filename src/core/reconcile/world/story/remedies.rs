@@ -149,6 +149,12 @@ impl Stage {
                 self.config.servers.extend(&removed);
                 self.config.members.extend(removed);
             }
+            Deed::KeepIfDown => {
+                // The plan warns of a member that is down.
+                let down = Some(server?).filter(|at| !self.world().machines[*at].runs());
+                self.config.servers.extend(down);
+                self.config.members.extend(down);
+            }
             Deed::RevertServers => self.revert_servers(),
             Deed::DropEmptyServers => self.config.servers.clone_from(&self.config.members),
             Deed::PostponeJoins(_) => {
