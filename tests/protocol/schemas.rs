@@ -90,7 +90,13 @@ async fn the_schema_has_all_that_a_release_had() {
     // Terraform lists actions and list resources from 1.14 on.
     let printed = workspace.of_version("1.15", &["providers", "schema", "-json"]).await;
     let now: Json = serde_json::from_slice(&printed.stdout).unwrap_or_else(|_| panic!("{}", text(&printed)));
-    for release in ["schema-0", "schema-1", "machine-identities", "exact-values"] {
+    for release in [
+        "schema-0",
+        "schema-1",
+        "machine-identities",
+        "exact-values",
+        "advertised-addresses",
+    ] {
         let file = format!(
             "{}/tests/protocol/states/{release}/schema.json",
             env!("CARGO_MANIFEST_DIR")

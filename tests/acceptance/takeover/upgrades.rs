@@ -154,6 +154,12 @@ fn a_kept_cluster_with_a_key_a_user_and_a_role_is_followed() -> Result<()> {
     is_followed("exact-values")
 }
 
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kept_cluster_with_advertised_addresses_is_followed() -> Result<()> {
+    is_followed("advertised-addresses")
+}
+
 pub(super) fn kept_folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/protocol/states")
