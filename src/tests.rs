@@ -76,8 +76,8 @@ fn the_page_lists_exactly_the_codes() {
     let page = include_str!("../docs/guides/codes.md");
     let cells = page
         .lines()
-        .filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
-    let listed = cells.map(|(code, _)| code);
+        .filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
+    let listed = cells.flat_map(|(codes, _)| codes.split("`, `"));
     let listed: BTreeSet<&str> = listed.chain(NEVER_SHOWN.iter().copied()).collect();
     let codes: BTreeSet<&str> = CODES.concat().into_iter().collect();
     let (new, gone) = (&codes - &listed, &listed - &codes);

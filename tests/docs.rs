@@ -1,5 +1,7 @@
 //! Compares the pages in `docs/` with the schemas, and the examples with the pages.
 
+#[path = "docs/citations.rs"]
+mod citations;
 #[path = "docs/schema.rs"]
 mod schema;
 

@@ -57,7 +57,7 @@ impl Kind {
     pub fn recovery_guide(self) -> &'static str {
         match self {
             Self::Etcd => "the guide \"Disaster recovery\"",
-            Self::K3s => "the guide \"k3s across networks\"",
+            Self::K3s => "the guide \"k3s operations\"",
         }
     }
 
@@ -86,7 +86,7 @@ impl Kind {
                 "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"."
             }
             Self::K3s => {
-                "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"k3s across networks\"."
+                "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"k3s operations\"."
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The refusals that several blocks make. `docs/guides/codes.md` says what each means.
+//! The refusals that several blocks make. `docs/guides/codes.md` lists their codes.
 
 use std::collections::BTreeMap;
 
@@ -207,7 +207,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             }
             SharedRefusal::QuorumUnreached { cluster, servers } => {
                 let detail = format!(
-                    "The cluster has a quorum, and these servers were not reached: {}. Their members would go on accepting writes after the destroy. \
+                    "The cluster has a quorum, and these servers were not reached: {}. Their members would keep accepting writes after the destroy. \
                      This member was not changed. Restore SSH access to those servers, and run the command again. To leave them running instead, set \
                      ETCD_ALLOW_UNREACHABLE=true.",
                     servers.join(", ")

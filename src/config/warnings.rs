@@ -1,4 +1,4 @@
-//! The warnings that several blocks give. `docs/guides/codes.md` says what each means.
+//! The warnings that several blocks give. `docs/guides/codes.md` lists their codes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -246,7 +246,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::MemberCutOff { server } => {
                 let summary = format!("The member on server {server} has no leader");
-                let detail = "The member runs but serves no clients, so the cluster tolerates one failure less. The member may be cut off from the \
+                let detail = "The member runs but serves no clients, so the cluster tolerates one fewer failure. The member may be cut off from the \
                     other members. If a NAT has dropped its connections, the member reconnects by itself within about 90 s. Otherwise check the \
                     network and the firewalls. The data source `etcd_cluster_status` shows which members reach each other.";
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
@@ -255,7 +255,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("The last members of cluster {cluster} still run");
                 let detail = format!(
                     "The plan deletes all members of the cluster, and the provider could not tell whether the cluster itself is destroyed too. So \
-                     this delete left {what} on server {server} running, with its data. You need to do nothing if this run also destroys the \
+                     this delete left {what} on server {server} running, with its data. No action is needed if this run also destroys the \
                      cluster, which stops the member, or if a different block of your configuration manages the member and takes it over. Otherwise, \
                      destroy the cluster to stop the member."
                 );
@@ -265,7 +265,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("The {what} on server {server} was not removed");
                 let detail = format!(
                     "A Terraform resource that was created later now owns the {what} on server {server}, so this delete changed nothing on the \
-                     server. If your configuration still has that resource, you need to do nothing. Otherwise, add the resource again and apply: it \
+                     server. If your configuration still has that resource, no action is needed. Otherwise, add the resource again and apply: it \
                      takes over the running {what}. Then remove the resource."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())

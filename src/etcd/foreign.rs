@@ -99,7 +99,7 @@ pub enum Obstacle {
     Urls { option: &'static str, value: String },
     #[error(
         "the member also serves clients without TLS, at {plain}. This provider uses TLS at every address, so a client there would be locked out. Give \
-         such clients a certificate and an https URL. Then replace http by https in listen-client-urls, and restart the members one after the other"
+         such clients a certificate and an https URL. Then replace http with https in listen-client-urls, and restart the members one at a time"
     )]
     #[strum(serialize = "plain-client-url")]
     PlainClientUrl { plain: String },
@@ -308,12 +308,11 @@ fn first(option: &str, value: &str) -> String {
     match option {
         // Without its log it would not start.
         "wal-dir" => format!(
-            ". Stop the member, move {value} to `member/wal` in its data directory, and start the member without this option. Do that one member after \
-             the other"
+            ". Stop the member, move {value} to `member/wal` in its data directory, and start the member without this option. Do that one member at a time"
         ),
         // The error about its certificates names the step.
         "auto-tls" | "peer-auto-tls" => String::new(),
-        _ => ". Restart the members without this option first, one after the other".to_owned(),
+        _ => ". Restart the members without this option first, one at a time".to_owned(),
     }
 }
 

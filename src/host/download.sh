@@ -36,7 +36,7 @@ download() (
     fail 72 "there is neither curl nor wget on this server; install one, or use \`upload\` or \`host_path\`"
   fi
   if [ -z "$failed" ]; then exit 0; fi
-  if [ -f "$2" ] && [ "$(wc -c <"$2")" -ge $(($3 * 1048576)) ]; then fail 69 "$shown is longer than $3 MiB, which is more than any release has"; fi
+  if [ -f "$2" ] && [ "$(wc -c <"$2")" -ge $(($3 * 1048576)) ]; then fail 69 "$shown is larger than $3 MiB, which is more than any release"; fi
   fail 69 "$shown can't be fetched from this server: $(grep -v '^  [A-Za-z-]*: ' "$said" | tail -n 1)
 If the server has no way there (github.com has no IPv6), set \`upload\` to send the program from the machine that runs Terraform"
 )

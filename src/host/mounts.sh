@@ -5,7 +5,7 @@ mounts() (
   LC_ALL=C; export LC_ALL
   which=$1
   shift
-  [ -r /proc/self/mountinfo ] || { echo "/proc/self/mountinfo can't be read, so what is mounted here is not known" >&2; exit 4; }
+  [ -r /proc/self/mountinfo ] || { echo "/proc/self/mountinfo can't be read, so the mounts on this server are unknown" >&2; exit 4; }
   for folder in "$@"; do
     folder=$(readlink -f -- "$folder" 2>/dev/null || :; echo .)
     case $folder in /*) ;; *) continue ;; esac

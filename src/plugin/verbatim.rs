@@ -153,10 +153,10 @@ impl Withholding<'_> {
             return true;
         };
         let detail = format!(
-            "The text that was read for {path} {flaw}. The provider never alters such a text, so the state does not have it. If the configuration does \
-             not have the text either, the next apply removes it."
+            "The string that was read for {path} {flaw}. The provider never alters such a string, so the state does not have it. If the configuration does \
+             not have the string either, the next apply removes it."
         );
-        let summary = format!("A text in {path} can't be stored in the Terraform state");
+        let summary = format!("A string in {path} can't be stored in the Terraform state");
         self.warnings
             .push(Diagnostic::warning(ProtocolCode::TextWithheld.into(), summary, detail));
         false

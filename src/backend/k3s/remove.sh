@@ -19,7 +19,7 @@ stop_pods() {
     while grep -qs '^State:[[:space:]]*[^ZX[:space:]]' "/proc/$pod/status"; do
       pod_waits=$((pod_waits + 1))
       if [ $pod_waits -gt 300 ]; then
-        echo "k3s is stopped, and process $pod of a pod does not end. It may wait for a volume. No file was removed: reboot the server, and apply again" >&2
+        echo "k3s is stopped, and process $pod of a pod can't be killed. It may be waiting for a volume. No file was removed: reboot the server, and apply again" >&2
         exit 1
       fi
       sleep 0.1

@@ -184,7 +184,7 @@ pub async fn belongs_to_another(
         !PrivateState::read(private).has(Note::Created) && thing.is_superseded(connections, api, private).await?;
     if other {
         tracing::info!(
-            "{} belongs to a newer object of Terraform's: it stays as it is",
+            "{} belongs to a newer Terraform resource: it stays as it is",
             thing.key()
         );
     }

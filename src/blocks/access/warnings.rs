@@ -1,4 +1,4 @@
-//! The warnings of keys, users, roles and access control. `docs/guides/codes.md` says what each means.
+//! The warnings of keys, users, roles and access control. `docs/guides/codes.md` lists their codes.
 
 use crate::plugin::diagnostics::Diagnostic;
 

@@ -171,7 +171,7 @@ impl<'a> Invocation<'a> {
     /// `seen` says how far the action had come.
     pub(super) fn timed_out(&self, seen: &str) -> Diagnostic {
         let detail = format!(
-            "The action's `timeout` ended. {seen}. Completed steps are not undone. If `terraform plan` reports a member that is down, repair that \
+            "The action's `timeout` expired. {seen}. Completed steps are not undone. If `terraform plan` reports a member that is down, repair that \
              member. Otherwise raise `timeout`. Then invoke the action again."
         );
         self.trouble("has an unfinished action", detail)

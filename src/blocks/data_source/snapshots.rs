@@ -25,7 +25,7 @@ const AT_ONCE: time::Duration = time::Duration::minutes(15);
 attributes! {
     /// The data source.
     struct Listing as SNAPSHOTS {
-        /// Where to look for snapshots: `s3://bucket/folder` with everything below it, or one directory on the machine that runs Terraform.
+        /// Where to look for snapshots: `s3://bucket/prefix` with everything below it, or one directory on the machine that runs Terraform.
         directory: String [required, check(check_directory)],
         /// The name of the cluster that the snapshots were taken from.
         cluster_name: String [required],

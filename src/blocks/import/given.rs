@@ -156,7 +156,7 @@ fn id_or_identity(
 
 fn decode(json: &str, of: &Type, what: &str, example: &str) -> Result<Value, Diagnostics> {
     let parsed = serde_json::from_str(json).map_err(|error| {
-        let problem = format!("{json:?} is not valid JSON ({error}). The import ID has the form {example}. See the guide \"Adopt an existing cluster\".");
+        let problem = format!("{json:?} is not valid JSON ({error}). The import ID has the form {example}. See the guide \"Import and adoption\".");
         refused(what, &problem)
     })?;
     decode_given(&parsed, of).map_err(|error| {

@@ -83,7 +83,7 @@ pub(crate) fn refuse_replacement(planned: &Value, others: &[u64]) -> Option<Diag
     }
     let (server, other) = (planned.known(MEMBER.server())?, others.first()?);
     Some(two_applies(format!(
-        "This plan replaces the member on {server} by one of etcd 3.{minor}, and the others run 3.{other}. It can't join until they have restarted, and \
+        "This plan replaces the member on {server} with one that runs etcd 3.{minor}, and the others run 3.{other}. It can't join until they have restarted, and \
          without it they are too few for a rolling restart. Nothing was changed. Replace the member with `version` set to a release of 3.{other}, and \
          change `version` in the next apply."
     )))

@@ -19,7 +19,7 @@ attributes! {
     /// `etcd_cluster`, or the `cluster` of another block.
     #[derive(Clone, Debug, Deserialize)]
     pub struct ClusterModel as CLUSTER {
-        /// The name of the cluster: lower case letters, digits and hyphens. It is part of the names of files, of the service and of the members.
+        /// The name of the cluster: lowercase letters, digits and hyphens. It is part of the names of files, of the service and of the members.
         pub name: String [required, requires_replace],
         /// The servers of the cluster, by name: a map of `etcd_server` objects (or of objects with the same attributes). Maps of several modules can be
         /// merged.
@@ -34,9 +34,9 @@ attributes! {
         /// `public_addresses`. Public addresses need TLS, and a server without one advertises its private address. A change causes a rolling restart.
         /// Default: `names`, which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
         pub advertise_to_clients: Option<Advertised> [or_computed, check(advertise_to_clients)],
-        /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight measured, 100 at least.
+        /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight measured, but at least 100.
         pub heartbeat_interval: Option<u32> [or_computed, use_state],
-        /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight measured, 1000 at least.
+        /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight measured, but at least 1000.
         pub election_timeout: Option<u32> [or_computed, use_state],
         /// The networks in which the leader should be. A timer on each member moves the leadership back there while all members are healthy. The servers
         /// need `ss`, and `etcdctl` next to etcd. A change restarts no member. Default: no timer, and any member may lead.
@@ -104,7 +104,7 @@ attributes! {
         /// The certificate of your own client CA, in PEM. Set its private key in the provider (`certificate_authorities`) or in the members
         /// (`client_ca_private_key_wo`).
         pub client_ca_certificate: Option<String>,
-        /// Any text, such as a date. Changing it rotates the CAs that the cluster created, in three applies: see the guide "TLS".
+        /// Any string, such as a date. Changing it rotates the CAs that the cluster created, in three applies: see the guide "TLS".
         pub ca_rotation: Option<String>,
         /// Revoked certificates, which no member accepts: each in PEM, or as its serial number in hexadecimal. A change causes a rolling restart.
         pub revoked: Option<Vec<Option<String>>>,

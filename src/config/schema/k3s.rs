@@ -22,7 +22,7 @@ attributes! {
     /// `etcd_k3s_cluster`, or the `cluster` of another block.
     #[derive(Clone, Debug, Deserialize)]
     pub struct K3sClusterModel as K3S_CLUSTER {
-        /// The name of the cluster: lower case letters, digits and hyphens. It is part of the names of files and services on the servers.
+        /// The name of the cluster: lowercase letters, digits and hyphens. It is part of the names of files and services on the servers.
         pub name: String [required, requires_replace],
         /// The servers of the cluster, by name: a map of `etcd_server` objects. Only IPv4 addresses are translated, and the ports are etcd's defaults.
         pub servers: BTreeMap<String, ServerModel> [required],
@@ -52,7 +52,7 @@ attributes! {
         join_ports: Vec<u16>,
         /// The service that starts after the addresses are set at boot. Default: `k3s.service`.
         pub service: Option<String> [default("k3s.service")],
-        /// Any text, such as a date. Changing it rotates the keys of the SSH links of `outbound_only` servers.
+        /// Any string, such as a date. Changing it rotates the keys of the SSH links of `outbound_only` servers.
         pub link_key_rotation: Option<String>,
         /// The cluster's random ID.
         pub id: Option<String> [computed, use_state],
@@ -93,7 +93,7 @@ attributes! {
         pub cluster: K3sClusterModel [required, nested(cluster_inputs())],
         /// The server that k3s runs on: a key of the cluster's `servers`.
         pub server: String [required, requires_replace],
-        /// Another source of the k3s binary than k3s' release on GitHub: one of `host_path`, `upload`, or `url` with `sha256`. A different binary causes a
+        /// A source of the k3s binary other than the k3s release on GitHub: one of `host_path`, `upload`, or `url` with `sha256`. A different binary causes a
         /// rolling restart, with the leader last.
         pub install: Option<Install>,
         /// The version of k3s, such as `v1.36.3+k3s1`. Without `install` it is required, and the server downloads that release. With `install`, a binary
@@ -199,7 +199,7 @@ fn agent_token(value: &Value) -> Option<Diagnostic> {
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let detail = "An agent token has at least 16 characters, all of them letters, digits, `-` or `_`, and does not begin with `K10`. \
-                  `openssl rand -hex 32` prints such a token. If the token comes from a file, remove the line end with `trimspace`.";
+                  `openssl rand -hex 32` prints such a token. If the token comes from a file, remove the trailing newline with `trimspace`.";
     (!is_plain || token.len() < 16 || token.starts_with("K10"))
         .then(|| Diagnostic::error("Invalid agent_token", detail))
 }

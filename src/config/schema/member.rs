@@ -60,7 +60,7 @@ attributes! {
         /// none.
         pub snapshots: Option<ScheduledModel>,
         /// A separate listener that serves `/metrics` and `/health` without TLS and without a login. A change restarts the member. Default: they are served
-        /// only at the client port.
+        /// only on the client port.
         pub metrics: Option<MetricsModel>,
         /// The member as an entry of Prometheus' `static_configs` or `file_sd_configs`. Null without `metrics`.
         scrape_target: ScrapeTarget [computed],
@@ -280,7 +280,7 @@ fn schedule(value: &Value) -> Option<Diagnostic> {
 }
 
 fn keep_on_server(value: &Value) -> Option<Diagnostic> {
-    let text = "`keep` has to be a whole number, 1 at least.";
+    let text = "`keep` has to be a whole number, at least 1.";
     checks::whole_number(value, 1..=i64::from(u32::MAX), "Invalid keep", text)
 }
 

@@ -15,7 +15,7 @@ attributes! {
     /// A server in the `servers` of a cluster.
     #[derive(Clone, Debug, Deserialize)]
     pub struct ServerModel as SERVER {
-        /// The name of the server: lower case letters, digits and hyphens. The member that runs on the server has this name too.
+        /// The name of the server: lowercase letters, digits and hyphens. The member that runs on the server has this name too.
         pub name: String [required],
         /// The name of the server's network, which you choose freely. Servers of one network reach each other by private address, and all other servers by
         /// public address.
@@ -25,7 +25,7 @@ attributes! {
         /// The address at which servers of other networks reach this server: its own IPv4 or IPv6 address, or that of a NAT in front of it. Use a DNS name
         /// if the IPv4 address changes. May be left out if no server of a different network connects to this server.
         pub public_address: Option<String>,
-        /// The source addresses of the server's outgoing connections, if a NAT makes them differ from `public_address`. Needed for etcd 3.4 only.
+        /// The source addresses of the server's outgoing connections, if a NAT makes them differ from `public_address`. Needed only for etcd 3.4 and k3s.
         pub egress_addresses: Option<Vec<String>>,
         /// Whether the server accepts no connections from other networks, as behind carrier-grade NAT. The server then keeps SSH connections (links) to the
         /// servers of other networks, and they reach its member through these links. Needs a unique `peer_port`, and etcd 3.5 or later. Default: false.

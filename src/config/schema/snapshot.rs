@@ -20,11 +20,11 @@ attributes! {
         pub cluster: ClusterModel [required, nested(inputs_without_keys())],
         /// The file for the snapshot: a path on the machine that runs Terraform, or `s3://bucket/key`. Each new snapshot replaces the whole file.
         pub path: Option<String> [check(|value| check_place(value, "Invalid path"))],
-        /// The directory for snapshots, in place of `path`: a directory on the machine that runs Terraform, or `s3://bucket/folder`. Each file is named
+        /// The directory for snapshots, in place of `path`: a directory on the machine that runs Terraform, or `s3://bucket/prefix`. Each file is named
         /// after cluster, time and revision, such as `main-20260131T235959Z-r4711.db`.
         pub directory: Option<String> [check(check_directory)],
         /// How many snapshots of this cluster are kept in `directory`. When there are more, the oldest are deleted. Default: all.
-        pub keep: Option<usize> [check(|value| checks::whole_number(value, 1.., "Invalid keep", "`keep` has to be a whole number, 1 at least."))],
+        pub keep: Option<usize> [check(|value| checks::whole_number(value, 1.., "Invalid keep", "`keep` has to be a whole number, at least 1."))],
         /// The age beyond which this cluster's snapshots are deleted from `directory`, after a new snapshot is stored. A duration such as `30d`. Default:
         /// no limit.
         pub max_age: Option<String> [check(checks::max_age)],

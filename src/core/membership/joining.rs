@@ -36,7 +36,7 @@ impl JoinRefusal {
 
 /// What comes before [`Remedy::RotateCas`]. Its first step restarts every member, and has no key yet to issue certificates with.
 pub const BEFORE_ROTATION: &str = "If a server has no member or has lost its certificates, remove that server from the configuration and apply \
-    before you go on with the rotation. If that apply says that the cluster still lists the member, remove the member by hand, with the command that \
+    before you continue the rotation. If that apply says that the cluster still lists the member, remove the member by hand, with the command that \
     it shows. Add the server again after the rotation.";
 
 impl fmt::Display for JoinRefusal {

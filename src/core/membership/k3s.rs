@@ -108,7 +108,7 @@ impl fmt::Display for K3sRefusal {
                  this server's own volume, shut down the machine that had the volume before, bring the other servers back, and apply again. Otherwise \
                  move the data aside. Run on the server as root:\n  aside=/var/lib/rancher/k3s.removed-$(date -u +%Y%m%dT%H%M%SZ)/server; \
                  mkdir -p $aside; cd /var/lib/rancher/k3s/server && for own in tls cred token db; do [ ! -e $own ] || mv $own $aside; done\nIf \
-                 you need the data, see \"Recover data that was moved aside\" in the guide \"k3s across networks\". If you don't need it, apply again",
+                 you need the data, see \"Recover data that was moved aside\" in the guide \"k3s operations\". If you don't need it, apply again",
             ),
             Self::Unmounted(point) => write!(f, "can't run k3s: {}", unmounted::advice(point)),
             Self::OtherData(path) => write!(
@@ -119,13 +119,13 @@ impl fmt::Display for K3sRefusal {
             Self::Foreign(what) => write!(
                 f,
                 "has a k3s that was installed by other means ({what}), and the provider does not adopt such an installation. Use a different server. If \
-                 that k3s and its data are not needed any more, delete both on the server with k3s-uninstall.sh, and apply again"
+                 that k3s and its data are not needed anymore, delete both on the server with k3s-uninstall.sh, and apply again"
             ),
             Self::Lacks(what) => f.write_str(what),
             Self::Removed => f.write_str(
                 "holds the data of a member that was removed from its cluster (/var/lib/rancher/k3s/server/db/etcd/tombstone). No other server holds data, \
                  so there is no cluster to join. This server's data may be the last copy, and was not changed. Bring the other servers back. If they are \
-                 gone, restore a snapshot with k3s: see \"Recover from quorum loss\" in the guide \"k3s across networks\"",
+                 gone, restore a snapshot with k3s: see \"Recover from quorum loss\" in the guide \"k3s operations\"",
             ),
             Self::Unprepared => f.write_str(
                 "does not have the addresses of its cluster yet, so k3s was not started. Apply again, without `-target`: etcd_k3s_cluster \

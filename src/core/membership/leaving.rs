@@ -123,20 +123,20 @@ impl fmt::Display for LeavingRefusal {
             LeavingRefusal::Quorum { voters, healthy } => write!(
                 f,
                 "without this member, {healthy} of {voters} voting members would be healthy, and {} are needed for a quorum. Bring the other members \
-                 back. If their servers are gone for good, remove those servers from the configuration. {} Then apply again",
+                 back. If their servers are permanently lost, remove those servers from the configuration. {} Then apply again",
                 quorum(*voters), Remedy::PostponeRemoval
             ),
             LeavingRefusal::NoQuorum => write!(f,
                 "no member that responds has a leader, and a member can only be removed while the cluster has a quorum. Bring a quorum back, and apply \
-                 again. {} If most members are gone for good, see \"Recover from quorum loss\" in the guide \"Disaster recovery\", or for k3s in \
-                 \"k3s across networks\". To destroy the whole cluster, destroy the cluster's resource in the same run. If the cluster's bootstrap was interrupted, run `terraform apply` with all members \
-                 first", Remedy::PostponeRemoval
+                 again. {} If most members are permanently lost, see \"Recover from quorum loss\" in the guide \"Disaster recovery\", or for k3s in the \
+                 guide \"k3s operations\".\n\nTo destroy the whole cluster, destroy the cluster's resource in the same run. If the cluster's bootstrap was \
+                 interrupted, run `terraform apply` with all members first", Remedy::PostponeRemoval
             ),
             LeavingRefusal::LastOne => f.write_str(
                 "this is the last member of its cluster, and the cluster is not being destroyed. Without this member, new members would have nothing to \
                  join. To move the cluster, add the new members in one apply, and remove this member in the next. To destroy the cluster, remove its \
-                 resource in the same run. If the plan deletes a deposed object, run `terraform state rm` for this member, and apply: the new \
-                 object takes over the running member",
+                 resource in the same run.\n\nIf the plan deletes a deposed object, run `terraform state rm` for this member, and apply: the new object \
+                 takes over the running member",
             ),
             LeavingRefusal::LastServer => f.write_str("this server is to be replaced, but no other server of its cluster is running"),
             LeavingRefusal::Awaited { coming } => write!(

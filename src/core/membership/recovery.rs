@@ -94,16 +94,16 @@ impl fmt::Display for RecoveryRefusal {
             RecoveryRefusal::Unreached(why) => write!(
                 f,
                 "could not be inspected, and is not named in `lost`. Its member may still be running and form a quorum with other members. Bring the \
-                 server back, or name it in `lost` if it is gone for good. Then apply again. The error was: {why}"
+                 server back, or name it in `lost` if it is permanently lost. Then apply again. The error was: {why}"
             ),
             RecoveryRefusal::UnknownServer => f.write_str("was not a server of the cluster. Correct the name in `lost`"),
             RecoveryRefusal::UnknownVoterAnswers => f.write_str(
-                "is not in the state, but its member votes and accepts connections at its peer port. Remove `recovery`, and import the cluster into an \
+                "is not in the state, but its member votes and accepts connections on its peer port. Remove `recovery`, and import the cluster into an \
                  empty state together with this server. To give the server up instead, shut it down and name it in `lost`",
             ),
             RecoveryRefusal::AdoptionUnfinished => f.write_str(
                 "has not finished its adoption, so its old service may still have the member. Remove `recovery`, bring back a quorum, and apply. If that \
-                 is not possible, see \"Recover or restore an adopted cluster\" in the guide \"Adopt an existing cluster\"",
+                 is not possible, see \"Recover or restore an adopted cluster\" in the guide \"Import and adoption\"",
             ),
             RecoveryRefusal::Leader => f.write_str(
                 "has a member that has a leader, so the cluster has a quorum, and there is nothing to recover. Remove `recovery` from the configuration, \

@@ -158,7 +158,7 @@ fn repair(server: &str, cause: &Cause) -> String {
     match cause {
         Cause::DiskFull => format!("Free space on the disk of {server}"),
         Cause::Unmounted(point) => format!("Mount {point} on {server}"),
-        Cause::Killed(_) => format!("Give {server} more memory, or end what kills its member"),
+        Cause::Killed(_) => format!("Give {server} more memory, or stop whatever kills its member"),
         Cause::Clock => format!("Correct the clock of {server}"),
         Cause::Damaged(Damage::Inconsistent) => {
             format!("Stop the running members whose data differs from that of {server}")
@@ -214,14 +214,14 @@ impl fmt::Display for Remedy {
                 let survivor = if let [only] = survivors.as_slice() { only } else { "<survivor>" };
                 write!(
                     f,
-                    "Too few members have whole data for a quorum. Recover the cluster from one that has: add this to the etcd_cluster, and apply. \
+                    "Too few members have intact data for a quorum. Recover the cluster from one that does: add this to the etcd_cluster, and apply. \
                      Writes that only the other members had are lost, and their data is moved aside.\n\n  recovery = {{\n    survivor         = \
                      {survivor:?}\n    lost             = {:?}\n    accept_data_loss = {:?}\n  }}\n\n",
                     Vec::from_iter(lost),
                     acknowledgement(cluster, survivor, lost)
                 )?;
                 if survivors.len() > 1 {
-                    write!(f, "For both <survivor>, write the one with the newest data among {}. ", survivors.join(", "))?;
+                    write!(f, "Replace both <survivor> placeholders with the server that has the newest data among {}. ", survivors.join(", "))?;
                 }
                 if !lost.is_empty() {
                     f.write_str("Remove the lost servers from `servers`. ")?;
@@ -233,15 +233,14 @@ impl fmt::Display for Remedy {
             }
             Self::RestoreDatabase { cluster, server, folder } => write!(
                 f,
-                "No member has whole data, so the cluster has to be restored. If you have no recent snapshot, make one of this member's database, \
-                 which may be whole. It lacks the writes that were only in the write-ahead log, usually those of the last moments. Run on the \
-                 machine that runs Terraform:\n\n  umask 077; ssh {server} sudo cat {folder}/member/snap/db >{cluster}.raw\n  openssl dgst -sha256 \
-                 -binary {cluster}.raw | cat {cluster}.raw - >{cluster}.db\n\nThen follow \"Restore the database of a damaged member\" in the guide \
-                 \"Disaster recovery\"."
+                "No member has intact data, so the cluster has to be restored. If you have no recent snapshot, create one from this member's database, \
+                 which may be intact. It lacks the writes that were only in the write-ahead log, usually those of the last moments. Run on the machine that \
+                 runs Terraform:\n\n  umask 077; ssh {server} sudo cat {folder}/member/snap/db >{cluster}.raw\n  openssl dgst -sha256 -binary {cluster}.raw \
+                 | cat {cluster}.raw - >{cluster}.db\n\nThen follow \"Restore the database of a damaged member\" in the guide \"Disaster recovery\"."
             ),
             Self::Restore => write!(f, "No server has member data. {ETCD_IS_LOST}."),
             Self::RotateCas => f.write_str(
-                "If the keys are lost, have the cluster make new CAs: set `tls.ca_rotation` of the etcd_cluster to a new value, and \
+                "If the keys are lost, have the cluster create new CAs: set `tls.ca_rotation` of the etcd_cluster to a new value, and \
                  apply three times. If the CAs were your own, also remove their certificates from `tls`. See \"Rotate the CAs\" in the guide \"TLS\".",
             ),
             Self::RaiseQuota { bytes } => write!(f, "Set `quota-backend-bytes` in the `config` of all members to at least {bytes}, and apply."),

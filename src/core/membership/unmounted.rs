@@ -4,7 +4,7 @@
 pub fn advice(point: &str) -> String {
     format!(
         "nothing is mounted at {point}, but /etc/fstab or a mount unit expects a disk there, which may hold the member's data. Attach the disk, run \
-         `mount {point}` on the server as root (or start the mount unit), and run the same Terraform command again. If the disk is lost for good, mount \
+         `mount {point}` on the server as root (or start the mount unit), and run the same Terraform command again. If the disk is permanently lost, mount \
          a new disk, or remove its line from /etc/fstab or its mount unit"
     )
 }

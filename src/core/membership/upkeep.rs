@@ -87,8 +87,8 @@ impl fmt::Display for Unsafe {
                 version: (major, minor, patch),
             } => write!(
                 f,
-                "the member on {name} is {by} entries behind, so it may be receiving a snapshot. If etcd {major}.{minor}.{patch} is defragmented \
-                 meanwhile, it may damage its data (fixed in 3.5.23 and 3.6.5). Wait until the member has caught up, and run this action again"
+                "the member on {name} is {by} entries behind, so it may be receiving a snapshot. If etcd {major}.{minor}.{patch} is defragmented during the \
+                 transfer, it may damage its data (fixed in 3.5.23 and 3.6.5). Wait until the member has caught up, and run this action again"
             ),
         }
     }

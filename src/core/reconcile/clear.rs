@@ -115,7 +115,7 @@ pub fn remaining(left: &[(String, Left)]) -> BTreeSet<String> {
 #[derive(Clone, Debug, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "server-removal-")]
 pub enum Untouched {
-    #[error("no quorum of the cluster answers any more")]
+    #[error("no quorum of the cluster answers anymore")]
     NoQuorum,
     /// The turn did not come.
     #[error(transparent)]

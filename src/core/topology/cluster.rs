@@ -294,7 +294,7 @@ fn check_name(server: &Server, domain: &Domain, errors: &mut Vec<TopologyError>)
 
 fn unusable(address: IpAddr) -> Option<&'static str> {
     if address.is_unspecified() {
-        return Some("the unspecified address can't be dialled");
+        return Some("the unspecified address can't be dialed");
     }
     if address.is_loopback() {
         return Some("a loopback address leads each server to itself");

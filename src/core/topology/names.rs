@@ -134,7 +134,7 @@ fn dns_label(text: &str) -> Result<(), &'static str> {
         .bytes()
         .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
     {
-        return Err("only lower-case letters, digits and hyphens are allowed");
+        return Err("only lowercase letters, digits and hyphens are allowed");
     }
     if text.starts_with('-') || text.ends_with('-') {
         return Err("it starts or ends with a hyphen");
@@ -148,7 +148,7 @@ fn domain(text: &str) -> Result<(), &'static str> {
     }
     for label in text.split('.') {
         dns_label(label)
-            .map_err(|_| "every part between the dots must have 1 to 63 lower-case letters, digits or inner hyphens")?;
+            .map_err(|_| "every part between the dots must have 1 to 63 lowercase letters, digits or inner hyphens")?;
     }
     if text
         .rsplit('.')
@@ -197,7 +197,7 @@ mod tests {
         }
         assert_eq!(
             ServerName::parse("A1").unwrap_err().to_string(),
-            "\"A1\" is not a server name: only lower-case letters, digits and hyphens are allowed"
+            "\"A1\" is not a server name: only lowercase letters, digits and hyphens are allowed"
         );
     }
 

@@ -52,7 +52,7 @@ impl Elsewhere {
         {
             return port;
         }
-        let script = Script::new("looking at which port the member listens")
+        let script = Script::new("checking which port the member listens on")
             .timeout(QUESTION)
             .set("cluster", &self.0.cluster)
             .include(ELSEWHERE);

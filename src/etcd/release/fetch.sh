@@ -18,7 +18,7 @@ fetch_etcd() (
   # Without TLS only the sum says what it is.
   case $url in
     https://*) ;;
-    *) [ -n "$sum" ] || fail 65 "$shown is without TLS, and nothing says what its SHA-256 sum is: set binary.sha256" ;;
+    *) [ -n "$sum" ] || fail 65 "$shown does not use TLS, and its SHA-256 sum is unknown: set binary.sha256" ;;
   esac
   for tool in tar gzip sha256sum; do
     command -v $tool >/dev/null 2>&1 || fail 72 "there is no $tool on this server; install it, or use binary.upload or binary.host_path"
@@ -30,7 +30,7 @@ fetch_etcd() (
     process=${left%.*}
     if [ ! -d "/proc/${process##*.}" ]; then rm -rf "$left"; fi
   done
-  mkdir -p "$parent" && work=$(mktemp -d "$parent/.fetch.$$.XXXXXX") || fail 73 "no folder can be made in $parent"
+  mkdir -p "$parent" && work=$(mktemp -d "$parent/.fetch.$$.XXXXXX") || fail 73 "no directory can be created in $parent"
   # A fetch that fails leaves nothing, not even the empty folder of all versions.
   trap 'rm -rf "$work"; rmdir "$parent" 2>/dev/null || :' EXIT
   trap 'exit 73' HUP INT TERM
@@ -44,7 +44,7 @@ fetch_etcd() (
   got=$(sha256sum <"$work/archive")
   got=${got%% *}
   [ "$got" = "$sum" ] || fail 65 "$shown has the SHA-256 sum $got, but $sum was expected; nothing was unpacked"
-  mkdir "$work/unpacked" "$work/new" || fail 73 "no folder can be made in $parent"
+  mkdir "$work/unpacked" "$work/new" || fail 73 "no directory can be created in $parent"
   (trap '' XFSZ; ulimit -f 2097152; gzip -dc "$work/archive" >"$work/tar" 2>"$work/said") || fail 66 "$shown can't be unpacked: $(tail -n 1 "$work/said")"
   # An unprivileged container lacks the archive's owners, which -o ignores. The last line of tar only says that there were errors.
   tar -C "$work/unpacked" -xof "$work/tar" 2>"$work/said" || fail 66 "$shown can't be unpacked: $(sed -n 1p "$work/said")"
@@ -52,7 +52,7 @@ fetch_etcd() (
     for place in "$work/unpacked/$program" "$work/unpacked"/*/"$program"; do
       [ -f "$place" ] && [ ! -L "$place" ] && break
     done
-    [ -f "$place" ] && [ ! -L "$place" ] || fail 66 "$shown holds no $program"
+    [ -f "$place" ] && [ ! -L "$place" ] || fail 66 "$shown does not contain $program"
     mv -T "$place" "$work/new/$program" && chmod 0755 "$work/new/$program" || fail 73 "$work/new can't be written"
     if [ "$(id -u)" = 0 ]; then chown 0:0 "$work/new/$program" || fail 73 "$work/new can't be written"; fi
   done

@@ -317,7 +317,9 @@ fn a_server_fetches_checks_and_unpacks() {
     );
     let two = archive(&["etcd", "etcdctl"]);
     files.put("/two", &two);
-    assert!(refusal(&fetch(None, &folder, &files.url("/two"), &sum(&two), THREE), 66).contains("holds no etcdutl"));
+    assert!(
+        refusal(&fetch(None, &folder, &files.url("/two"), &sum(&two), THREE), 66).contains("does not contain etcdutl")
+    );
     files.put("/junk", b"junk");
     assert!(
         refusal(&fetch(None, &folder, &files.url("/junk"), &sum(b"junk"), THREE), 66).contains("can't be unpacked")
@@ -419,9 +421,9 @@ fn no_more_is_read_than_a_release_has() {
         let folder = bin.join("3.6.14");
         let fetch = |url: &str, sum: &str| fetch_trusting(Some(trust.path()), Some(&bin), &folder, url, sum, THREE);
         let said = refusal(&fetch(&files.url("/long/etcd.tar.gz"), &"0".repeat(64)), 69);
-        assert!(said.contains("is longer than 256 MiB"), "{said}");
+        assert!(said.contains("is larger than 256 MiB"), "{said}");
         let said = refusal(&fetch(&files.url("/v/etcd.tar.gz"), ""), 69);
-        assert!(said.contains("SHA256SUMS is longer than 1 MiB"), "{said}");
+        assert!(said.contains("SHA256SUMS is larger than 1 MiB"), "{said}");
         assert!(!folder.exists());
     }
 }

@@ -4,7 +4,7 @@
 # The data directory belongs to the member's user, and all is done as that user.
 restore_data() {
   if [ ! -x "$tool" ]; then
-    echo "there is no $tool, which restores snapshots: have etcdutl (for etcd 3.4: etcdctl) beside the etcd that the member runs, in binary.upload or binary.host_path" >&2
+    echo "there is no $tool, which restores snapshots: put etcdutl (for etcd 3.4: etcdctl) next to the etcd that the member runs, in binary.upload or binary.host_path" >&2
     exit 4
   fi
   if [ ! -f "$1" ]; then
@@ -15,7 +15,7 @@ restore_data() {
   as_user "$user" 300 rm -rf "$work"
   if [ -n "$bump" ]; then
     if ! as_user "$user" 20 env ETCDCTL_API=3 "$tool" snapshot restore --help 2>&1 | grep -q -e --bump-revision; then
-      echo "$tool can't raise revisions: take bump_revision away, or use etcd 3.4.27, 3.5.10 or later" >&2
+      echo "$tool can't raise revisions: remove bump_revision, or use etcd 3.4.27, 3.5.10 or later" >&2
       exit 4
     fi
     set -- "$@" --bump-revision "$bump" --mark-compacted

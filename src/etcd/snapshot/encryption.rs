@@ -38,7 +38,7 @@ pub enum DecryptionError {
 
 #[expect(
     deprecated,
-    reason = "age before 1.3, as distributions have it, knows no post-quantum keys"
+    reason = "age before 1.3, which distributions ship, does not support post-quantum keys"
 )]
 fn recipient(text: &str) -> Option<Box<dyn Recipient>> {
     match text.parse::<age::pq::Recipient>() {

@@ -88,10 +88,7 @@ pub async fn try_to_hand_over(etcd_client: Option<&EtcdClient<'_>>, survey: &Sur
 
 /// The diagnostics of a delete that left `what` running for another Terraform object. `reached`: whether its server was reachable.
 pub fn left_to_successor(what: &str, server: &str, reached: bool) -> Diagnostics {
-    tracing::info!(
-        server,
-        "it belongs to a newer object of Terraform's, and stays as it is"
-    );
+    tracing::info!(server, "it belongs to a newer Terraform resource, and stays as it is");
     // Only this process or a server that is down can have said so late. An object that this process made is in the state.
     let owner = if reached { Owner::Successor } else { Owner::Another };
     owner.remark(what, server).into_iter().collect()

@@ -39,7 +39,7 @@ pub(crate) struct Log {
 }
 
 async fn run(host: &Host, cluster: &str, unit: &str) -> Result<Output, RunError> {
-    let script = Script::new("looking whether the member runs")
+    let script = Script::new("checking whether the member is running")
         .timeout(LOOK)
         .set("unit", unit)
         .set("cluster", cluster);

@@ -66,7 +66,7 @@ impl StaleConnections<'_> {
             match closed {
                 Ok(closed) if closed.is_empty() => {}
                 Ok(closed) => tracing::info!(server, ?closed, "closed connections that had gone silent"),
-                Err(error) => tracing::debug!(server, %error, "could not hang up"),
+                Err(error) => tracing::debug!(server, %error, "could not close the connections"),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The warnings about members that contradict each other or the state. `docs/guides/codes.md` says what each means.
+//! The warnings about members that contradict each other or the state. `docs/guides/codes.md` lists their codes.
 
 use super::closed::{self, Closed};
 use crate::core::membership::member::MemberRefusal;
@@ -51,8 +51,8 @@ impl From<Finding<'_>> for Diagnostic {
             }
             Finding::PeerPortClosed { server, closed } => {
                 let detail = format!(
-                    "The member takes part in the cluster only through the connections that it opens itself. A restart of any member can't be \
-                     verified meanwhile.{}",
+                    "The member takes part in the cluster only through the connections that it opens itself. A restart of any member can't be verified \
+                     until that is fixed.{}",
                     closed::paragraphs(&closed)
                 );
                 Diagnostic::warning(
@@ -82,8 +82,8 @@ impl From<Finding<'_>> for Diagnostic {
                 let detail = format!(
                     "These members are voters in the cluster, but their servers are neither in the Terraform state nor in the configuration: {}. The \
                      provider keeps their addresses on the other servers, but does not manage these members. Do not add or replace any member with this \
-                     state: a new server would lack these addresses. {NEWER_STATE} If the members were added by hand, add their servers to `servers`. \
-                     If such a member is gone for good, remove it with `etcdctl member remove`: until then it counts as a voter that is down.",
+                     state: a new server would lack these addresses. {NEWER_STATE}\n\nIf the members were added by hand, add their servers to `servers`. \
+                     If such a member is permanently lost, remove it with `etcdctl member remove`: until then it counts as a voter that is down.",
                     voters.join(", ")
                 );
                 Diagnostic::warning(code, format!("This state may be older than the cluster {name}"), detail)

@@ -116,7 +116,7 @@ impl Notes {
     #[must_use]
     pub(super) fn of_this_run() -> Option<Self> {
         let folder = platform::private_temporary_folder("terraform-provider-etcd")
-            .inspect_err(|error| tracing::warn!(%error, "no private folder: plans of other aliases are not known"))
+            .inspect_err(|error| tracing::warn!(%error, "no private directory: plans of other aliases are not known"))
             .ok()?;
         delete_old(&folder);
         Some(Self {

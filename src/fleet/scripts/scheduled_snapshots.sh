@@ -17,7 +17,7 @@ claim_folder() {
     write_text "/etc/etcd/$1/snapshot-folder" "$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')"
   fi
   if ! (umask 077; set -C; cat "/etc/etcd/$1/snapshot-folder" >"$2/.$1.server") 2>/dev/null; then
-    echo "another server has its snapshots in $2. Give each server a folder of its own in snapshots.directory. If no other server uses it, delete $2/.$1.server, and apply again" >&2
+    echo "another server has its snapshots in $2. Give each server its own directory in snapshots.directory. If no other server uses it, delete $2/.$1.server, and apply again" >&2
     exit 4
   fi
   sync_files "$2/.$1.server"

@@ -30,7 +30,7 @@ pub async fn dial_peers(connections: &Connections, from: &ServerModel, peers: &[
     let Ok(host) = connections.connect(from, Duration::from_secs(DIALLING), false).await else {
         return BTreeMap::new();
     };
-    let script = append(Script::new("dialling the peers"), peers, DIALLING, 1);
+    let script = append(Script::new("dialing the peers"), peers, DIALLING, 1);
     let output = host.run_checked(&script).await;
     let mut dialled = output.map(|output| outcomes(&output, DIALLING)).unwrap_or_default();
     dialled.retain(|_, outcome| *outcome != Dialled::NoProgram);

@@ -50,9 +50,9 @@ pub(super) fn advice(target: &Target, expected: Expected<'_>, seen: &HostKey) ->
                 false => ("", "ADDRESS is the resource address of this server's etcd_server"),
             };
             format!(
-                "The old key is pinned in Terraform's state. If the fingerprints are equal, run:\n{commands}\n  {allow}terraform apply -replace='ADDRESS'\n\n\
-                 {address}, as `terraform state list` shows it. Replacing an etcd_server deletes nothing on a machine. Or write the key into \
-                 {place}:{attribute}Then run `terraform apply`"
+                "The old key is pinned in Terraform's state. If the fingerprints are equal, run:\n{commands}\n  {allow}terraform apply \
+                 -replace='ADDRESS'\n\n{address}, as `terraform state list` shows it. Replacing an etcd_server deletes nothing on a machine.\n\nIf you \
+                 can't pass `-replace`, write the key into {place}:{attribute}Then run `terraform apply`"
             )
         }
     }

@@ -30,7 +30,7 @@ names_hold() {
       shift 2
     done' sh $(printf '%s\n' "$2" | awk '!/^#/ { print $1, $2 }')) || wrong='a name was not found within 60 s'
   if [ -n "$wrong" ]; then
-    echo "programs on this server do not use $1: $wrong. /etc/nsswitch.conf has $(grep '^hosts:' /etc/nsswitch.conf 2>/dev/null || echo 'no line hosts:'). Write \"files\" as the first word behind hosts:" >&2
+    echo "programs on this server do not use $1: $wrong. /etc/nsswitch.conf has $(grep '^hosts:' /etc/nsswitch.conf 2>/dev/null || echo 'no line hosts:'). Write \"files\" as the first entry after hosts:" >&2
     exit 1
   fi
 }

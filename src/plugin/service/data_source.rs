@@ -62,7 +62,7 @@ impl Service {
         if !answer.state.is_wholly_known() && !answer.diagnostics.has_errors() {
             answer.diagnostics.push(Diagnostic::error(
                 format!("{}: the result has unknown values", entry.name),
-                "This is a bug of the provider; please report it.",
+                "This is a bug in the provider; please report it.",
             ));
         }
         text::clean_computed(&entry.schema.attributes, &mut answer.state);

@@ -66,7 +66,7 @@ impl Service {
         if !opened.result.is_wholly_known() && !opened.diagnostics.has_errors() {
             opened.diagnostics.push(Diagnostic::error(
                 format!("{}: the result has unknown values", entry.name),
-                "This is a bug of the provider; please report it.",
+                "This is a bug in the provider; please report it.",
             ));
         }
         text::clean_computed(&entry.schema.attributes, &mut opened.result);

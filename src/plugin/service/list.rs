@@ -71,7 +71,7 @@ impl Service {
         let Some(entry) = entry else {
             return Err(Diagnostic::error(
                 "The list returned a type that is not a managed resource",
-                "This is a bug of the provider; please report it.",
+                "This is a bug in the provider; please report it.",
             )
             .into());
         };

@@ -98,7 +98,7 @@ fn panicked(rpc: &str, block: &str, panic: &(dyn Any + Send)) -> Diagnostic {
     Diagnostic::error(
         format!("{block}: internal error in the provider"),
         format!(
-            "{rpc} panicked: {message}\n\nThis is a bug of the provider. Please report it with the output of TF_LOG=debug. The state may lack the \
+            "{rpc} panicked: {message}\n\nThis is a bug in the provider. Please report it with the output of TF_LOG=debug. The state may lack the \
              changes that were made before the panic. The next apply inspects the servers again."
         ),
     )
@@ -108,7 +108,7 @@ fn panicked(rpc: &str, block: &str, panic: &(dyn Any + Send)) -> Diagnostic {
 fn misfit(block: &str, what: &str, error: &CodecError) -> Diagnostics {
     let mut diagnostic = Diagnostic::error(
         format!("{block}: the {what} doesn't fit the schema"),
-        format!("{error}. This is a bug of the provider; please report it."),
+        format!("{error}. This is a bug in the provider; please report it."),
     );
     if let CodecError::Mismatch { path, .. } | CodecError::UnknownAttribute { path, .. } = error {
         diagnostic = diagnostic.at(path.0.clone());

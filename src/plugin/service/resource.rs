@@ -397,7 +397,7 @@ impl Service {
             answer.diagnostics.push(Diagnostic::error(
                 format!("{}: values are still unknown after apply", entry.name),
                 format!(
-                    "This is a bug of the provider; please report it. These values are unknown: {}.",
+                    "This is a bug in the provider; please report it. These values are unknown: {}.",
                     paths.join(", ")
                 ),
             ));

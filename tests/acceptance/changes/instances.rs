@@ -224,7 +224,8 @@ fn a_new_image_comes_to_one_server_at_a_time() -> Result<()> {
     let ignored = "lifecycle { ignore_changes = [triggers_replace] }";
     write_instances(&lab, &scene.terraform, "two", ignored)?;
     scene.terraform.nothing_to_do()?;
-    let recipe = Section::of_page("docs/guides/replace-machines.md", "A new image on all servers")?.next("shell")?;
+    let recipe =
+        Section::of_page("docs/guides/scaling-and-replacement.md", "A new image on all servers")?.next("shell")?;
     let recipe = recipe.replace("aws_instance.etcd", "terraform_data.instance");
     scene.terraform.set_environment("TF_CLI_ARGS_apply", "-auto-approve");
     // The recipe edits the known_hosts of its home.

@@ -313,7 +313,7 @@ fn other_survivors_are_stopped_and_join_anew() -> Result<()> {
     let unnamed = Configuration::new(&lab, &two, "3.7.3")?.cluster("recovery", recovery("a2", &["a1", "b1"]));
     terraform.write("main.tf", &unnamed.render())?;
     let complaints = terraform.complaints()?;
-    complains(&complaints, "\"c1\" is to leave")?;
+    complains(&complaints, "\"c1\" is removed from `servers`")?;
     let named = Configuration::new(&lab, &two, "3.7.3")?.cluster("recovery", recovery("a2", &["a1", "b1", "c1"]));
     terraform.write("main.tf", &named.render())?;
     terraform.apply()?;

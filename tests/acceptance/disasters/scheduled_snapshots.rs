@@ -312,7 +312,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
             "etcd_member.this",
             "not a systemd calendar expression",
         ),
-        ("{ schedule = \"hourly\", keep = 0 }", "etcd_member.this", "1 at least"),
+        ("{ schedule = \"hourly\", keep = 0 }", "etcd_member.this", "at least 1"),
         (
             "{ schedule = \"hourly\", directory = \"/var/lib/etcd/main/snapshots\" }",
             one,
@@ -332,7 +332,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
         &terraform.complaints()?,
         "etcd_member.this[\"a1\"]",
         "snapshots",
-        &["others than root can write to /backup/etcd"],
+        &["a user other than root can write to /backup/etcd"],
     )?;
     let default = with("{ schedule = \"*-06-15 UTC\", keep = 1 }")?;
     terraform.write("main.tf", &default)?;

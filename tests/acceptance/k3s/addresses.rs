@@ -125,7 +125,14 @@ fn a_living_member_keeps_its_address_and_no_neighbour_gets_it() -> Result<()> {
     new_machine(&mut lab, "a3", 12)?;
     with_state(&lab, &mut state, |terraform| {
         let refused = terraform.coded("apply", &[])?;
-        refused.refused("k3s-address-taken", &["Take a3 out of `servers`", "Drain a2"])?;
+        refused.refused(
+            "k3s-address-taken",
+            &[
+                "Give a3 a different private address",
+                "of server a2",
+                "\"Give a server a new member address\"",
+            ],
+        )?;
         on(&lab, "a3", "test ! -e /etc/etcd-k3s")?;
         for hosts in [&HOSTS[..2], &HOSTS[..1], &HOSTS] {
             terraform.converge(&private(&lab, hosts)?)?;

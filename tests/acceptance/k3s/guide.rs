@@ -6,7 +6,7 @@ use crate::harness::page::Section;
 use crate::harness::printed::has;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const PAGE: &str = "docs/guides/k3s.md";
+const PAGE: &str = "docs/guides/k3s-operations.md";
 
 /// Runs the guide's commands on the server whose data the cluster recovers from.
 fn go_on_from(lab: &Lab, host: &str) -> Result<()> {
@@ -51,7 +51,7 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
         &said,
         &[
             "Code: founded-empty",
-            "see \"Recover data that was moved aside\" in the guide \"k3s across networks\"",
+            "see \"Recover data that was moved aside\" in the guide \"k3s operations\"",
         ],
     )?;
     // The oldest that lies there is the one before it was founded empty.

@@ -36,7 +36,7 @@ fn of_refusals_about_snapshots_that_servers_take() -> Result<()> {
     let place = format!("each.key == \"b1\" ? \"/srv/etcd\" : \"/opt/etcd/{ETCD}\"");
     let bare = hourly.member("binary", format!("{{ host_path = {place} }}"));
     for tool in ["etcdctl", "etcdutl"] {
-        let (_, said) = night.refused(&bare, &["put it beside etcd"])?;
+        let (_, said) = night.refused(&bare, &["put it next to etcd"])?;
         ensure!(between(&said, "/srv/etcd has no ", ",")? == tool, "{said}");
         on(&lab, "b1", &format!("cp /opt/etcd/{ETCD}/{tool} /srv/etcd/"))?;
     }

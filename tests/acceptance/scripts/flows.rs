@@ -80,7 +80,7 @@ pub(crate) const ADOPT: Flow = Flow(
         on(&["b1"], "reading the CA certificates"),
         on(&["b1"], "adopting the member from its previous service"),
         // These two run for each other member, in any order.
-        on(&["a1"], "dialling the member by its name").containing("name=b1."),
+        on(&["a1"], "dialing the member by its name").containing("name=b1."),
         on(&["a1"], "closing connections to the member").containing("203.0.113.21 "),
         on(&["b1"], "noting that the member was adopted"),
         on(&["b1"], "noting that the member stays with its own service"),

@@ -13,7 +13,7 @@ use crate::harness::terraform::Terraform;
 use crate::networks::outbound::{home, office};
 use crate::prefix;
 
-const PAGE: &str = include_str!("../../../docs/guides/installed-files.md");
+const PAGE: &str = include_str!("../../../docs/guides/how-it-works.md");
 const HOSTS: [&str; 4] = ["a1", "b1", "c1", "d1"];
 
 /// The users, units and paths of a host. The system's own files and the links that enable units are left out.
@@ -32,7 +32,8 @@ fn installed(lab: &Lab) -> Result<BTreeSet<String>> {
 /// The names in the page's code spans, with `*` for a placeholder. A lone `.service` means the service of the unit before it.
 fn documented() -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
-    for span in PAGE.split('`').skip(1).step_by(2) {
+    let section = PAGE.split("\n## ").find(|text| text.starts_with("Installed files\n"));
+    for span in section.unwrap_or_default().split('`').skip(1).step_by(2) {
         let parts: Vec<&str> = span.split(['<', '>']).step_by(2).collect();
         let unit = names.last().and_then(|last| last.rsplit_once('.'));
         let name = match unit {

@@ -115,7 +115,7 @@ fn fails_over(name: &str, [old, new]: [&str; 2], logs_in: bool) -> Result<()> {
             .render())
     };
     terraform.write("patroni.tf", include_str!("../../../examples/patroni/patroni.tf"))?;
-    let guide = include_str!("../../../docs/guides/patroni.md")
+    let guide = include_str!("../../../docs/guides/kubernetes-and-patroni.md")
         .split("## With access control")
         .nth(1);
     let access = guide

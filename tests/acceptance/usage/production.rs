@@ -103,7 +103,7 @@ fn the_module_takes_the_five_steps_before_production() -> Result<()> {
     take_and_copy(&lab)?;
     try_a_restore(&lab, &store, &identity)?;
 
-    let health = Section::of_page("docs/guides/before-production.md", "4. Monitor it")?.next("shell")?;
+    let health = Section::of_page("docs/guides/get-started.md", "Before production")?.next("shell")?;
     on(
         &lab,
         "b1",
@@ -160,7 +160,8 @@ fn try_a_restore(lab: &Lab, store: &Store, identity: &str) -> Result<()> {
 }
 
 fn replace_a_machine(lab: &Lab, terraform: &Terraform<'_>) -> Result<()> {
-    let recipe = Section::of_page("docs/guides/replace-machines.md", "A new image on all servers")?.next("shell")?;
+    let recipe =
+        Section::of_page("docs/guides/scaling-and-replacement.md", "A new image on all servers")?.next("shell")?;
     let recipe = recipe
         .replace(" b1=203.0.113.21 c1=203.0.113.30", "")
         .replace("aws_instance.etcd", "terraform_data.instance")

@@ -2,6 +2,6 @@
 # Given: directory, data.
 if [ -s "$directory/etcd.yaml" ]; then read_data_dir "$directory"; data=$configured; fi
 if has_log "$data"; then
-  echo "the member has started meanwhile: another Terraform run is bootstrapping the cluster. Apply again when that run has finished" >&2
+  echo "the member has started in the meantime: another Terraform run is bootstrapping the cluster. Apply again when that run has finished" >&2
   exit 3
 fi

@@ -136,7 +136,7 @@ impl BringUp<'_> {
         Err(BringUpError::Adoption {
             server: self.member.server.clone(),
             service: service.to_owned(),
-            why: format!("the hand-over began with a different `{setting}`. Set it to {value}, and apply again"),
+            why: format!("the handover began with a different `{setting}`. Set it to {value}, and apply again"),
             code: None,
         })
     }
@@ -252,7 +252,7 @@ impl BringUp<'_> {
                     address: place.address,
                     port: place.port,
                 });
-                let script = Script::new("dialling the member by its name")
+                let script = Script::new("dialing the member by its name")
                     .set("name", stable)
                     .line(HOSTS_AGE).include(PRIVILEGE)
                     .line("without_root 65534 65534 '' 10 getent ahosts \"$name\" | sed -n 's/^\\([^ ]*\\).*/\\1/p' | sort -u | tell_lines address");

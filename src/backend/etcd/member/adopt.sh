@@ -11,19 +11,19 @@ if [ -n "$runs_as" ] && [ "$runs_as" != root ] && [ -d "$from/member" ]; then
   its_id=$(stat -c %u "/proc/$(service_value MainPID "$former")" 2>/dev/null || id -u "$runs_as" 2>/dev/null || echo "$owner")
   case $(stat -c %u "$from/member") in
     "$its_id" | "$(id -u "$user")") ;;
-    *) echo "$from/member does not belong to $runs_as, who runs $former. Nothing was changed" >&2; exit 4 ;;
+    *) echo "$from/member does not belong to $runs_as, the user that runs $former. Nothing was changed" >&2; exit 4 ;;
   esac
 fi
 # its_own FOLDER: enters a folder of the previous user or the new one, as it was when it was imported: no link leads elsewhere meanwhile.
 its_own() {
   cd -P -- "$1" || exit 4
   if [ "$(pwd -P)" != "$1" ] && [ -n "$(others_write "${1%/*}")" ]; then
-    echo "$1 is $(pwd -P) by now, which is not what was imported. Nothing was changed there" >&2
+    echo "$1 now resolves to $(pwd -P), which is not what was imported. Nothing was changed there" >&2
     exit 4
   fi
   case $(stat -c %u .) in
     "$owner" | "$(id -u "$user")") ;;
-    *) echo "$1 belongs to $(stat -c %U .) by now. Nothing was changed there" >&2; exit 4 ;;
+    *) echo "$1 now belongs to $(stat -c %U .). Nothing was changed there" >&2; exit 4 ;;
   esac
 }
 moves=

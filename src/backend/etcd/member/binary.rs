@@ -48,7 +48,7 @@ pub(crate) enum BinaryError {
     NotThere { server: String, path: String },
     #[error(
         "the binary at {path} on server {server} is etcd {found}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of \
-         the wanted version"
+         the configured version"
     )]
     OtherVersion {
         server: String,
@@ -319,7 +319,7 @@ async fn upload(
     let uploads: Vec<(&str, &str)> = files.iter().map(|(_, name, sum)| (*name, sum.as_str())).collect();
     owner::check_replaceable(host, member, before, directory, &uploads).await?;
     let names: Vec<&str> = uploads.iter().map(|(name, _)| *name).collect();
-    let prepare = Script::new("making the folder for binaries")
+    let prepare = Script::new("creating the directory for binaries")
         .set("directory", directory.as_str())
         .include(PRIVILEGE)
         .line("umask 022; mkdir -p \"$directory\"; only_roots \"$directory\"")

@@ -42,7 +42,7 @@ pub(super) async fn close_stale_connections(
         // If this fails, the cluster at worst stalls for some seconds.
         match outcome {
             Ok(closed) => tracing::debug!(server = name, closed = closed.len(), "hung up"),
-            Err(error) => tracing::debug!(server = name, error, "could not hang up"),
+            Err(error) => tracing::debug!(server = name, error, "could not close the connections"),
         }
     });
     join_all(each).await;

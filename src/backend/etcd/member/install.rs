@@ -196,7 +196,7 @@ impl BringUp<'_> {
     pub(super) async fn renew(&self, host: &Host, plan: &Plan) -> Result<Seen, BringUpError> {
         tracing::info!(
             server = self.member.server,
-            "certificates have expired: new ones are brought before anything else"
+            "certificates have expired: new ones are installed first"
         );
         let mut script = Script::new("renewing certificates that have expired");
         for file in &plan.certificates.expired {

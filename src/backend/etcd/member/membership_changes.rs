@@ -71,7 +71,7 @@ impl BringUp<'_> {
     pub(crate) async fn stop(&self, host: &Host) -> Result<(), RunError> {
         tracing::info!(
             server = self.member.server,
-            "stopping the member: the certificate authority that it trusts has ended"
+            "stopping the member: the certificate authority that it trusts has expired"
         );
         let script = Script::new("stopping the member")
             .set("unit", self.layout.unit_name())
@@ -131,7 +131,7 @@ impl BringUp<'_> {
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| *name != self.member.server);
         let ages = on_each(self.connections, &others, QUESTION, false, |_, host| async move {
-            let script = Script::new("looking how old the hosts file is").line(HOSTS_AGE);
+            let script = Script::new("checking the age of the hosts file").line(HOSTS_AGE);
             match timeout(QUESTION, host.run_checked(&script)).await {
                 Ok(output) => Ok(hosts_age(&output?)),
                 Err(_) => Ok(Duration::ZERO),

@@ -481,7 +481,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
 
 /// The member's process now.
 pub(crate) async fn process(host: &Host, layout: &Layout, within: Duration) -> Result<Option<Process>, RunError> {
-    let script = Script::new("looking whether the member's process is the same still")
+    let script = Script::new("checking that the member has not restarted")
         .timeout(within)
         .set("unit", layout.unit_name())
         .line("service_values MainPID,NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");

@@ -114,7 +114,7 @@ if [ -n "$obstacles$binary" ]; then
   fi
   if [ -n "$closed" ]; then
     case $closed in *'(root:'*) why= ;; *) why="chown root:root ${closed%% *} && " ;; esac
-    tell closed "the user $user, as which etcd runs, cannot enter $closed. Unless another program needs that directory closed, run on the server: ${why}chmod o+x ${closed%% *}. For data and programs you can also set a different \`data_dir\` or \`binary\`"
+    tell closed "the user $user, which runs etcd, cannot enter $closed. Unless another program needs that directory closed, run on the server: ${why}chmod o+x ${closed%% *}. For data and programs you can also set a different \`data_dir\` or \`binary\`"
   elif [ -n "$obstacles" ] && [ -f "$binary" ] && [ ! -x "$binary" ] && { [ -z "$other_place" ] || is_noexec "$binary"; }; then
     if is_noexec "$binary"; then why='its file system is mounted with noexec'; else why="it has the mode $(stat -L -c %a "$binary")"; fi
     tell closed "$binary can't be executed: $why. Correct that, or set another \`binary\`"
@@ -127,16 +127,16 @@ if [ -n "$schedule" ]; then
     if [ -n "$why" ]; then tell snapshots.schedule "$why. Set another \`schedule\`, and apply"; fi
   fi
   if [ ! -d "$snapshot_directory" ]; then
-    if [ -e "$snapshot_directory" ]; then tell snapshots.directory "$snapshot_directory is no folder"; fi
+    if [ -e "$snapshot_directory" ]; then tell snapshots.directory "$snapshot_directory is not a directory"; fi
   fi
   loose=$(others_write "$snapshot_directory")
   if [ -n "$loose" ]; then
-    tell snapshots.directory "others than root can write to $snapshot_directory ($loose), or it is not root's (\`chown root\`, \`chmod go-w\`)"
+    tell snapshots.directory "a user other than root can write to $snapshot_directory ($loose), or owns it (\`chown root\`, \`chmod go-w\`)"
   fi
   if [ -f "$binary" ]; then
     for tool in etcdctl "$reader"; do
       if [ ! -x "$(dirname "$binary")/$tool" ]; then
-        tell snapshots.tools "$(dirname "$binary") has no $tool, which takes and checks them: put it beside etcd"
+        tell snapshots.tools "$(dirname "$binary") has no $tool, which takes and verifies snapshots: put it next to etcd"
         break
       fi
     done

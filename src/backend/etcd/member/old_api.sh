@@ -13,6 +13,6 @@ if [ -n "$newest" ] && [ -x "$2" ] && "$2" check v2store --data-dir "$1" 2>&1 | 
 echo end'
 program=$(unit_program "$unit")
 found=$(as_user "$user" 600 sh -c "$look" sh "$data" "${program%/*}/etcdutl" | head -c 100) || found=
-case $found in *end) ;; *) echo "the data in $data/member could not be read to its end as $user. Nothing was changed" >&2; exit 3 ;; esac
+case $found in *end) ;; *) echo "the data in $data/member could not be read completely as $user. Nothing was changed" >&2; exit 3 ;; esac
 case $found in *requests*) tell v2-requests yes ;; esac
 case $found in *keys*) tell v2-keys yes ;; esac

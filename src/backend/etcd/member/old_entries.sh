@@ -10,5 +10,5 @@ as_user "$user" 600 sh -c "$read_log" sh "$data" || code=$?
 case $code in
   0) tell old-entries yes ;;
   1) ;;
-  *) echo "the log in $data/member/wal could not be read to its end as $user (code $code). Nothing was changed" >&2; exit 3 ;;
+  *) echo "the log in $data/member/wal could not be read completely as $user (code $code). Nothing was changed" >&2; exit 3 ;;
 esac

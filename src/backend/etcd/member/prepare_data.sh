@@ -3,7 +3,7 @@ if [ ! -d "${data%/*}/" ]; then (umask 022; mkdir -p "${data%/*}/"); fi
 if [ ! -d "$data" ]; then
   # Debian's package leaves this folder to its own user, and closed to all others.
   if [ "${data%/*}" = /var/lib/etcd ] && [ "$(stat -c %u /var/lib/etcd)" != 0 ]; then
-    echo "/var/lib/etcd belongs to $(stat -c %U /var/lib/etcd). If another etcd uses it, set data_dir to another place, such as /var/lib/etcd-members/${data##*/}. If not, run \`chown root:root /var/lib/etcd && chmod 755 /var/lib/etcd\`. Then apply again" >&2
+    echo "/var/lib/etcd belongs to $(stat -c %U /var/lib/etcd). If another etcd uses it, set data_dir to a different directory, such as /var/lib/etcd-members/${data##*/}. If not, run \`chown root:root /var/lib/etcd && chmod 755 /var/lib/etcd\`. Then apply again" >&2
     exit 4
   fi
   only_roots "${data%/*}"
@@ -44,7 +44,7 @@ if ! as_user "$user" 5 test -w "$data/."; then
     if ! as_user "$user" 5 test -x "$path/."; then closed=$path; fi
     path=${path%/*}
   done
-  if [ -z "$closed" ]; then echo "the user $user, as which etcd runs, can't write to $data" >&2; exit 1; fi
-  echo "the user $user, as which etcd runs, can't get into $closed ($(stat -c '%U:%G, mode %a' "$closed")). Let it through (chmod o+x $closed), or set data_dir to another folder" >&2
+  if [ -z "$closed" ]; then echo "the user $user, which runs etcd, can't write to $data" >&2; exit 1; fi
+  echo "the user $user, which runs etcd, can't enter $closed ($(stat -c '%U:%G, mode %a' "$closed")). Give it access (chmod o+x $closed), or set data_dir to a different directory" >&2
   exit 1
 fi

@@ -21,7 +21,7 @@ impl BringUp<'_> {
     /// # Errors
     /// If the script can't run, or Terraform asks to stop.
     pub(super) async fn redial(&self, host: &Host) -> Result<Vec<String>, BringUpError> {
-        let look = Script::new("looking how old the hosts file is").line(HOSTS_AGE);
+        let look = Script::new("checking the age of the hosts file").line(HOSTS_AGE);
         let age = hosts_age(&host.run_checked(&look).await?);
         // Until etcd reads the new file, it would connect to the old address again.
         let wait = RESOLVER.saturating_sub(age);
@@ -58,7 +58,7 @@ impl BringUp<'_> {
             .peers
             .iter()
             .filter(|(name, _)| !previous.contains_key(*name));
-        let script = Script::new("dialling the peers that moved")
+        let script = Script::new("dialing the peers that moved")
             .set("unit", self.layout.unit_name())
             .set("ports", list(&mut ports.iter().map(ToString::to_string)))
             .set("addresses", both(&peers))
@@ -73,7 +73,7 @@ impl BringUp<'_> {
             .values("stale")
             .map(|far| {
                 format!(
-                    "the member is still connected to {far}, an address that no server of the cluster has any more. The connection could not be closed by \
+                    "the member is still connected to {far}, an address that no server of the cluster has anymore. The connection could not be closed by \
                      the provider: closing it needs `ss` of iproute2 and a kernel with INET_DIAG_DESTROY on the member's server. No action is needed. The \
                      member reconnects when that connection breaks, which can take minutes"
                 )

@@ -144,7 +144,7 @@ impl BringUp<'_> {
                 let way = all.way_to_quorum(Kind::Etcd, &self.member.cluster.name, None);
                 format!("The cluster has no quorum.{}\n{way}", not_well(&all.down))
             }
-            _ => "Usually a peer port is blocked. Check that the servers reach each other at their peer ports, and apply again.".to_owned(),
+            _ => "Usually a peer port is blocked. Check that the servers reach each other on their peer ports, and apply again.".to_owned(),
         };
         BringUpError::NoHealth {
             advice,

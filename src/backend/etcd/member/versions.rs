@@ -86,7 +86,7 @@ impl Examined<'_> {
     /// `etcdutl check v2store` reads only the last raft snapshot. So the log is searched too, and a member that serves that API is asked.
     /// `has_snapshot`: the member has just written a raft snapshot, which alone counts then.
     pub(crate) async fn old_api(&self, has_snapshot: bool) -> Result<OldApi, RunError> {
-        let script = self.script("looking for data of etcd's second API");
+        let script = self.script("looking for data of etcd's v2 API");
         let script = script.set("unit", self.layout.unit_name()).include(program::SCRIPT);
         let output = self.host.run_checked(&script.include(OLD_API)).await?;
         let [requests, keys] = ["v2-requests", "v2-keys"].map(|name| output.value(name).is_some());
@@ -130,7 +130,7 @@ impl BringUp<'_> {
         if let Some(said) = said {
             return Ok(Version::parse(&said).ok());
         }
-        let script = Script::new("asking the member's program for its version")
+        let script = Script::new("asking the member's binary for its version")
             .set("unit", self.layout.unit_name())
             .include(program::SCRIPT)
             .line("main=$(service_value MainPID \"$unit\")")
@@ -186,7 +186,7 @@ impl BringUp<'_> {
                 what: if begins {
                     "beginning the cluster's downgrade"
                 } else {
-                    "cancelling the cluster's downgrade"
+                    "canceling the cluster's downgrade"
                 },
                 last: Box::new(EtcdClientError::from(error)),
             };

@@ -239,7 +239,7 @@ fn reason(refusal: &MemberRefusal, down: &[Down]) -> String {
     };
     match *refusal {
         MemberRefusal::NoQuorum => format!(
-            "the cluster has no quorum: no server that responds has an etcd leader. Bring back {names} first. Then apply again. The cluster may also be \
+            "the cluster has no quorum: no server that responds has an etcd leader. Bring back {names} first. Then apply again.\n\nThe cluster may also be \
              down because of a setting that this apply corrects. In that case, run `{}` on this server before you apply: a stopped k3s keeps its data, and \
              the apply starts it with the new settings",
             by_hand::stop("k3s")

@@ -114,7 +114,7 @@ pub(crate) enum BringUpError {
     },
     /// Some directed pairs are not connected.
     #[error(
-        "k3s is running, but not all etcd members were seen to reach each other:\n{}\n\nCheck that these servers reach each other at TCP port 2380, \
+        "k3s is running, but not all etcd members were seen to reach each other:\n{}\n\nCheck that these servers reach each other on TCP port 2380, \
          and apply again.",
         .0.join("\n")
     )]

@@ -45,7 +45,7 @@ impl BringUp<'_> {
                 Need::Interface => "ip link show dev \"$interface\" >/dev/null 2>&1",
                 Need::WireGuard => TRY_WIREGUARD,
             };
-            let script = Script::new("trying what k3s needs")
+            let script = Script::new("checking the requirements of k3s")
                 .set("interface", interface.map_or("", String::as_str))
                 .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin")
                 .line(format!("if {trial}; then tell has yes; fi"));

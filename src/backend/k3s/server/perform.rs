@@ -394,8 +394,8 @@ impl Backend for Reached<'_, '_> {
         if let Some(error) = self.up.unplugged().await {
             return error;
         }
-        self.failure("k3s is running on this server, but its etcd member did not become a voter in time. Check that the servers reach each other at their \
-            peer ports, and apply again")
+        self.failure("k3s is running on this server, but its etcd member did not become a voter in time. Check that the servers reach each other on their \
+                     peer ports, and apply again")
             .await
     }
 

@@ -123,8 +123,7 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
             "there is no k3s binary at {path}. Correct `install`, and apply again"
         ))),
         (Some(found), Some(wanted)) if version_text(&found) != version_text(wanted) => Err(failed(format!(
-            "the binary at {path} is k3s {found}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of the wanted \
-             version"
+            "the binary at {path} is k3s {found}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of the configured version"
         ))),
         (Some(version), _) => Ok(Program { path, version, sum }),
     }
@@ -144,7 +143,7 @@ pub(super) async fn upload_ahead(host: &Host, server: &K3sServerModel) -> Result
 
 /// Makes the folder for a program, and returns the program's path on this server.
 async fn make_place(host: &Host, usual: &str) -> Result<String, RunError> {
-    let script = Script::new("making the folder for k3s").set("usual", usual).include(PLACE_OF)
+    let script = Script::new("creating the directory for k3s").set("usual", usual).include(PLACE_OF)
         .line("place=$(place_of \"$usual\"); only_roots \"$place\"; umask 022; mkdir -p \"${place%/*}\"; tell place \"$place\"");
     Ok(match host.run_checked(&script).await?.value("place") == Some(usual) {
         true => usual.to_owned(),

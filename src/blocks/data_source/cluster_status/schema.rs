@@ -110,7 +110,7 @@ attributes! {
         clock_offset_ms: i64 [computed],
         /// The uncertainty of `clock_offset_ms`: half a round trip, in ms, in steps of 500.
         clock_uncertainty_ms: i64 [computed],
-        /// Connections that the member rejected at its peer port within the last 10 minutes, according to its log. While all its peers are connected, such
+        /// Connections that the member rejected on its peer port within the last 10 minutes, according to its log. While all its peers are connected, such
         /// connections come from non-members, and are shown only with `counters`.
         rejected: Vec<Rejected> [computed],
         /// The scheduled snapshots that the server takes (`snapshots` of `etcd_member`). Null if it takes none.

@@ -1,4 +1,4 @@
-//! The warnings of a tunnel. `docs/guides/codes.md` says what each means.
+//! The warnings of a tunnel. `docs/guides/codes.md` lists their codes.
 
 use super::TUNNEL;
 use crate::plugin::diagnostics::Diagnostic;

@@ -291,7 +291,7 @@ const BY_PASSWORD: &str = "The cluster has authentication (RBAC) enabled, and it
     1. Give each client of etcd's HTTP gateway, such as Patroni, a certificate without a common name. It keeps its password. With client-cert-auth, \
     the gateway refuses a certificate that has a common name.\n\
     2. Check who else has a certificate of this CA. With client-cert-auth, a certificate logs in as the user of its common name, without a password.\n\
-    3. Turn client-cert-auth on for clients, and restart the members one after the other.\n\
+    3. Turn client-cert-auth on for clients, and restart the members one at a time.\n\
     4. Set the private key of the client CA in the provider (certificate_authorities), and import again.";
 
 /// The obstacles to adopting the members one at a time.

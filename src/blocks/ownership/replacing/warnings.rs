@@ -5,9 +5,9 @@ use crate::core::membership::quorum;
 use crate::core::membership::replacing::Risk;
 use crate::plugin::diagnostics::Diagnostic;
 
-const GUIDE: &str = "See the guide \"Replace machines\".";
+const GUIDE: &str = "See \"Replace machines\" in the guide \"Add, remove and replace servers\".";
 
-/// The findings about new machines. `docs/guides/codes.md` says what each means.
+/// The findings about new machines. `docs/guides/codes.md` lists their codes.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "machines-")]
 pub(crate) enum Finding<'a> {

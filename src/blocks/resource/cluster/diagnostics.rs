@@ -159,7 +159,7 @@ fn vacating(
         detail,
         "\nA member has to leave the cluster before its server is removed. If this apply was limited to the cluster, apply again \
          without `-target`. If the members have `create_before_destroy`, remove the member in one \
-         apply, and its server in the next. If the member is no longer in any Terraform state, you have two options.\n1. Put server {first} back \
+         apply, and its server in the next.\n\nIf the member is no longer in any Terraform state, put server {first} back \
          into `servers`, with an etcd_member on it, and apply. The provider takes the member over as it is. Then remove both, and apply."
     );
     let listed = refused.iter().find_map(|(name, refusal)| match refusal {
@@ -184,15 +184,15 @@ fn vacating(
         let program = by_hand::arguments_after("run", &format!("etcd-{cluster}.service"));
         let _ = write!(
             detail,
-            "\n2. Remove the member of {name} by hand. Run as root on {other}:\n  $(dirname $({program}))/etcdctl \
+            "\n\nIf the server can't be put back, remove the member of {name} by hand. Run as root on {other}:\n  $(dirname $({program}))/etcdctl \
              --endpoints={scheme}://{endpoint}{certificates} member remove {id:x}\nThen apply again. That apply stops what is left of the member on \
              {name}, and keeps its data there."
         );
     } else {
         let _ = write!(
             detail,
-            "\n2. Bring the quorum of cluster {cluster} back, and apply again. The provider can then read from the member list which members still \
-             have a vote."
+            "\n\nIf the server can't be put back, bring the quorum of cluster {cluster} back, and apply again. The provider can then read from the member \
+             list which members still have a vote."
         );
     }
     let summary = match refused.len() {

@@ -223,25 +223,25 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
     let problem = if heartbeat < 1 {
         (
             CLUSTER.heartbeat_interval(),
-            format!("{heartbeat} ms is too short: heartbeat_interval has to be 1 at least."),
+            format!("{heartbeat} ms is too short: heartbeat_interval has to be at least 1."),
         )
     } else if heartbeat > longest / beats {
         let text = format!(
-            "{heartbeat} ms is too long: heartbeat_interval has to be {} at most.",
+            "{heartbeat} ms is too long: heartbeat_interval has to be at most {}.",
             longest / beats
         );
         (CLUSTER.heartbeat_interval(), text)
     } else if election < beats * heartbeat {
         let least = beats * heartbeat;
         let text = format!(
-            "{election} ms is too short for a heartbeat_interval of {heartbeat} ms: etcd requires {least} at least. A good value is ten times the \
+            "{election} ms is too short for a heartbeat_interval of {heartbeat} ms: etcd requires at least {least}. A good value is ten times the \
              longest round trip between members."
         );
         (CLUSTER.election_timeout(), text)
     } else if election > longest {
         (
             CLUSTER.election_timeout(),
-            format!("{election} ms is too long: etcd accepts {longest} at most."),
+            format!("{election} ms is too long: etcd accepts at most {longest}."),
         )
     } else {
         return None;
@@ -250,7 +250,7 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
 }
 
 fn invalid_milliseconds(attribute: Field<i64>, longest: i64) -> Diagnostic {
-    let text = format!("The value has to be a whole number of ms, {longest} at most.");
+    let text = format!("The value has to be a whole number of ms, at most {longest}.");
     Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute)
 }
 
@@ -342,7 +342,7 @@ mod tests {
             timing(&config(300, 1000)).unwrap().path,
             Some(Path::of("election_timeout"))
         );
-        assert!(timing(&config(100, 60_000)).unwrap().detail.contains("50000 at most"));
+        assert!(timing(&config(100, 60_000)).unwrap().detail.contains("at most 50000"));
         assert!(timing(&config(0, 1000)).unwrap().detail.contains("too short"));
     }
 }

@@ -361,7 +361,9 @@ mod tests {
         prior.set("recovery", Value::Null);
         let mut planned = block("a", &["b", "c"], PHRASE, &["a", "d"]);
         let (_, diagnostics) = refine(&prior, &mut planned, &Value::Null);
-        let refusal = diagnostics.iter().find(|one| one.detail.contains("\"e\" is to leave"));
+        let refusal = diagnostics
+            .iter()
+            .find(|one| one.detail.contains("\"e\" is removed from"));
         assert_eq!(refusal.unwrap().code, Some("recovery-leaving-server-unnamed"));
     }
 }

@@ -1,4 +1,4 @@
-//! The refusals of a cluster that no loop makes. `docs/guides/codes.md` says what each means.
+//! The refusals of a cluster that no loop makes. `docs/guides/codes.md` lists their codes.
 
 use crate::blocks::ownership::refounding::TAINTED;
 use crate::config::schema::cluster::CLUSTER;
@@ -96,7 +96,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     false => "",
                 };
                 let detail = format!(
-                    "{now}Without TLS, the provider has members listen for clients only at their private address. Nothing was changed. Give your \
+                    "{now}Without TLS, the provider has members listen for clients only on their private address. Nothing was changed. Give your \
                      clients the private addresses, and set `advertise_to_clients = \"private_addresses\"` in the etcd_cluster. If the servers are \
                      in several networks, set `\"names\"`, and give clients that follow the member list the lines of `endpoints.hosts_by_network`."
                 );
@@ -118,7 +118,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 let detail = format!(
                     "The member on server {server} still uses the certificate {serial} (/etc/etcd/{cluster}/pki/{file}.crt), which `tls.revoked` lists. \
                      Revoking it would cut the member off from the other members. Nothing was changed. If the server is lost, remove it from the \
-                     configuration first. If the key has leaked and you still control the server, delete that file on the server, and apply without \
+                     configuration first.\n\nIf the key has leaked and you still control the server, delete that file on the server, and apply without \
                      this entry in `tls.revoked`: the apply issues a new certificate. Then add the entry again, and apply."
                 );
                 Diagnostic::error("A certificate that is in use can't be revoked", detail).at(CLUSTER.tls().revoked())
@@ -128,7 +128,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     "This run tried to remove server {name} from the cluster, but the server's member has not left. The member on server {name} is running \
                      and holds data of the cluster, so the server was not changed. If its etcd_member is in the state, keep server {name} in `servers`, \
                      remove the member in one apply, and remove the server in the next. This is needed with `create_before_destroy`, where Terraform \
-                     deletes members last. If the member is in no Terraform state, keep server {name} in `servers` and add its etcd_member: `terraform \
+                     deletes members last.\n\nIf the member is in no Terraform state, keep server {name} in `servers` and add its etcd_member: `terraform \
                      apply` takes the member over.{TAINTED}"
                 );
                 let summary = format!("The cluster is still in use on server {name}");
@@ -176,7 +176,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
             .at(CLUSTER.recovery().survivor()),
             ClusterRefusal::RecoveryLeavingServerUnnamed { name } => {
                 let detail = format!(
-                    "{name:?} is to leave `servers` in this plan, but is not listed in `recovery.lost`. If the server is permanently lost, add it to \
+                    "{name:?} is removed from `servers` in this plan, but is not listed in `recovery.lost`. If the server is permanently lost, add it to \
                      `lost`. Otherwise keep it in `servers`, and remove it in a later apply."
                 );
                 unrecoverable(detail).at(CLUSTER.recovery().lost())

@@ -1,4 +1,4 @@
-//! The warnings of a cluster. `docs/guides/codes.md` says what each means.
+//! The warnings of a cluster. `docs/guides/codes.md` lists their codes.
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::remedy::Remedy;
@@ -114,7 +114,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The revision may have gone back in the recovery", detail)
             }
             Warning::WithoutTls => {
-                let detail = "Everyone who reaches the members' ports can read and change all data of the cluster. If a network of your own protects \
+                let detail = "Anyone who can reach the members' ports can read and change all data of the cluster. If a network of your own protects \
                     every connection, no action is needed. Otherwise remove `enabled = false` from `tls` before you create the cluster: an existing \
                     cluster can't be changed to TLS.";
                 Diagnostic::warning(code, "The cluster runs without TLS", detail).at(CLUSTER.tls().enabled())
@@ -128,7 +128,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::AllRestarted => {
                 let detail = "A CA of the cluster has expired and is being replaced. Until then, the members can't connect to each other, so a rolling \
-                    restart is not possible. All members are stopped and started again with their data. The cluster does not respond for some seconds. \
+                    restart is not possible. All members are stopped and started again with their data. The cluster does not respond for a few seconds. \
                     Apply when your clients can tolerate that pause.";
                 Diagnostic::warning(code, "All members are restarted at once", detail)
             }
@@ -281,7 +281,7 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::NamesLost { names } => {
                 let detail = format!(
                     "The certificates that the members present to clients have names that the new certificates get only from `tls.extra_names`. \
-                     Unless no client uses these names, have this line in `tls` of the etcd_cluster before you apply:\n\n  extra_names = {names:?}"
+                     Unless no client uses these names, add this line to `tls` of the etcd_cluster before you apply:\n\n  extra_names = {names:?}"
                 );
                 Diagnostic::warning(code, "New certificates may lack some names of members", detail)
             }
@@ -320,7 +320,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "The members on {} advertise their private addresses, and the cluster has several networks. In another network, such an address \
                      leads nowhere, or to a different machine or member without an error. Set `advertise_to_clients` to \"names\" or \
-                     \"public_addresses\", or have clients not follow the member list.",
+                     \"public_addresses\", or configure clients not to follow the member list.",
                     servers.join(", ")
                 );
                 Diagnostic::warning(code, "Private addresses mislead clients in other networks", detail)

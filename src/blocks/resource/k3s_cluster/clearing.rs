@@ -74,7 +74,7 @@ pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, Vaca
     let _ = write!(
         detail,
         "\nk3s has to leave the cluster before its server is removed. If the etcd_k3s_server has `create_before_destroy`, remove it in one apply, \
-         and the server in the next. If the etcd_k3s_server is no longer in any Terraform state, put server {first} back into `servers`, add an \
+         and the server in the next.\n\nIf the etcd_k3s_server is no longer in any Terraform state, put server {first} back into `servers`, add an \
          etcd_k3s_server for it, and apply. That takes over the k3s that runs there. Then remove both, and apply."
     );
     let listed = refused.iter().find_map(|(name, refusal)| match refusal {
@@ -86,8 +86,8 @@ pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, Vaca
         let other = cluster.servers.keys().next().map_or("another server", String::as_str);
         let _ = write!(
             detail,
-            "\nOr remove the member of {name} by hand. Run as root on {other}:\n  {etcdctl} member remove {id:x}\nThen apply again. That apply stops \
-             what is left of k3s on {name}, and keeps its data there."
+            "\n\nIf the server can't be put back, remove the member of {name} by hand. Run as root on {other}:\n  {etcdctl} member remove {id:x}\nThen \
+             apply again. That apply stops what is left of k3s on {name}, and keeps its data there."
         );
     }
     let summary = match refused.as_slice() {

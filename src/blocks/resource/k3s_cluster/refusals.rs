@@ -1,4 +1,4 @@
-//! The refusals of a k3s cluster that no loop makes. `docs/guides/codes.md` says what each means.
+//! The refusals of a k3s cluster that no loop makes. `docs/guides/codes.md` lists their codes.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -60,11 +60,9 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
             }
             K3sClusterRefusal::AddressTaken { name, holder, address } => {
                 let detail = format!(
-                    "Server {name} has the private address {address}. That is still the member address of server {holder} in the same network, so \
-                     {holder} could not reach {name}. Nothing was changed on any server. Give {name} a different private address, and apply again.\n\n\
-                     Or have {holder} join again, which gives it a new member address. Take {name} out of `servers`, with its etcd_k3s_server, and apply. \
-                     Drain {holder}, take it out in the same way, and apply. Its `on_destroy` applies. Then put both servers back, and apply. The cluster \
-                     has two members less meanwhile. If that leaves only one network, first set `remote_agents = true`, so that flannel stays as it is."
+                    "Server {name} has the private address {address}. That is still the member address of server {holder} in the same network, so {holder} \
+                     could not reach {name}. Nothing was changed on any server. Give {name} a different private address, and apply again.\n\nIf {name} has \
+                     to keep its address, see \"Give a server a new member address\" in the guide \"k3s operations\"."
                 );
                 let summary = format!("Server {name} has the member address of server {holder}");
                 Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(name))
@@ -83,7 +81,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                 let detail = format!(
                     "This run tried to remove server {name} from the cluster. k3s is running on server {name} and would no longer reach the other servers, so \
                      the server was not changed. If its etcd_k3s_server is in the state, remove that resource in one apply, and the server in the next. \
-                     This is needed with `create_before_destroy`, where Terraform deletes k3s last. If it is in no Terraform state, keep the server in \
+                     This is needed with `create_before_destroy`, where Terraform deletes k3s last.\n\nIf it is in no Terraform state, keep the server in \
                      `servers` and add its etcd_k3s_server: `terraform apply` takes k3s over.{TAINTED}"
                 );
                 let summary = format!("The cluster is still in use on server {name}");

@@ -1,4 +1,4 @@
-//! The warnings of a k3s cluster. `docs/guides/codes.md` says what each means.
+//! The warnings of a k3s cluster. `docs/guides/codes.md` lists their codes.
 
 use std::net::Ipv4Addr;
 
@@ -91,10 +91,9 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::AddressBlocked { name, address } => {
                 let detail = format!(
                     "A firewall on server {name} drops its own packets to {address}, which is the `node-ip` of its k3s. Tailscale does that for all of \
-                     100.64.0.0/10. Accept these packets before that rule. With iptables, this lasts until the firewall is started again:\n\n  \
-                     iptables -I INPUT -i lo -s {address} -j ACCEPT\n\nOr give the server a new member address: set `pool = \"198.18.77.0/24\"`, take \
-                     the server out of `servers` in one apply, and put it back in the next. If that leaves only one network, first set \
-                     `remote_agents = true`, so that flannel stays as it is."
+                     100.64.0.0/10. Accept these packets before that rule. With iptables, this lasts until the firewall is started again:\n\n  iptables -I \
+                     INPUT -i lo -s {address} -j ACCEPT\n\nIf you can't change the firewall, see \"Give a server a new member address\" in the guide \"k3s \
+                     operations\"."
                 );
                 let summary = format!("Server {name} can't reach its own member address");
                 Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry(name))

@@ -450,7 +450,7 @@ impl Resource for K3sServerResource {
                 diagnostics.extend(owner.remark(Kind::K3s.member(), server));
                 tracing::info!(
                     server,
-                    "k3s there belongs to a newer object of Terraform's: it stays as it is"
+                    "k3s there belongs to a newer Terraform resource: it stays as it is"
                 );
                 return ApplyResponse::deleted(request.prior, Vec::new(), diagnostics);
             }

@@ -1,4 +1,4 @@
-//! The refusals that the plan of a k3s server makes. `docs/guides/codes.md` says what each means.
+//! The refusals that the plan of a k3s server makes. `docs/guides/codes.md` lists their codes.
 
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::shared::Difference;

@@ -34,7 +34,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     }
     let version = config.get(K3S_SERVER.version());
     if install.is_null() && !version.is_unknown() && !version.as_str().is_some_and(release::is_version) {
-        let detail = "Without `install`, the server downloads a release of k3s. Set `version` to its whole name, such as \"v1.36.3+k3s1\". The releases \
+        let detail = "Without `install`, the server downloads a release of k3s. Set `version` to its full name, such as \"v1.36.3+k3s1\". The releases \
             are listed at https://github.com/k3s-io/k3s/releases.";
         diagnostics.push(Diagnostic::error("`version` names no release of k3s", detail).at(K3S_SERVER.version()));
     }

@@ -1,4 +1,4 @@
-//! The warnings of a k3s server. `docs/guides/codes.md` says what each means.
+//! The warnings of a k3s server. `docs/guides/codes.md` lists their codes.
 
 use time::Date;
 
@@ -159,10 +159,10 @@ impl From<Warning<'_>> for Diagnostic {
                 )
             }
             Warning::FlannelBackendChanged { server, one } => {
-                let advice = "The servers restart one at a time, and the provider deletes the interface of the previous backend on each. Meanwhile \
-                     pods on nodes with different backends don't reach each other. Agents need the same: after the apply, stop k3s on each agent, \
-                     run `ip link delete flannel.1` after VXLAN or `ip link delete flannel-wg` after WireGuard, and start k3s again. With WireGuard \
-                     across networks, each agent also needs its public address as `node-external-ip`.";
+                let advice = "The servers restart one at a time, and the provider deletes the interface of the previous backend on each. Until then, pods \
+                     on nodes with different backends can't reach each other. Agents need the same: after the apply, stop k3s on each agent, run `ip link \
+                     delete flannel.1` after VXLAN or `ip link delete flannel-wg` after WireGuard, and start k3s again. With WireGuard across networks, \
+                     each agent also needs its public address as `node-external-ip`.";
                 of_option(code, server, one, advice)
             }
             Warning::SecretsEncryptionEnded { server, one } => {

@@ -83,7 +83,7 @@ fn explain(server: &str, replaces: bool, refusal: JoinRefusal) -> Diagnostic {
         JoinRefusal::Quota { .. } => (MEMBER.config().to_path(), ""),
         JoinRefusal::NoCaKeys if replaces => (
             MEMBER.server().to_path(),
-            " Until the rotation has ended, leave out `-replace`, and run `terraform untaint` if the member is tainted.",
+            " Until the rotation has finished, leave out `-replace`, and run `terraform untaint` if the member is tainted.",
         ),
         JoinRefusal::NoCaKeys => (MEMBER.server().to_path(), ""),
     };

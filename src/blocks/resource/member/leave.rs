@@ -35,7 +35,7 @@ impl MemberResource {
             tracing::info!(
                 server,
                 ?owner,
-                "the member belongs to a newer object of Terraform's: it stays as it is"
+                "the member belongs to a newer Terraform resource: it stays as it is"
             );
             return owner.remark(Kind::Etcd.member(), server).into_iter().collect();
         }

@@ -40,7 +40,7 @@ pub fn validate(config: &Value) -> Diagnostics {
             Some(version)
         }
         Some(Err(error)) => {
-            diagnostics.push(Diagnostic::error("Invalid version of etcd", error.to_string()).at(MEMBER.version()));
+            diagnostics.push(Diagnostic::error("Invalid etcd version", error.to_string()).at(MEMBER.version()));
             None
         }
         None => None,
@@ -77,7 +77,7 @@ fn validate_options(config: &Value, version: Option<&Version>, diagnostics: &mut
         };
         if let Some(problem) = problem {
             let at = MEMBER.config().entry(key);
-            diagnostics.push(Diagnostic::error("Invalid option of etcd", problem.to_string()).at(at));
+            diagnostics.push(Diagnostic::error("Invalid etcd option", problem.to_string()).at(at));
         }
     }
 }

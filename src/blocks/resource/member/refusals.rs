@@ -1,4 +1,4 @@
-//! The refusals that a member's plan and its delete make. `docs/guides/codes.md` says what each means.
+//! The refusals that a member's plan and its delete make. `docs/guides/codes.md` lists their codes.
 
 use std::net::SocketAddr;
 
@@ -118,10 +118,9 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 public,
             } => {
                 let detail = format!(
-                    "The member on server {server} has no TLS, and listens for peers only in its own network. With a `public_address` it would listen \
-                     at {listener}, where everybody could read and change its data. Servers in one network need no public address. Nothing was \
-                     changed. In the etcd_server and in all import blocks, replace `public_address` by this, and plan again:\n\n  ssh = {{ host = \
-                     {public:?} }}"
+                    "The member on server {server} has no TLS, and listens for peers only in its own network. With a `public_address` it would listen on \
+                     {listener}, where anyone could read and change its data. Servers in one network need no public address. Nothing was changed. In the \
+                     etcd_server and in all import blocks, replace `public_address` with this, and plan again:\n\n  ssh = {{ host = {public:?} }}"
                 );
                 Diagnostic::error("The adoption would open the peer port", detail).at(MEMBER.server())
             }
@@ -132,7 +131,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                      in `tls.revoked` of the etcd_cluster. If there are none, set `revoked = []`.",
                     files.join(" and ")
                 );
-                Diagnostic::error("The adoption would end the revocation of certificates", detail).at(MEMBER.cluster())
+                Diagnostic::error("The adoption would accept revoked certificates again", detail).at(MEMBER.cluster())
             }
             MemberBlockRefusal::CipherSuitesUnusable { line } => {
                 let detail = format!(
@@ -193,10 +192,10 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::LeavingNotAdopted { name, service } => {
                 let detail = format!(
-                    "The member was imported, and still belongs to {service}. The provider does not remove a member that it has not adopted. Nothing \
-                     was changed. You have two options.\n1. Adopt the member: leave it in the configuration, and apply.\n2. Stop managing the \
-                     cluster: replace each of its blocks with a block like this one, and apply.\n\nremoved {{\n  from = etcd_member.<label>\n  \
-                     lifecycle {{\n    destroy = false\n  }}\n}}"
+                    "The member was imported, and still belongs to {service}. The provider does not remove a member that it has not adopted. Nothing was \
+                     changed. To adopt the member, leave it in the configuration, and apply.\n\nIf you want to stop managing the cluster, replace each of \
+                     its blocks with a block like this one, and apply.\n\nremoved {{\n  from = etcd_member.<label>\n  lifecycle {{\n    destroy = false\n  \
+                     }}\n}}"
                 );
                 Diagnostic::error(format!("Member {name} was not adopted yet"), detail).at(MEMBER.server())
             }

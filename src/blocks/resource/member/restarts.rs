@@ -83,7 +83,7 @@ fn effect(prior: &Value, planned: &Value) -> String {
         .map(|(_, reason)| *reason)
         .collect();
     match reasons.as_slice() {
-        [] if differs(MEMBER.binary().any()) => "restarts if the program is another".to_owned(),
+        [] if differs(MEMBER.binary().any()) => "restarts if the binary differs".to_owned(),
         [] if planned.get(MEMBER.member_id()).is_unknown() => "no restart, unless the machine is new".to_owned(),
         [] => NO_RESTART.to_owned(),
         reasons => format!("restarts: {}", reasons.join(", ")),

@@ -1,4 +1,4 @@
-//! The warnings of a member. `docs/guides/codes.md` says what each means.
+//! The warnings of a member. `docs/guides/codes.md` lists their codes.
 
 use std::collections::BTreeSet;
 
@@ -153,7 +153,7 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::MemberLockedOut { server, why } => {
                 let detail = format!(
                     "On server {server}, {why}\n\nUntil then the member can't start, and it may exit while it runs. An upgrade of an etcd package or a run of \
-                     Puppet, Chef or Salt can do this again: see \"Retire the old installation\" in the guide \"Adopt an existing cluster\"."
+                     Puppet, Chef or Salt can do this again: see \"Retire the old installation\" in the guide \"Import and adoption\"."
                 );
                 Diagnostic::warning(code, format!("The member on {server} can't reach its files"), detail)
             }
@@ -241,7 +241,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::CertificatesLeftBehind { server, listed } => {
                 let detail = format!(
-                    "The server has no member any more, but its certificates are still valid. If others may have access to its old disk, add the \
+                    "The server has no member anymore, but its certificates are still valid. If others may have access to its old disk, add the \
                      certificates to `tls` of the cluster now, to revoke them, since the state will no longer list them:{listed}The guide \"A server \
                      that was stolen\" has the steps."
                 );
@@ -288,14 +288,14 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::UpgradeRestartsTwice { cluster } => {
                 let detail = "The members' raft logs contain requests of etcd's v2 API, which 3.6 can't read. So each member first restarts with its \
                     old version, to write a raft snapshot. If that snapshot contains v2 keys, the apply stops before any member is upgraded. Before you \
-                    apply, make sure that no client uses the v2 API any more.";
+                    apply, make sure that no client uses the v2 API anymore.";
                 Diagnostic::warning(code, format!("The members of cluster {cluster} restart twice"), detail)
                     .at(MEMBER.version())
             }
             Warning::UpgradeWithAccessControl { cluster } => {
-                let detail = "etcd does not support a rolling upgrade from 3.4 to 3.5 with authentication (RBAC) enabled. A password that is set \
-                    while both versions run is empty on the 3.4 members. The provider refuses to set a password during that time. Let no other \
-                    client add users or change passwords until all members run 3.5.";
+                let detail = "etcd does not support a rolling upgrade from 3.4 to 3.5 with authentication (RBAC) enabled. A password that is set while both \
+                    versions run is empty on the 3.4 members. The provider refuses to set a password during that time. Don't let other clients add users or \
+                    change passwords until all members run 3.5.";
                 Diagnostic::warning(
                     code,
                     format!("Cluster {cluster} is upgraded with authentication enabled"),

@@ -1,4 +1,4 @@
-//! The refusals of a server. `docs/guides/codes.md` says what each means.
+//! The refusals of a server. `docs/guides/codes.md` lists their codes.
 
 use std::net::IpAddr;
 use std::time::Duration;

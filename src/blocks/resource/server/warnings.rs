@@ -1,4 +1,4 @@
-//! The warnings of a server. `docs/guides/codes.md` says what each means.
+//! The warnings of a server. `docs/guides/codes.md` lists their codes.
 
 use crate::config::schema::server::SERVER;
 use crate::plugin::diagnostics::Diagnostic;
@@ -64,7 +64,7 @@ impl From<Warning<'_>> for Diagnostic {
                      machine is up, check its address and SSH port, and open that port in its firewall or security group.",
                     humantime::format_duration(wait)
                 );
-                Diagnostic::warning(code, format!("SSH of server {name} does not answer"), detail)
+                Diagnostic::warning(code, format!("Server {name} does not answer on its SSH port"), detail)
             }
             Warning::SshLinkIgnored => {
                 let detail = "Only an `outbound_only` server has SSH links, and this server is not `outbound_only`. Set `outbound_only = true`, or \

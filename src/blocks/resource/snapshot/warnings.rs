@@ -1,4 +1,4 @@
-//! The warnings about a snapshot's file. `docs/guides/codes.md` says what each means.
+//! The warnings about a snapshot's file. `docs/guides/codes.md` lists their codes.
 
 use crate::plugin::diagnostics::Diagnostic;
 

@@ -84,7 +84,7 @@ impl fmt::Display for Disagreement {
             None => write!(
                 f,
                 "No group of members with the same data is a majority of the {} voters. First save the data of each member, by running this as root on \
-                 each:\n\n  {save}\n\nThen compare the keys, and remove servers that are down for good from the configuration. Then run the command \
+                 each:\n\n  {save}\n\nThen compare the keys, and remove servers that are permanently down from the configuration. Then run the command \
                  that keeps the group with the right data:\n",
                 self.subject.voters
             )?,

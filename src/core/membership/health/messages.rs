@@ -99,7 +99,7 @@ impl fmt::Display for Problem {
             Self::Foreign(name) => write!(
                 f,
                 "the member list has the member {name}, which is on none of the configured servers. Add that member's server to `servers`, or remove the \
-                 member with `etcdctl member remove` if it is gone for good"
+                 member with `etcdctl member remove` if it is permanently lost"
             ),
             Self::Alarm(name, alarm) => write!(
                 f,
@@ -154,7 +154,7 @@ impl fmt::Display for Problem {
                 match (&pair.rejected, &pair.unreachable) {
                     (Some((count, from, why)), _) => write!(
                         f,
-                        "; {} rejected {count} connections from {from} in the last minutes: {why}",
+                        "; {} rejected {count} connections from {from} in the last few minutes: {why}",
                         pair.to
                     ),
                     (None, Some(why)) => write!(f, ": {why}. Allow TCP from {} to that address and port", pair.from),

@@ -84,7 +84,9 @@ fn a_dead_direction_names_both_ends_and_the_rejection() {
     );
     pair.rejected = Some((14, "203.0.113.29".to_owned(), "tls: bad".to_owned()));
     let health = judge(&looks, std::slice::from_ref(&pair), &Elsewhere::default());
-    assert!(said(&health)[0].ends_with("a1 rejected 14 connections from 203.0.113.29 in the last minutes: tls: bad"));
+    assert!(
+        said(&health)[0].ends_with("a1 rejected 14 connections from 203.0.113.29 in the last few minutes: tls: bad")
+    );
     let mut looks = looks;
     looks.get_mut("a1").unwrap().service = Some("failed".to_owned());
     let health = judge(&looks, &[pair], &Elsewhere::default());

@@ -170,12 +170,12 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::Unrecognised => f.write_str(
                 "the data directory holds the data of a member, and the file `token` is gone or damaged. The IDs in the data differ from this member's \
                  IDs in the Terraform state, and no quorum responds that could confirm whose data it is. Nothing was changed on this server. Check that \
-                 the server has the right volume, bring the other members back, and apply again. If you know that the data is this member's, write the \
+                 the server has the right volume, bring the other members back, and apply again.\n\nIf you know that the data is this member's, write the \
                  cluster's `token` into that file, and apply. `terraform state show` of the etcd_cluster prints the token",
             ),
             MemberRefusal::RunsElsewhere => f.write_str(
                 "this server has the member's data, but a different machine still runs that member. Two processes with one ID can vote twice. Nothing \
-                 was changed on this server. Shut the previous machine down for good, and apply again. If this server has a copy of that machine's \
+                 was changed on this server. Shut the previous machine down permanently, and apply again. If this server has a copy of that machine's \
                  volume, attach the original volume instead, which is newer",
             ),
             MemberRefusal::TokenGone => f.write_str(
@@ -196,9 +196,10 @@ impl fmt::Display for MemberRefusal {
             ),
             MemberRefusal::PortTaken(port, process) => f.write_str(&crate::core::membership::founding::port_taken(*port, process)),
             MemberRefusal::NoCluster => write!(f,
-                "this server has neither member data nor a one-time bootstrap permit. No other member that responds has a leader, so there is no cluster \
-                 to join. Bootstrapping the cluster again could lose data. Bring the other members back, and apply again. {declare} If most members have lost \
-                 their data for good, recover from a member that still has its data. See \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
+                "this server has neither member data nor a one-time bootstrap permit. No other member that responds has a leader, so there is no cluster to \
+                 join. Bootstrapping the cluster again could lose data. Bring the other members back, and apply again. {declare} If most members have \
+                 permanently lost their data, recover from a member that still has its data. See \"Recover from quorum loss\" in the guide \"Disaster \
+                 recovery\"",
             ),
             MemberRefusal::ClusterLost => write!(
                 f,
@@ -209,7 +210,7 @@ impl fmt::Display for MemberRefusal {
                 f,
                 "the member's data is gone, so the old member has to be removed from the cluster before this server can join again. Without the old \
                  member, {healthy} of {others} voting members would be healthy, and {} are needed for a quorum. Bring the other members back, and apply \
-                 again. {declare} If their data is gone for good too, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
+                 again. {declare} If their data is permanently lost too, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
                 quorum(*others)
             ),
             MemberRefusal::NoRoom { voters, healthy } => write!(
@@ -221,7 +222,7 @@ impl fmt::Display for MemberRefusal {
             ),
             MemberRefusal::UnstartedVoter(id) => write!(
                 f,
-                "the voting member {id:x} was added by hand and has never started. It counts as a member that is down, and no member can join beside it. \
+                "the voting member {id:x} was added by hand and has never started. It counts as a member that is down, and no member can join while it is listed. \
                  Remove it with etcdctl's `member remove {id:x}`, and apply again"
             ),
             MemberRefusal::JoinUnreachable => f.write_str(
@@ -230,7 +231,7 @@ impl fmt::Display for MemberRefusal {
             ),
             MemberRefusal::RestartFirst(servers) => write!(
                 f,
-                "connections from this server to the peer port of {} are refused, so this member was not added. A running member listens at a new \
+                "connections from this server to the peer port of {} are refused, so this member was not added. A running member listens on a new \
                  `public_address` only after its restart. Apply again, without `-target`. If that restart is refused too, remove the new servers from \
                  the configuration and apply, and add them in the next apply. If no restart is planned, check the firewall and the port forwarding",
                 servers.join(", ")
@@ -238,8 +239,8 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::Restart { voters, healthy } => write!(
                 f,
                 "restarting this member would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. Nothing was changed on \
-                 this server. Bring the other members back. If their servers are gone for good, remove those servers from the configuration. {declare} Then apply \
-                 again",
+                 this server. Bring the other members back. If their servers are permanently lost, remove those servers from the configuration. {declare} \
+                 Then apply again",
                 quorum(*voters)
             ),
             MemberRefusal::JoinFirst { voters, servers, blocks_join } => {
@@ -253,7 +254,7 @@ impl fmt::Display for MemberRefusal {
                              apply, so that they join. Then make the change in a second apply",
                     false => "Apply again, without `-target`, once they have joined",
                 })?;
-                f.write_str(". If a server is to have no member, remove it from `servers`")
+                f.write_str(". If a server should have no member, remove it from `servers`")
             }
             MemberRefusal::Disagree(disagreement) => write!(f, "the member was not changed, because {disagreement}"),
             MemberRefusal::Unsettled => f.write_str(
@@ -267,7 +268,7 @@ impl fmt::Display for MemberRefusal {
             ),
             MemberRefusal::NoQuorum => f.write_str(
                 "this change restarts the member, but the cluster has no quorum: no member that responds has a leader. Nothing was changed on this server. \
-                 Bring a quorum back, and apply again. The cluster may also be down because of a setting that this apply corrects. In that case, and if \
+                 Bring a quorum back, and apply again.\n\nThe cluster may also be down because of a setting that this apply corrects. In that case, and if \
                  the list below says that this member has no leader, stop its service. Then apply again: a stopped member keeps its data, and starts with \
                  the new settings",
             ),
@@ -289,8 +290,8 @@ impl fmt::Display for MemberRefusal {
                  on all members"
             ),
             MemberRefusal::DowngradeNotReady => f.write_str(
-                "the cluster is not ready for its downgrade. For a downgrade, all members must respond and convert their data, which takes some seconds. \
-                 This member was not changed. Bring back the members that are down. If a server is to have no member, remove it from \
+                "the cluster is not ready for its downgrade. For a downgrade, all members must respond and convert their data, which takes a few seconds. \
+                 This member was not changed. Bring back the members that are down. If a server should have no member, remove it from \
                  `servers`. Then apply again",
             ),
             MemberRefusal::Version { minor, last } => write!(
@@ -301,7 +302,7 @@ impl fmt::Display for MemberRefusal {
             ),
             MemberRefusal::ForeignServiceStopped => f.write_str(
                 "the provider has not adopted this member yet, and the service that runs it is stopped. Nothing was changed on this server. Start that \
-                 service (systemctl start), check that the member is healthy, and apply again. If the member's data is lost, remove the member from the \
+                 service (systemctl start), check that the member is healthy, and apply again.\n\nIf the member's data is lost, remove the member from the \
                  cluster (etcdctl member remove). Remove the member from the Terraform state too (terraform state rm). Disable that service, and apply: \
                  then a new member joins",
             ),

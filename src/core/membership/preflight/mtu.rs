@@ -40,7 +40,7 @@ impl From<Finding<'_>> for Note {
                 let (arrived, sent) = (bulk.arrived / 1024, bulk.sent / 1024);
                 let text = format!(
                     "From {from} to {to} only {arrived} of {sent} KiB arrived in time. The network is very slow, or busy. This does not stop the apply, \
-                     but a member that joins may take long to receive the database. Check the bandwidth between these servers"
+                     but a member that joins may take a long time to receive the database. Check the bandwidth between these servers"
                 );
                 Self::new("large-messages-slow", Severity::Warning, text)
             }

@@ -18,7 +18,7 @@ fn judge(pair: &Pair, verdict: &mut Verdict) {
     }
     if pair.lacks_family() && matches!(pair.outcome, Outcome::Closed(_)) {
         let text = format!(
-            "{}: its addresses in the configuration are of another family than {}. Give both servers a public_address of the same family. If the \
+            "{}: its addresses in the configuration are of a different family than {}. Give both servers a public_address of the same family. If the \
              server does have both families, set its `egress_addresses`, and open that port for them",
             pair.from, pair.address
         );

@@ -266,7 +266,7 @@ fn a_unit_with_a_dynamic_user_and_relative_paths_is_adopted() -> Result<()> {
                 "to /var/lib/etcd-members/main",
             ],
         )?
-        .warned("adoption-closes-listeners", &["for clients at 127.0.1.1:4001."])?;
+        .warned("adoption-closes-listeners", &["for clients on 127.0.1.1:4001."])?;
     user.adopt()?;
     user.terraform.nothing_to_do()
 }

@@ -1,4 +1,4 @@
-//! The warnings of an adoption, and of another installation on a member's server. `docs/guides/codes.md` says what each means.
+//! The warnings of an adoption, and of another installation on a member's server. `docs/guides/codes.md` lists their codes.
 
 use std::net::SocketAddr;
 
@@ -54,7 +54,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::AdoptionOpensPorts { server, listeners } => {
                 let detail = format!(
-                    "After the adoption, the member on server {server} also listens at {}, without TLS. Everybody who reaches such a port can read \
+                    "After the adoption, the member on server {server} also listens on {}, without TLS. Anyone who can reach such a port can read \
                      and change all data. Before you apply, have a firewall close the ports to all but the cluster's servers and clients.",
                     listed(&listeners)
                 );
@@ -75,13 +75,14 @@ impl From<Warning<'_>> for Diagnostic {
                     ),
                     false => (
                         "Another run of the old installer can lock the member out of it, or delete it",
-                        " Or retire that installer now. Once the member is adopted, delete the old service's unit file, and reload systemd.",
+                        "\n\nIf the data has to stay there, retire that installer. Once the member is adopted, delete the old service's unit file, and \
+                     reload systemd.",
                     ),
                 };
                 let way = match is_there {
                     true => format!(
                         "Set `data_dir` of one member at a time to a directory outside of it, such as {:?}, and run `terraform taint` for that member \
-                         and `terraform apply`. An only member needs a second server first.",
+                         and `terraform apply`. A single-member cluster needs a second server first.",
                         data_dir_apart(cluster)
                     ),
                     false => "Leave `data_dir` out, so that the adoption renames the data. If a mount point keeps the data there, the plans after \
@@ -111,7 +112,7 @@ impl From<Warning<'_>> for Diagnostic {
                 remaining,
             } => {
                 let detail = format!(
-                    "The etcd on server {server} listens for clients at {}. After the adoption the member listens only at {}. Before you apply, \
+                    "The etcd on server {server} listens for clients on {}. After the adoption the member listens only on {}. Before you apply, \
                      change the clients that use any other address or port.",
                     listed(&closed),
                     listed(&remaining)
