@@ -79,7 +79,7 @@ impl std::fmt::Debug for Answering {
     }
 }
 
-/// Notes whether the members hold different data. That costs a round trip only if their statuses suggest it.
+/// Notes whether the members hold different data. That costs a round trip only if their revisions differ.
 pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, Look>) {
     let asked = |(name, look): (&ServerName, &Look)| {
         Some((name.to_string(), look.api.as_ref()?.0.clone(), look.status.clone()?))

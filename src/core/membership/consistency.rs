@@ -18,14 +18,17 @@ pub struct Position {
     pub revision: i64,
 }
 
-/// Whether a member has a lower revision than one that has applied no more. A status does not read both numbers at one instant, so this is no proof.
+/// Whether a member lacks more revisions than log entries, of which each makes one revision at most. Even a quiet cluster's log grows between two
+/// statuses, since a request for the alarms is an entry. A status does not read both numbers at one instant, so this is no proof.
 pub fn suggest_difference(positions: &[Position]) -> bool {
-    let lags = |one: &Position| {
-        positions
-            .iter()
-            .any(|other| one.applied >= other.applied && one.revision < other.revision)
+    let lags = |one: &Position, other: &Position| {
+        one.revision
+            .saturating_add_unsigned(other.applied.saturating_sub(one.applied))
+            < other.revision
     };
-    positions.iter().any(lags)
+    positions
+        .iter()
+        .any(|one| positions.iter().any(|other| lags(one, other)))
 }
 
 /// A hash of a member's keys up to the revision that all were asked for.

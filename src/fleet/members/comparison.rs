@@ -9,9 +9,7 @@ use super::agreement::has_voice;
 use super::etcd_client::EtcdClient;
 use super::survey::{QUESTION, Survey};
 use crate::config::kind::Kind;
-use crate::core::membership::consistency::{
-    Disagreement, Hash, Position, Reading, Subject, TRUSTED_MEMBER, compare, suggest_difference,
-};
+use crate::core::membership::consistency::{Disagreement, Hash, Position, Reading, Subject, TRUSTED_MEMBER, compare};
 use crate::etcd::api::{Api, Status};
 
 /// How long a member may take to hash its database.
@@ -113,11 +111,11 @@ fn under_one_leader(answers: &[Asked]) -> Vec<&Asked> {
     voters
 }
 
-/// Compares revisions alone, and asks for nothing unless these statuses suggest a difference. `servers` is the size of the cluster.
+/// Compares revisions alone, and asks for nothing if these statuses have the same revision. `servers` is the size of the cluster.
 pub async fn of_statuses(answers: &[Asked], cluster: &str, kind: Kind, servers: usize) -> Option<Disagreement> {
     let voters = under_one_leader(answers);
-    let positions: Vec<Position> = voters.iter().map(|(.., status)| position(status)).collect();
-    if !suggest_difference(&positions) {
+    let reported: BTreeSet<i64> = voters.iter().map(|(.., status)| status.revision).collect();
+    if reported.len() < 2 {
         return None;
     }
     compare(subject(cluster, kind, servers), &revisions(&voters).await.0)

@@ -74,4 +74,5 @@ fn a_member_that_lags_in_its_log_is_no_suspect() {
     assert!(!suggest_difference(&[at(20, 13), at(10, 3), at(21, 13)]));
     assert!(suggest_difference(&[at(20, 13), at(20, 3)]));
     assert!(suggest_difference(&[at(20, 13), at(22, 4)]));
+    assert!(suggest_difference(&[at(21, 13), at(20, 3)]));
 }
