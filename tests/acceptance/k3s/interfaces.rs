@@ -62,11 +62,40 @@ fn the_interface_of_flannel_is_the_users_choice_if_there_is_one() -> Result<()> 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_server_whose_private_link_is_down_is_named() -> Result<()> {
+    a1_restarts_while_the_link_of_a2_is_down("b1")
+}
+
+/// The restarted k3s can't reach the leader, so it never becomes ready.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_leader_whose_private_link_is_down_is_named() -> Result<()> {
+    a1_restarts_while_the_link_of_a2_is_down("a2")
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_server_whose_private_link_to_the_leader_is_down_is_named() -> Result<()> {
+    a1_restarts_while_the_link_of_a2_is_down("a1")
+}
+
+fn make_leader(lab: &Lab, hosts: &[&str], leader: &str) -> Result<()> {
+    eventually(&format!("{leader} leads"), || {
+        let said: Value = serde_json::from_str(&ctl(lab, leader, "endpoint status -w json")?)?;
+        let status = &said[0]["Status"];
+        let own = status["header"]["member_id"].as_u64().context("no ID")?;
+        // Only the current leader accepts the request.
+        let hands_over = |host: &&str| ctl(lab, host, &format!("move-leader {own:x}")).is_ok();
+        Ok(status["leader"] == own || hosts.iter().any(hands_over))
+    })
+}
+
+fn a1_restarts_while_the_link_of_a2_is_down(leader: &str) -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
-    let lab = lab_with("k3s-link-down", &hosts, &hosts)?;
+    let lab = lab_with(&format!("k3s-link-{leader}"), &hosts, &hosts)?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let k3s = K3s::new(&lab, &hosts)?;
     terraform.converge(&k3s.render())?;
+    make_leader(&lab, &hosts, leader)?;
     on(&lab, "a2", "ip link set eth0 down")?;
     let restarted = k3s.server("restart_triggers", "each.key == \"a1\" ? { a = 1 } : null");
     let hasty = restarted.clone().server("timeouts", r#"{ update = "60s" }"#);

@@ -98,6 +98,10 @@ impl<'a> BringUp<'a> {
                 };
                 let mut lines: Vec<String> = output.values("log").map(str::to_owned).collect();
                 lines.extend(self.way_out(host).await.map(|way_out| format!("\n{way_out}")));
+                // A member that can't reach the leader keeps k3s from becoming ready.
+                if !failed && self.server.has_etcd() {
+                    lines.extend(self.unplugged().await.map(|cause| format!("\n{cause}")));
+                }
                 return Err(BringUpError::NotReady {
                     server: self.server.server.clone(),
                     what,
