@@ -9,7 +9,7 @@ output "client" {
 }
 
 output "cluster" {
-  description = "The `cluster` argument for keys, users, actions and further certificates. It has the private keys of the CAs."
+  description = "The `cluster` argument for keys, users, actions and additional certificates. It has the private keys of the CAs."
   sensitive   = true
   value       = etcd_cluster.this
   depends_on  = [etcd_member.this]

@@ -23,7 +23,7 @@ variable "etcd_binary" {
 }
 
 variable "etcd_config" {
-  description = "Options of etcd, by the names of its flags."
+  description = "etcd options by flag name."
   type        = map(string)
   default     = null
 }
@@ -106,7 +106,7 @@ variable "snapshots" {
 }
 
 variable "tls" {
-  description = "`tls` of `etcd_cluster`: your own CAs, CA rotation, lifetimes and further names."
+  description = "`tls` of `etcd_cluster`: your own CAs, CA rotation, lifetimes and additional names."
   type        = any
   default     = null
 }

@@ -1,5 +1,5 @@
 variable "config" {
-  description = "Further options of the agent, by the names of its flags."
+  description = "Additional agent options by flag name."
   type        = any
   default     = {}
 }

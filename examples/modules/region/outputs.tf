@@ -4,7 +4,7 @@ output "servers" {
 }
 
 output "members" {
-  description = "The members by the names of their servers."
+  description = "The members by server name."
   value = {
     for name, member in etcd_member.this : name => {
       id         = member.member_id

@@ -67,7 +67,7 @@ variable "etcd_binary" {
 }
 
 variable "etcd_config" {
-  description = "Options of etcd, by the names of its flags. Use the same options in all networks of a cluster."
+  description = "etcd options by flag name. Use the same options in all networks of a cluster."
   type        = map(string)
   default     = null
 }

@@ -13,6 +13,6 @@ output "endpoints" {
 }
 
 output "members" {
-  description = "The members by the names of their servers."
+  description = "The members by server name."
   value       = local.members
 }

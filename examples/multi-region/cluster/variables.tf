@@ -42,7 +42,7 @@ variable "etcd_binary" {
 }
 
 variable "etcd_config" {
-  description = "Options of etcd, by the names of its flags."
+  description = "etcd options by flag name."
   type        = map(string)
   default     = null
 }
