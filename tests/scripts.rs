@@ -147,7 +147,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
 /// `ServiceState` would not find a property under another key, and would take the service for stopped.
 #[test]
 fn properties_of_units_are_told_with_a_known_prefix() {
-    let prefixes = ["unit.", "timer.", "leader-timer.", "former."];
+    let prefixes = ["unit.", "timer.", "leader-timer.", "reconnect.", "former."];
     only_in("use a prefix of host/init/state.rs", &[], |line| {
         let keys = line.split("tell ").skip(1).filter_map(|rest| rest.split(' ').next());
         let mut keys = keys.filter(|key| ["State", "MainPID", "NRestarts"].iter().any(|end| key.ends_with(end)));

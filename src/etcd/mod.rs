@@ -13,6 +13,7 @@ pub mod lock;
 pub mod metrics;
 pub mod program;
 pub mod put_away;
+pub mod reconnect;
 pub mod release;
 pub mod restoring;
 pub mod scheduled;

@@ -3,18 +3,19 @@
 //! It names everything that a server can have, since a state may not know what this one has. A test compares it with the provider's own removal.
 
 use super::layout::Layout;
-use super::{restoring, textfile};
+use super::{reconnect, restoring, textfile};
 use crate::host::by_hand;
 use crate::host::hosts_file::{self, watcher};
 
 /// The services and timers, with `@` for `@<cluster>`. A timer ends before its service.
-const UNITS: [&str; 9] = [
+const UNITS: [&str; 10] = [
     "etcd-hosts@.path",
     "etcd-hosts@.service",
     "etcd-leader@.timer",
     "etcd-leader@.service",
     "etcd-look-up@.timer",
     "etcd-look-up@.service",
+    "etcd-reconnect@.service",
     "etcd-snapshot@.timer",
     "etcd-snapshot@.service",
     "etcd-snapshot-copy@.service",
@@ -55,12 +56,13 @@ pub fn command(layout: &Layout) -> String {
         layout.data_dir()
     );
     format!(
-        "{}; {}; {data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; \
+        "{}; {}; {data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {}; \
          ({}; {}) 2>/dev/null || true",
         by_hand::retire(&[layout.unit_name(), watcher::path_name(cluster)]),
         by_hand::remove(&of_cluster(&UNITS, cluster.as_str())),
         files.join(" "),
         layout.user(),
+        reconnect::remove_by_hand(cluster.as_str()),
         hosts_file::remove_by_hand(cluster),
         links(cluster.as_str()),
         by_hand::RELOAD,
@@ -89,6 +91,7 @@ mod tests {
             include_str!("../fleet/scripts/remove_member.sh"),
             include_str!("../fleet/scripts/scheduled_snapshots.sh"),
             include_str!("../fleet/scripts/tcp_retries.sh"),
+            include_str!("reconnect/remove.sh"),
             include_str!("../fleet/links/forget.sh"),
             include_str!("../host/hosts_file/look_up/forget.sh"),
         ];

@@ -10,6 +10,7 @@ use crate::ambient::clock;
 use crate::config::model::k3s::{DATA, K3sClusterModel};
 use crate::config::model::server::ServerModel;
 use crate::core::membership::pairs::{self, Reached};
+use crate::core::topology::timing::{K3S_ELECTION_MS, silence_limit_ms};
 use crate::core::topology::translation::{ETCD_PORTS, Translation};
 use crate::etcd::api::{ApiTarget, Pages, TlsMaterial};
 use crate::etcd::certificates::have_ended;
@@ -21,7 +22,7 @@ use crate::host::{Host, Script, Secret};
 /// Where the etcd in k3s tells what it measures, without TLS, on the loopback address alone.
 const METRICS: u16 = 2381;
 /// Where it listens for its peers.
-const PEERS: u16 = ETCD_PORTS[1];
+pub(super) const PEERS: u16 = ETCD_PORTS[1];
 const QUESTION: Duration = Duration::from_secs(5);
 
 /// The certificate with which k3s on this server talks to etcd. `None` where it has none.
@@ -104,6 +105,7 @@ pub async fn end_stale_connections(
         servers: &cluster.servers,
         unit: "k3s.service",
         ports: &BTreeSet::from([PEERS]),
+        limit_ms: silence_limit_ms(K3S_ELECTION_MS),
     };
     let lost = async {
         let all: Vec<String> = names.values().cloned().collect();

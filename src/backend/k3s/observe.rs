@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::PROBES;
+use super::{PROBES, unit};
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{Data, Holding, Seen};
 use crate::core::membership::whereabouts::Machine;
 use crate::core::topology::{ClusterName, translation};
+use crate::etcd::reconnect::{self, ObservedReconnect};
 use crate::etcd::wal::HAS_LOG;
 use crate::etcd::yaml;
 use crate::fleet::members::leaving::was_left_running;
@@ -49,6 +50,7 @@ pub struct Observation {
     /// Whether its firewall drops its own packets to its member address.
     pub address_blocked: bool,
     pub machine: Machine,
+    pub reconnect: ObservedReconnect,
 }
 
 impl Observation {
@@ -61,7 +63,7 @@ impl Observation {
 
 pub fn script(cluster: &K3sClusterModel) -> Script {
     let table = ClusterName::parse(&cluster.name).map(|name| translation::table_name(&name));
-    Script::new("observing the server")
+    reconnect::observe(Script::new("observing the server"), &unit::instance(&cluster.name))
         .set("cluster", &cluster.name)
         .set("table", table.unwrap_or_default())
         .include(OBSERVE)
@@ -119,6 +121,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         stopped: output.values("stopped").map(said::name).collect(),
         keys_due: output.value("link-keys-due").is_some(),
         address_blocked: false,
+        reconnect: ObservedReconnect::read(output),
         machine: whereabouts::machine(output, |name| Some(said::name(name))),
     }
 }

@@ -3,6 +3,7 @@
 use super::{INSTALLED, TRUST, directory};
 use crate::core::topology::translation::table_name;
 use crate::core::topology::{ClusterName, ServerName, Translation};
+use crate::etcd::reconnect;
 use crate::etcd::unit::REFUSED_STATUS;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::sandbox::{Sandbox, Writes};
@@ -12,6 +13,11 @@ use crate::host::{DISK, FileSpec, PRIVILEGE, by_hand};
 /// The name of the unit that puts the translation into place, without its ending.
 pub fn name(cluster: &str) -> String {
     format!("etcd-k3s-{cluster}")
+}
+
+/// The cluster's name in the names of its links and of its service for silent connections. An `etcd_cluster` may have the plain name.
+pub fn instance(cluster: &str) -> String {
+    format!("k3s_{cluster}")
 }
 
 fn of_cluster(text: &str, cluster: &ClusterName, table: &str) -> String {
@@ -82,10 +88,13 @@ pub fn put_away(cluster: &str) -> String {
         .map(|name| table_name(&name))
         .unwrap_or_default();
     let stop = by_hand::disable(&format!("k3s {unit}-check.timer {unit}"));
+    let instance = instance(cluster);
     format!(
         "{stop}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
-         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.*token*; {}; {} && nft delete table ip {table}",
-        crate::etcd::put_away::links(&format!("k3s_{cluster}")),
+         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.*token*; {}; {}; {}; {} && nft delete table ip {table}",
+        by_hand::remove(&[reconnect::unit_name(&instance)]),
+        reconnect::remove_by_hand(&instance),
+        crate::etcd::put_away::links(&instance),
         by_hand::RELOAD
     )
 }

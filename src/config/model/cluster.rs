@@ -8,7 +8,7 @@ use crate::etcd::certificates::Serial;
 use super::server::{self, ServerModel};
 pub use crate::config::schema::cluster::{Authorities, Authority, ClusterModel, RestoreModel, TlsModel};
 use crate::config::schema::cluster::{CLUSTER, TLS};
-use crate::core::topology::{ClusterName, Domain, Scheme, Topology, ViewError};
+use crate::core::topology::{ClusterName, Domain, Scheme, Topology, ViewError, timing};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::path::Path;
@@ -91,6 +91,15 @@ impl ClusterModel {
             servers: servers.map(|(name, _)| name.clone()).collect(),
             to_majority: to_majority.unwrap_or_default(),
         }
+    }
+
+    pub fn closes_silent_connections(&self) -> bool {
+        self.close_silent_connections.unwrap_or(true)
+    }
+
+    /// How long a connection between its members may receive nothing.
+    pub fn silence_limit_ms(&self) -> u32 {
+        timing::silence_limit_ms(self.election_timeout.unwrap_or(timing::DEFAULT.election_ms))
     }
 
     pub fn tls_enabled(&self) -> bool {

@@ -65,6 +65,7 @@ impl K3sClusterModel {
         ClusterModel {
             founded_empty_at: None,
             leader_networks: None,
+            close_silent_connections: self.close_silent_connections,
             measured: None,
             name: format!("k3s-{}", self.name),
             servers: self.servers.clone(),

@@ -41,6 +41,9 @@ attributes! {
         /// The networks in which the leader should be. A timer on each member moves the leadership back there while all members are healthy. The servers
         /// need `ss`, and `etcdctl` next to etcd. A change restarts no member. Default: no timer, and any member may lead.
         pub leader_networks: Option<BTreeSet<Option<String>>>,
+        /// Whether a small service next to each member closes the member's silent connections to its peers, as after a NAT has forgotten them. Without it,
+        /// etcd 3.5 and later need minutes to reconnect. The servers need `ss`. A change restarts no member. Default: true.
+        pub close_silent_connections: Option<bool>,
         /// Whether a plan that destroys the cluster is refused. Set it to false and apply before `terraform destroy`. Default: false.
         deletion_protection: bool,
         /// The checks that run on new servers before anything is changed. Each check can be switched off.

@@ -54,14 +54,17 @@ attributes! {
         pub service: Option<String> [default("k3s.service")],
         /// Any string, such as a date. Changing it rotates the keys of the SSH links of `outbound_only` servers.
         pub link_key_rotation: Option<String>,
+        /// Whether a small service on each server closes the silent connections of the embedded etcd to its peers, as after a NAT has forgotten them.
+        /// Without it, etcd needs minutes to reconnect. The servers need `ss`. A change restarts no server. Default: true.
+        pub close_silent_connections: Option<bool>,
         /// The cluster's random ID.
         pub id: Option<String> [computed, use_state],
         deletion_protection: bool [like(CLUSTER.deletion_protection().attribute())],
         /// The address of each server's etcd member, which is the same on every server. A member keeps its address, and a new machine with
         /// a different private address gets a new one. None with a `datastore`.
         addresses: BTreeMap<String, String> [computed],
-        /// A digest of the nftables rules that are active on each server. It changes when the rules change, and is empty if no rules are active. With a
-        /// `datastore`, it is `unavailable` for a server without nftables.
+        /// A digest of the nftables rules that are active on each server. It changes when the rules change, and is empty if no rules are active, or if
+        /// the server's links or its service for silent connections need an apply. With a `datastore`, it is `unavailable` for a server without nftables.
         rules: BTreeMap<String, String> [computed],
         links: BTreeMap<String, Vec<String>> [like(CLUSTER.links().attribute())],
         /// The URL of each server for agents, `kubectl` and servers of other networks. A server that is `outbound_only` has none.

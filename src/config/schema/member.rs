@@ -54,7 +54,7 @@ attributes! {
         pub renew_before: Option<String> [default("60d"), check(|value| MEMBER_RENEWAL.check(value, "Invalid renew_before"))],
         /// The value of `net.ipv4.tcp_retries2` on the member's server, from 3 to 15: how often Linux retransmits unacknowledged data before it closes a
         /// connection. With `5`, a connection that stops responding is closed after about 15 seconds instead of 15 minutes, and the member then reconnects.
-        /// The setting applies to all connections of the server. Default: unchanged.
+        /// The setting applies to all connections of the server, and is only needed where the cluster's `close_silent_connections` can't work. Default: unchanged.
         pub tcp_retries2: Option<i64> [check(tcp_retries2)],
         /// Scheduled snapshots that the server takes of its own member, with a systemd timer. They don't need the machine that runs Terraform. Default:
         /// none.
@@ -234,6 +234,9 @@ fn cluster_inputs() -> Vec<Attribute> {
             .input("What the members advertise to clients."),
         CLUSTER.heartbeat_interval().input("etcd's heartbeat interval in ms."),
         CLUSTER.election_timeout().input("etcd's election timeout in ms."),
+        CLUSTER
+            .close_silent_connections()
+            .input("Whether a service closes the members' silent connections."),
         CLUSTER
             .founded_empty_at()
             .input("When the cluster was bootstrapped empty."),

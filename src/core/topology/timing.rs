@@ -10,6 +10,15 @@ pub const LONGEST_ELECTION_MS: u32 = 50_000;
 /// etcd refuses to start with an election timeout of fewer heartbeats (`embed/config.go`).
 pub const HEARTBEATS_IN_ELECTION: u32 = 5;
 
+/// The election timeout that k3s gives its embedded etcd.
+pub const K3S_ELECTION_MS: u32 = 5000;
+
+/// How long a connection between peers may receive nothing before it counts as silent. It is etcd's own limit for a request, in whole seconds.
+#[must_use]
+pub fn silence_limit_ms(election_ms: u32) -> u32 {
+    (5000 + 2 * election_ms.min(LONGEST_ELECTION_MS)).next_multiple_of(1000)
+}
+
 /// How often the leader says that it is there, and how long a follower waits for that. The same on all members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {

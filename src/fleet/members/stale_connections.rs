@@ -17,6 +17,7 @@ use crate::core::membership::pairs;
 use crate::core::topology::{Endpoint, Topology};
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::lost_peers;
+use crate::etcd::reconnect::SILENCE;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
 use crate::host::hosts_file::LOOK_UP;
@@ -26,7 +27,7 @@ use crate::host::{Fragment, Host, RunError, Script};
 const QUESTION: Duration = Duration::from_secs(5);
 /// How long a member may take to say whom it has lost; others wait for that.
 const METRICS: Duration = Duration::from_secs(3);
-const STALE_CONNECTIONS: Fragment = Fragment::steps(include_str!("stale_connections.sh"), &[LOOK_UP]);
+const STALE_CONNECTIONS: Fragment = Fragment::steps(include_str!("stale_connections.sh"), &[LOOK_UP, SILENCE]);
 
 /// Where each server's etcd dials members which it says that it has lost.
 pub type Lost = BTreeMap<String, Vec<Endpoint>>;
@@ -38,6 +39,8 @@ pub struct StaleConnections<'a> {
     /// The unit that runs etcd.
     pub unit: &'a str,
     pub ports: &'a BTreeSet<u16>,
+    /// How long a connection may receive nothing.
+    pub limit_ms: u32,
 }
 
 impl StaleConnections<'_> {
@@ -59,7 +62,7 @@ impl StaleConnections<'_> {
             false,
             |server, host| async move {
                 let lost = lost.get(server).map(Vec::as_slice).unwrap_or_default();
-                close_stale_connections(&host, self.unit, self.ports, None, lost).await
+                self.close_on(&host, None, lost).await
             },
         );
         for (server, closed) in closed.await {
@@ -68,6 +71,28 @@ impl StaleConnections<'_> {
                 Ok(closed) => tracing::info!(server, ?closed, "closed connections that had gone silent"),
                 Err(error) => tracing::debug!(server, %error, "could not close the connections"),
             }
+        }
+    }
+
+    /// Closes them on one server, and all that are dialed to the peer that is `dead`. Returns the far ends of the closed connections. A server that was
+    /// reached before and is cut off now is not waited for: it takes 45 s to show.
+    pub async fn close_on(
+        &self,
+        host: &Host,
+        dead: Option<Endpoint>,
+        lost: &[Endpoint],
+    ) -> Result<Vec<String>, RunError> {
+        let words = |all: Vec<String>| all.join(" ");
+        let script = Script::new("closing connections that are dead")
+            .set("unit", self.unit)
+            .set("ports", words(self.ports.iter().map(u16::to_string).collect()))
+            .set("limit", self.limit_ms.to_string())
+            .set("dead", dead.map(|dead| dead.to_string()).unwrap_or_default())
+            .set("lost", words(lost.iter().map(Endpoint::to_string).collect()))
+            .include(STALE_CONNECTIONS);
+        match timeout(QUESTION, host.run_checked(&script)).await {
+            Ok(output) => Ok(output?.values("closed").map(str::to_owned).collect()),
+            Err(_) => Ok(Vec::new()),
         }
     }
 }
@@ -84,6 +109,7 @@ pub async fn end(
         servers: &cluster.servers,
         unit: &unit_name(topology.cluster()),
         ports: &topology.peer_ports(),
+        limit_ms: cluster.silence_limit_ms(),
     };
     let lost = async {
         match etcd_client {
@@ -92,28 +118,6 @@ pub async fn end(
         }
     };
     stale.end(lost).await;
-}
-
-/// The same on one server, and with all that is dialled to one that is `dead`. Returns the far ends of the connections that were closed. A server that
-/// was reached before and is cut off now is not waited for: it takes 45 s to show.
-pub async fn close_stale_connections(
-    host: &Host,
-    unit: &str,
-    ports: &BTreeSet<u16>,
-    dead: Option<Endpoint>,
-    lost: &[Endpoint],
-) -> Result<Vec<String>, RunError> {
-    let words = |all: Vec<String>| all.join(" ");
-    let script = Script::new("closing connections that are dead")
-        .set("unit", unit)
-        .set("ports", words(ports.iter().map(u16::to_string).collect()))
-        .set("dead", dead.map(|dead| dead.to_string()).unwrap_or_default())
-        .set("lost", words(lost.iter().map(Endpoint::to_string).collect()))
-        .include(STALE_CONNECTIONS);
-    match timeout(QUESTION, host.run_checked(&script)).await {
-        Ok(output) => Ok(output?.values("closed").map(str::to_owned).collect()),
-        Err(_) => Ok(Vec::new()),
-    }
 }
 
 /// The peers that the members report as lost. Members that don't answer are left out.

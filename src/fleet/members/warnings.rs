@@ -1,8 +1,11 @@
 //! The warnings about members that contradict each other or the state. `docs/guides/codes.md` lists their codes.
 
 use super::closed::{self, Closed};
+use crate::config::kind::Kind;
 use crate::core::membership::member::MemberRefusal;
 use crate::etcd::api::Member;
+use crate::etcd::reconnect::ReconnectFault;
+use crate::host::by_hand;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// The way out of a state that is older than its cluster.
@@ -12,13 +15,38 @@ pub(crate) const NEWER_STATE: &str = "Use the newest state and configuration. If
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Finding<'a> {
-    MemberWalDeleted { server: &'a str },
-    MemberUnstartedVoter { name: &'a str, id: u64 },
-    ConnectionsNotVerified { servers: &'a [String] },
-    MembersDiffer { name: &'a str, found: String },
-    PeerPortClosed { server: &'a str, closed: Vec<Closed> },
-    UnknownLearner { name: &'a str, learner: &'a Member },
-    UnknownVoters { name: &'a str, voters: Vec<&'a str> },
+    MemberWalDeleted {
+        server: &'a str,
+    },
+    MemberUnstartedVoter {
+        name: &'a str,
+        id: u64,
+    },
+    ConnectionsNotVerified {
+        servers: &'a [String],
+    },
+    MembersDiffer {
+        name: &'a str,
+        found: String,
+    },
+    PeerPortClosed {
+        server: &'a str,
+        closed: Vec<Closed>,
+    },
+    SilentConnectionsNotClosed {
+        server: &'a str,
+        unit: String,
+        fault: ReconnectFault,
+        kind: Kind,
+    },
+    UnknownLearner {
+        name: &'a str,
+        learner: &'a Member,
+    },
+    UnknownVoters {
+        name: &'a str,
+        voters: Vec<&'a str>,
+    },
 }
 
 impl From<Finding<'_>> for Diagnostic {
@@ -60,6 +88,31 @@ impl From<Finding<'_>> for Diagnostic {
                     format!("The other members can't connect to the member on {server}"),
                     detail,
                 )
+            }
+            Finding::SilentConnectionsNotClosed {
+                server,
+                unit,
+                fault,
+                kind,
+            } => {
+                let cause = match fault {
+                    ReconnectFault::LacksSs => "lacks `ss`. Install the package iproute2 or iproute there.".to_owned(),
+                    ReconnectFault::Failed => format!(
+                        "can't run {unit}, which needs CAP_NET_ADMIN and a kernel with INET_DIAG_DESTROY. Containers often lack the first. To see the \
+                         cause, run there:\n\n  {}\n\nOnce the cause is fixed, restart that service.",
+                        by_hand::log(&unit)
+                    ),
+                };
+                let retries = match kind {
+                    Kind::Etcd => "set `tcp_retries2 = 5` in its etcd_member",
+                    Kind::K3s => "set the sysctl `net.ipv4.tcp_retries2` to 5 there",
+                };
+                let detail = format!(
+                    "The member works, but if a NAT forgets its connections, it accepts no writes for minutes. Server {server} {cause}\n\nIf that is not \
+                     possible, {retries}, which shortens the wait but affects all TCP connections of the server. To remove the service and this warning, \
+                     set `close_silent_connections = false` in the cluster."
+                );
+                Diagnostic::warning(code, format!("Silent connections are not closed on {server}"), detail)
             }
             Finding::UnknownLearner { name, learner } => {
                 let detail = format!(

@@ -4,7 +4,7 @@ use crate::core::topology::ClusterName;
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::snapshot::name;
 use crate::etcd::wal::HAS_LOG;
-use crate::etcd::{command, restoring, textfile};
+use crate::etcd::{command, reconnect, restoring, textfile};
 use crate::host::{Fragment, MOUNTS, PRIVILEGE, Script};
 
 /// The shell functions `whole_line FILE` and `names_another FILE TOKEN`.
@@ -29,6 +29,7 @@ pub const REMOVE_MEMBER: Fragment = Fragment::functions(
         PUT_DATA_ASIDE,
         SCHEDULED_SNAPSHOTS,
         LEADER_TIMER,
+        reconnect::REMOVE,
         TCP_RETRIES,
     ],
 );

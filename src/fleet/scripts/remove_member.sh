@@ -1,4 +1,5 @@
-# Needs host/privilege.sh, host/mounts.sh, etcd/config/value.sh, put_data_aside.sh, binaries.sh, tcp_retries.sh, leader_timer.sh and scheduled_snapshots.sh.
+# Needs host/privilege.sh, host/mounts.sh, etcd/config/value.sh, put_data_aside.sh, binaries.sh, tcp_retries.sh, leader_timer.sh, etcd/reconnect/remove.sh and
+# scheduled_snapshots.sh.
 # Given: restore_folder, metrics_files (a pattern).
 # is_anothers CLUSTER NAME: whether the files of the cluster on this server are those of a member with another name. The machine may have become
 # another server's of the same cluster: what lies there is that one's. Answers `anothers`.
@@ -17,6 +18,7 @@ rest_member() {
   [ -d "$etc" ] || return 0
   rest_snapshots "$1"
   remove_leader_timer "$1"
+  remove_reconnect "$1"
   if has_unit "$unit"; then
     service_disable_old "$unit"
     service_begin stop "$unit"
@@ -105,6 +107,7 @@ remove_member() {
   binaries=
   remove_snapshots "$1" "$3"
   remove_leader_timer "$1"
+  remove_reconnect "$1"
   stop_names "$1"
   read_data_dir "$etc"
   data=$configured

@@ -29,6 +29,11 @@ impl<'a> ServiceState<'a> {
         Self::with_prefix(output, "leader-timer.")
     }
 
+    /// The service that closes silent connections, from the keys that begin with `reconnect.`.
+    pub fn of_reconnect(output: &'a Output) -> Self {
+        Self::with_prefix(output, "reconnect.")
+    }
+
     /// The service that ran a member before its adoption, from the keys that begin with `former.`.
     pub fn of_foreign(output: &'a Output) -> Self {
         Self::with_prefix(output, "former.")

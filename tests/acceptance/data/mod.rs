@@ -5,4 +5,4 @@ pub(crate) mod differing_data;
 mod keys;
 pub(crate) mod mounts;
 pub(crate) mod nospace;
-mod scarcity;
+pub(crate) mod scarcity;

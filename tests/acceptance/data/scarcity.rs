@@ -9,8 +9,8 @@ use crate::harness::scene::{Scene, VERSION};
 use crate::prefix;
 
 /// With a short log the leader sends its database.
-const SHORT_LOG: &str = r#"{ "snapshot-count" = "5", "snapshot-catchup-entries" = "5" }"#;
-const FILL: &str = "version; head -c 1000000 /dev/urandom >/tmp/value; for at in $(seq 40); do etcdctl put large/$at </tmp/value; done";
+pub(crate) const SHORT_LOG: &str = r#"{ "snapshot-count" = "5", "snapshot-catchup-entries" = "5" }"#;
+pub(crate) const FILL: &str = "version; head -c 1000000 /dev/urandom >/tmp/value; for at in $(seq 40); do etcdctl put large/$at </tmp/value; done";
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]

@@ -8,6 +8,7 @@ use etcd_lab::{Builder, Delay, Lab};
 
 pub(crate) mod believed_lost;
 
+use super::reconnect::SWITCH;
 use crate::harness::configuration::{Configuration, quoted};
 use crate::harness::outside::{ctl, eventually, to_lead, within};
 use crate::harness::scene::{Scene, VERSION};
@@ -18,9 +19,10 @@ const THREE: [&str; 3] = ["a1", "b1", "c1"];
 const FILE: &str = "/etc/sysctl.d/60-etcd-main.conf";
 /// The script that closes stale connections.
 pub(crate) const HANG_UP: &str = concat!(
-    "unit=etcd-main.service ports=2380 dead= lost=\n",
+    "unit=etcd-main.service ports=2380 limit=7000 dead= lost=\n",
     include_str!("../../../src/host/answers.sh"),
     include_str!("../../../src/host/init/systemd.sh"),
+    include_str!("../../../src/etcd/reconnect/silence.sh"),
     include_str!("../../../src/fleet/members/stale_connections.sh")
 );
 
@@ -32,8 +34,9 @@ fn retries(lab: &Lab, host: &str) -> Result<String> {
         .to_owned())
 }
 
+/// A cluster without the service that closes silent connections.
 fn configuration(lab: &Lab, retries: Option<u8>) -> Result<Configuration> {
-    let configuration = Configuration::new(lab, &THREE, VERSION)?;
+    let configuration = Configuration::new(lab, &THREE, VERSION)?.cluster(SWITCH, "false");
     Ok(match retries {
         Some(number) => configuration.member("tcp_retries2", number.to_string()),
         None => configuration,
@@ -73,7 +76,7 @@ fn stall(lab: &Lab, patience: Duration) -> Result<Duration> {
 fn a_member_joins_while_the_first_peer_lags() -> Result<()> {
     let four = ["a1", "b1", "b2", "c1"];
     let lab = Builder::standard(&prefix("lagging")).only(&four).up()?;
-    let mut scene = Scene::found(&lab, &THREE)?;
+    let mut scene = Scene::found_as(&lab, &THREE, &configuration(&lab, None)?)?;
     to_lead(&lab, &THREE, "b1")?;
     let add = "member add b2 --learner --peer-urls https://b2.main.etcd.internal:2380";
     // etcd changes its list only after its peers were connected for some seconds.
@@ -88,21 +91,11 @@ fn a_member_joins_while_the_first_peer_lags() -> Result<()> {
     lab.forget_connections("A")?;
     // Within the same second, etcd would give it the ID that was just removed.
     eventually("the learner is added again", || ctl(&lab, "b1", add).map(|_| true))?;
-    let grown = Configuration::new(&lab, &four, VERSION)?;
+    let grown = Configuration::new(&lab, &four, VERSION)?.cluster(SWITCH, "false");
     scene.terraform.write("main.tf", &grown.render())?;
     scene.terraform.apply()?;
     scene.hosts = four.to_vec();
     scene.is_whole()
-}
-
-/// Measures the time without the remedy, for the docs. It is some minutes, so this runs by name only.
-#[test]
-#[ignore = "a measurement of some minutes: run it by name with --ignored"]
-fn silent_connections_as_linux_has_it() -> Result<()> {
-    let lab = Builder::standard(&prefix("silent")).only(&THREE).up()?;
-    lab.wan_everywhere(Delay::ms(25.0))?;
-    let _scene = Scene::found_as(&lab, &THREE, &configuration(&lab, None)?)?;
-    stall(&lab, Duration::from_secs(1200)).map(drop)
 }
 
 #[test]
@@ -144,13 +137,13 @@ fn silent_connections_are_given_up_sooner() -> Result<()> {
     // this. (Except a1, which still sends separate requests to the peers that it had lost.)
     cut_off(&lab, "b1", "c1")?;
     let mut closed = 0;
-    for host in THREE {
-        closed += lab.exec(host, HANG_UP)?.ok()?.matches("closed[]=").count();
-    }
-    ensure!(closed > 0, "nothing was closed");
     within("b1 has a leader again", Duration::from_secs(45), || {
-        Ok(ctl(&lab, "b1", "get one").is_ok())
+        for host in THREE {
+            closed += lab.exec(host, HANG_UP)?.ok()?.matches("closed[]=").count();
+        }
+        Ok(!is_silent(&lab, "b1"))
     })?;
+    ensure!(closed > 0, "nothing was closed");
     scene.is_whole()?;
     ensure!(
         crate::harness::outside::started(&lab, &THREE)? == started,

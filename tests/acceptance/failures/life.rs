@@ -38,7 +38,7 @@ const ALARM_TEXTS: [&str; 2] = ["hold different data", "may be older than the cl
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_short_life() -> Result<()> {
-    // This seed sets and unsets `leader_networks`, and has no NAT that forgets, which takes minutes to heal.
+    // This seed sets and unsets `leader_networks`.
     live(Chance::with_seed(7), 4)
 }
 

@@ -9,5 +9,7 @@ mod life;
 mod partitions;
 pub(crate) mod power_cuts;
 mod power_trials;
+pub(crate) mod reconnect;
+pub(crate) mod reconnect_times;
 mod stability;
 mod trials;

@@ -288,7 +288,7 @@ pub(crate) fn with_stand_in<T>(
 /// The leftovers of a destroy: units, users, a block in the hosts file, configuration, listening ports, processes. Empty if there are none.
 pub(crate) fn leftovers(lab: &Lab, host: &str) -> Result<String> {
     let script = "systemctl --no-legend list-unit-files 'etcd*'; systemctl --no-legend --all list-units 'etcd*'
-        ls -d /etc/systemd/system/*/etcd* /etc/systemd/system/etcd* /etc/init.d/etcd* /etc/runlevels/*/etcd* /etc/etcd-services /opt/etcd-releases /usr/bin/etcdctl-* /usr/local/bin/etcdctl-* 2>/dev/null; getent passwd | grep ^etcd; getent group | grep ^etcd
+        ls -d /etc/systemd/system/*/etcd* /etc/systemd/system/etcd* /etc/init.d/etcd* /etc/runlevels/*/etcd* /etc/etcd-services /etc/etcd-reconnect /opt/etcd-releases /usr/bin/etcdctl-* /usr/local/bin/etcdctl-* 2>/dev/null; getent passwd | grep ^etcd; getent group | grep ^etcd
         grep -vE '^(127|::1 |ff02|# [^BE]|#$|$)' /etc/hosts; grep -ls etcd /etc/cloud/templates/*; find /etc/etcd /etc/etcd-links -type f 2>/dev/null; ss -Hltn 'sport = :2379 or sport = :2380 or sport = :2382'; pgrep -a etcd";
     lab.exec(host, script).map(|output| output.stdout)
 }

@@ -6,13 +6,16 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, Lab, System, Trait};
 
 use crate::harness::configuration::Configuration;
+use crate::harness::etcd_version::USUAL;
 use crate::harness::outside::{eventually, leader, member_list, nothing_left, on, started, to_lead};
 use crate::harness::printed::has;
 use crate::harness::scene::{Scene, VERSION};
+use crate::harness::terraform::Terraform;
 use crate::operations::actions::invoke;
 use crate::prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const TOOLS_MISSING: &str = "leader-timer-tools-missing";
 const NEAR: &str = r#"["A", "B"]"#;
 
 fn with_c_far_away(builder: Builder) -> Result<Lab> {
@@ -170,12 +173,42 @@ fn the_leader_returns_under_openrc_without_tls() -> Result<()> {
         "a1",
         "systemctl stop etcd-leader@main.timer; ln -s /bin/false /usr/local/sbin/ss",
     )?;
-    has(&terraform.apply_fails()?, &["iproute2"])?;
+    on(&lab, "a1", "systemctl stop etcd-main")?;
+    terraform
+        .coded("apply", &[])?
+        .warned(TOOLS_MISSING, &["can't work on a1", "iproute2"])?;
+    on(
+        &lab,
+        "a1",
+        "systemctl is-active etcd-leader@main.timer && systemctl is-active etcd-main",
+    )?;
     on(&lab, "a1", "rm /usr/local/sbin/ss")?;
-    terraform.converge(&near.render())?;
-    on(&lab, "a1", "systemctl is-active etcd-leader@main.timer")?;
+    let plan = terraform.coded("plan", &["-detailed-exitcode"])?.ok()?;
+    ensure!(!plan.warnings.contains(TOOLS_MISSING), "{plan}");
     terraform.destroy()?;
     nothing_left(&lab)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_first_plan_names_the_programs_that_the_timer_lacks() -> Result<()> {
+    let lab = Builder::standard(&prefix("lead-tools")).only(&["a1"]).up()?;
+    let near = Configuration::new(&lab, &["a1"], USUAL)?
+        .cluster("leader_networks", r#"["A"]"#)
+        .member("binary", r#"{ host_path = "/usr/local/bin/etcd" }"#);
+    on(
+        &lab,
+        "a1",
+        &format!("cp /opt/etcd/{USUAL}/etcd /usr/local/bin/; ln -s /bin/false /usr/local/sbin/ss"),
+    )?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.configure(&near.render())?;
+    terraform.judge.accept(TOOLS_MISSING);
+    for command in ["plan", "apply", "plan"] {
+        let said = terraform.coded(command, &[])?;
+        said.warned(TOOLS_MISSING, &["iproute2", "`etcdctl` next to etcd"])?;
+    }
+    terraform.nothing_to_do()
 }
 
 #[test]

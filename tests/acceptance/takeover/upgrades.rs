@@ -239,6 +239,9 @@ fn goes_on(lab: &Lab, terraform: &Terraform, text: &str) -> Result<()> {
         said.matches(" restarts: ").count() == restarted,
         "{restarted} restarted: {said}"
     );
+    for host in HOSTS {
+        on(lab, host, "systemctl is-active etcd-reconnect@main")?;
+    }
     // Releases that note the time of an empty founding also compact by default, and issue lasting certificates.
     let is_recent = stored(terraform, "etcd_cluster")?["founded_empty_at"].is_string();
     ensure!(is_recent || said.contains("tls.certificate_lifetime"), "{said}");

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use super::model::MemberModel;
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
-use crate::fleet::members::stale_connections;
+use crate::fleet::members::stale_connections::StaleConnections;
 use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::servers::connections::Connections;
 
@@ -30,11 +30,18 @@ pub(super) async fn close_stale_connections(
         .servers
         .iter()
         .filter(|(name, _)| answering.contains(*name) && **name != member.server);
-    let (unit, ports) = (&layout.unit_name(), &topology.peer_ports());
+    let stale = &StaleConnections {
+        connections,
+        servers: &member.cluster.servers,
+        unit: &layout.unit_name(),
+        ports: &topology.peer_ports(),
+        limit_ms: member.cluster.silence_limit_ms(),
+    };
     let each = servers.map(|(name, server)| async move {
         let dead = topology.dials(name, &member.server).ok();
         let outcome = match connections.connect(server, QUESTION, false).await {
-            Ok(host) => stale_connections::close_stale_connections(&host, unit, ports, dead, &[])
+            Ok(host) => stale
+                .close_on(&host, dead, &[])
                 .await
                 .map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),

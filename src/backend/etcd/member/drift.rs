@@ -4,8 +4,9 @@ use super::difference::{Difference, Drift, Kind};
 use super::observe::Seen;
 use super::old_service::DropIn;
 use super::service_files::service_files;
-use super::{Decoded, binary, leader_timer, revoked, scheduled, textfile, wanted};
+use super::{Decoded, binary, leader_timer, reconnect, revoked, scheduled, textfile, wanted};
 use crate::core::membership::member::{Data, Service};
+use crate::etcd::reconnect::unit_name;
 
 // The parts of a member that are no files.
 const BOOT: &str = "start at boot";
@@ -92,6 +93,10 @@ pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Dr
         found.extend(scheduled::differences(wanted.as_ref(), &decoded.layout, seen));
     }
     found.extend(leader_timer::differences(&decoded.member, &decoded.layout, seen));
+    let service = reconnect::desired(&decoded.member, &decoded.topology, &decoded.layout, &decoded.version);
+    if let Some(drift) = service.drift(&seen.reconnect) {
+        found.note(unit_name(&service.name), Kind::from(drift));
+    }
     let token_file = format!("{}/token", decoded.layout.etc_dir());
     if let Some(point) = &seen.unmounted {
         found.note(point, Kind::NotMounted);

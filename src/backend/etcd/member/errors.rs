@@ -220,11 +220,6 @@ pub(crate) enum BringUpError {
         "server {server} can't take scheduled snapshots: {why}. Nothing was changed on this server. Correct that, and apply again"
     )]
     Scheduled { server: String, at: Setting, why: String },
-    #[error(
-        "server {server} can't run the timer of `leader_networks`: it lacks {lacks}. The member was not changed. Install that program or remove \
-         `leader_networks`, and apply again"
-    )]
-    LeaderTimer { server: String, lacks: String },
     /// No certificate to talk to the members with.
     #[error(transparent)]
     EtcdClient(Box<EtcdClientError>),
@@ -298,7 +293,6 @@ impl BringUpError {
             | Self::ChangedSincePlan(_)
             | Self::Version { .. }
             | Self::Scheduled { .. }
-            | Self::LeaderTimer { .. }
             | Self::Copied { .. }
             | Self::Configuration { .. } => true,
             Self::Refused { refusal, .. } => {

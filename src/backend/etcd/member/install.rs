@@ -11,12 +11,13 @@ use super::observe::{self, Look, Seen};
 use super::old_service::DropIn;
 use super::service_files::service_files;
 use super::wanted::{self, Certificates, certificates, configurations};
-use super::{leader_timer, revoked, scheduled, textfile};
+use super::{leader_timer, reconnect, revoked, scheduled, textfile};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
 use crate::core::membership::member::{Service, Start};
 use crate::core::topology::timing;
 use crate::etcd::command;
 use crate::etcd::config::{check, restarting};
+use crate::etcd::reconnect::Reconnect;
 use crate::etcd::restoring::{self, Order, RESTORE_DATA, snapshot_folder};
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::members::survey::{QUESTION, Survey};
@@ -39,6 +40,7 @@ pub(super) struct Plan {
     /// Snapshots by a timer.
     scheduled: Option<scheduled::Wanted>,
     textfile: Option<WantedFile>,
+    reconnect: Reconnect,
     pub(super) installed: bool,
     pub(super) restart_needed: bool,
     /// Whether the configuration on the server differs in what etcd reads only when it starts.
@@ -106,10 +108,6 @@ impl BringUp<'_> {
                 closed: said::one_line(closed),
             });
         }
-        if let Some(lacks) = seen.leader_timer_lacks.as_deref().map(said::one_line) {
-            let server = self.member.server.clone();
-            return Err(BringUpError::LeaderTimer { server, lacks });
-        }
         binary::is_roots(self.member, self.version, seen)?;
         let texts = configurations(self.member, self.topology, self.layout, self.version)?;
         let (member, topology, layout) = (self.member, self.topology, self.layout);
@@ -141,6 +139,7 @@ impl BringUp<'_> {
         files.extend(revoked);
         let scheduled = scheduled::wanted(member, topology, layout, self.version, seen)?;
         let textfile = textfile::wanted(member, layout, &certificates.leaves);
+        let reconnect = reconnect::desired(member, topology, layout, self.version);
         let right_binary = !self.program.is_to_be_brought(self.version, seen);
         let retries = seen.tcp_retries2 == self.member.tcp_retries2;
         let installed = right_binary
@@ -148,6 +147,7 @@ impl BringUp<'_> {
             && !seen.lacks_command
             && retries
             && leader_timer::differences(member, layout, seen).is_empty()
+            && reconnect.drift(&seen.reconnect).is_none()
             && DropIn::lacking(member, seen).is_none()
             && textfile::in_place(textfile.as_ref(), layout, seen)
             && files.iter().all(|file| file.is_there(seen))
@@ -182,6 +182,7 @@ impl BringUp<'_> {
             configuration: texts.standing,
             scheduled,
             textfile,
+            reconnect,
             installed,
             restart_needed,
         })
@@ -369,6 +370,11 @@ impl BringUp<'_> {
                 .include(START);
         }
         // After the start, while etcd elects a leader.
+        if let Some(plan) = &plan
+            && plan.reconnect.drift(&seen.reconnect).is_some()
+        {
+            script = plan.reconnect.put(script);
+        }
         script = self.keeping_names(script);
         if start == Start::Restart {
             script = script.line("remove_unused \"$before\"");

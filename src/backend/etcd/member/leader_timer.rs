@@ -6,11 +6,34 @@ use super::model::MemberModel;
 use super::observe::Seen;
 use crate::etcd::layout::Layout;
 use crate::etcd::leader_timer::{paths, texts, timer_name};
+use crate::etcd::reconnect::HAS_SS;
 use crate::fleet::scripts::LEADER_TIMER;
-use crate::host::Script;
+use crate::host::{Host, RunError, Script};
 
 /// The key of a timer that does nothing, in `drift`.
 const TIMER: &str = "leader timer";
+
+/// The programs that the timer needs and a server lacks. The timer is installed anyway, and begins to work once they are there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MissingTools {
+    pub ss: bool,
+    pub etcdctl: bool,
+}
+
+/// Looks for the timer's programs on a server without an observation of its member. `host_path` is that of `binary`, or empty.
+pub(crate) async fn missing_tools(host: &Host, host_path: &str) -> Result<MissingTools, RunError> {
+    let script = Script::new("looking for the programs of the leader timer")
+        .set("binary", host_path)
+        .include(HAS_SS)
+        .line("has_ss || tell lacks-ss yes")
+        .line(r#"if [ -d "$binary" ]; then binary=$binary/etcd; fi"#)
+        .line(r#"if [ -f "$binary" ] && [ ! -x "${binary%/*}/etcdctl" ]; then tell lacks-etcdctl yes; fi"#);
+    let output = host.run_checked(&script).await?;
+    Ok(MissingTools {
+        ss: output.value("lacks-ss").is_some(),
+        etcdctl: output.value("lacks-etcdctl").is_some(),
+    })
+}
 
 fn wanted(member: &MemberModel, layout: &Layout) -> Option<Vec<WantedFile>> {
     let networks = Some(member.cluster.leader_networks()).filter(|networks| !networks.is_empty())?;

@@ -11,6 +11,7 @@ use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::installation::{HandOver, OtherInstallation, drop_in_file};
 use crate::etcd::layout::{Layout, other_binaries_dir};
 use crate::etcd::leader_timer;
+use crate::etcd::reconnect::{self, ObservedReconnect};
 use crate::etcd::release::Sha256Sum;
 use crate::etcd::restoring::{MADE_FOR, Order};
 use crate::etcd::version::Version;
@@ -100,8 +101,9 @@ pub(crate) struct Seen {
     /// Whether root does not find `etcdctl-<cluster>`, and a folder could have it.
     pub lacks_command: bool,
     pub leader_timer_fault: Option<Kind>,
-    /// A program that the timer of `leader_networks` needs.
-    pub leader_timer_lacks: Option<String>,
+    /// Whether the binary has no `etcdctl` next to it.
+    pub lacks_etcdctl: bool,
+    pub reconnect: ObservedReconnect,
     /// The file that the running process was started from.
     pub executable: Option<String>,
     /// Whether the file of the process was replaced since it was started.
@@ -179,6 +181,7 @@ impl Seen {
     /// Fills in the binary and the processor from `before`, if this observation skipped them.
     pub(crate) fn after(self, before: &Seen) -> Self {
         Self {
+            lacks_etcdctl: self.lacks_etcdctl || (self.binary_path.is_none() && before.lacks_etcdctl),
             binary_path: self.binary_path.or_else(|| before.binary_path.clone()),
             binary: self.binary.or_else(|| before.binary.clone()),
             binary_sum: self.binary_sum.or_else(|| before.binary_sum.clone()),
@@ -289,6 +292,7 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
     files.extend(former.map(|service| drop_in_file(service, &member.cluster.name)));
     let leader_timer =
         (!member.cluster.leader_networks().is_empty()).then(|| leader_timer::timer_name(layout.cluster()));
+    let script = reconnect::observe(script, &member.cluster.name);
     for_snapshots(script, member, layout, look)
         .set("leader_timer", leader_timer.unwrap_or_default())
         .set(
@@ -423,7 +427,8 @@ pub(crate) fn seen(output: &Output) -> Seen {
         tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
         scheduled: SeenScheduled::of(output),
         leader_timer_fault: timer_fault(ServiceState::of_leader_timer(output)),
-        leader_timer_lacks: text("leader-timer-lacks"),
+        lacks_etcdctl: output.value("lacks-etcdctl").is_some(),
+        reconnect: ObservedReconnect::read(output),
         adopting: output.value("adopting").is_some(),
         hand_over: HandOver::of(output),
         was_adopted: output.value("former-data").is_some(),

@@ -88,6 +88,7 @@ if [ -n "$binary" ]; then
   tell binary-loose "$loose"
   if [ -f "$binary" ]; then
     tell binary-path "$binary"
+    if [ ! -x "${binary%/*}/etcdctl" ]; then tell lacks-etcdctl yes; fi
     if is_script "$binary"; then tell binary-script yes; fi
     if [ -n "$loose" ]; then
       tell binary "$(version_of "$binary")"
@@ -144,11 +145,6 @@ if [ -n "$schedule" ]; then
 fi
 if [ -n "$leader_timer" ]; then
   service_values ActiveState,UnitFileState "$leader_timer" 2>/dev/null | tell_pairs leader-timer.
-  if [ -n "$obstacles" ] && ! ss -Htni state established dst '[127.0.0.1]:1' >/dev/null 2>&1; then
-    tell leader-timer-lacks 'ss, of the package iproute2 or iproute'
-  elif [ -f "$binary" ] && [ ! -x "${binary%/*}/etcdctl" ]; then
-    tell leader-timer-lacks "etcdctl in ${binary%/*}"
-  fi
 fi
 tell_file config "$etc/etcd.yaml"
 tell_certificates "$etc/pki" peer peer-client server operator peer-ca client-ca

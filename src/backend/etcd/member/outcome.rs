@@ -9,6 +9,7 @@ use super::own_data::Accepted;
 use super::verify::Verified;
 use crate::core::membership::identity::{ClusterId, MemberId, founding_cluster_id, founding_member_id};
 use crate::etcd::api::Status;
+use crate::etcd::reconnect::ObservedReconnect;
 use crate::etcd::release::Arch;
 use crate::fleet::members::claim::InCluster;
 use crate::fleet::members::survey::QUESTION;
@@ -35,6 +36,9 @@ pub(crate) struct Up {
     pub left: Vec<String>,
     /// The data that it runs with, if this run accepted that by its IDs.
     pub accepted: Option<Accepted>,
+    /// The last observation of the service for silent connections.
+    pub reconnect: ObservedReconnect,
+    pub lacks_etcdctl: bool,
 }
 
 impl BringUp<'_> {

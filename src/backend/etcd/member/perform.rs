@@ -165,6 +165,8 @@ impl BringUp<'_> {
             verified: up.verified.unwrap_or_default(),
             left,
             accepted,
+            reconnect: seen.reconnect,
+            lacks_etcdctl: seen.lacks_etcdctl,
         }
     }
 }

@@ -31,6 +31,7 @@ const CLEAR: Fragment = Fragment::steps(
         TOKEN,
         REMOVE,
         super::UNTRANSLATE,
+        crate::etcd::reconnect::REMOVE,
     ],
 );
 

@@ -95,6 +95,14 @@ impl Establishing<'_> {
             .collect()
     }
 
+    /// A server that has not been observed may have any service.
+    fn has_reconnect_drift(&self, server: &str) -> bool {
+        let desired = self.decoded.reconnect();
+        self.seen()
+            .get(server)
+            .is_none_or(|seen| desired.drift(&seen.reconnect).is_some())
+    }
+
     fn connections(&self) -> &Connections {
         self.previous.connections
     }
@@ -295,6 +303,7 @@ impl Backend for Establishing<'_> {
                     rules: !without_rules.contains_key(name),
                     permit: permit.is_some_and(|permit| permit.founders.contains(name)),
                     agent_token,
+                    reconnect: self.has_reconnect_drift(name),
                 };
                 prepare(&host, self.decoded, name, parts).await
             },

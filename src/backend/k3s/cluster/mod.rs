@@ -10,10 +10,14 @@ mod prepare;
 
 use std::time::Duration;
 
+use crate::backend::k3s::etcd_client::PEERS;
 use crate::backend::k3s::observe::{NO_FIB, Observation};
+use crate::backend::k3s::unit;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::K3sClusterModel;
+use crate::core::topology::timing::{K3S_ELECTION_MS, silence_limit_ms};
 use crate::core::topology::{ServerName, Topology, Translation};
+use crate::etcd::reconnect::{Reconnect, Watched};
 use crate::host::Fragment;
 
 const UNTRANSLATE: Fragment = Fragment::functions(include_str!("untranslate.sh"), &[]);
@@ -37,6 +41,22 @@ impl Decoded {
     /// The source of the servers' nftables rules, if they get any.
     pub(crate) fn rules(&self) -> Option<&Translation> {
         self.translation.as_ref().or(self.for_pods.as_ref())
+    }
+
+    /// The service that closes silent connections. k3s runs as root, so only the member addresses tell its connections from those of other programs.
+    pub(crate) fn reconnect(&self) -> Reconnect {
+        let translation = self
+            .translation
+            .as_ref()
+            .filter(|_| self.etcd.closes_silent_connections());
+        let watched = translation.map(|translation| {
+            let peers = translation.members().values().map(|address| (*address, PEERS).into());
+            Watched::to_addresses(peers, silence_limit_ms(K3S_ELECTION_MS))
+        });
+        Reconnect {
+            name: unit::instance(&self.cluster.name),
+            watched,
+        }
     }
 
     /// Adds what the server lacks for its own rules.

@@ -13,6 +13,8 @@ pub(super) struct Parts {
     pub permit: bool,
     /// The mark for the guard that the cluster has an agent token, or had one.
     pub agent_token: bool,
+    /// Whether its service for silent connections has to be installed, changed or removed.
+    pub reconnect: bool,
 }
 
 /// Writes a server's translation and puts it into place; with the permit, where it is to found.
@@ -53,6 +55,9 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, parts:
             .set("table", table_name(&of))
             .include(UNTRANSLATE)
             .line(r#"if [ -f "$etc/rules.nft" ]; then untranslate; remove_files "$etc/address" "$etc/translation" "$etc/rules.nft"; fi"#);
+    }
+    if parts.reconnect {
+        script = decoded.reconnect().put(script);
     }
     // An import reads the first mark, and the guard the second.
     for (is_due, mark) in [

@@ -11,7 +11,9 @@ use crate::config::kind::Kind;
 use crate::config::model::founding::phase;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::Data;
+use crate::etcd::reconnect;
 use crate::fleet::links;
+use crate::fleet::members::warnings::Finding;
 use crate::fleet::servers::blind::{self, Unseen};
 use crate::fleet::servers::each::on_each;
 use crate::plugin::diagnostics::Diagnostics;
@@ -41,7 +43,23 @@ impl K3sClusterResource {
                     if let Some(address) = decoded.extra_address(name).filter(|_| seen.address_blocked) {
                         diagnostics.push(Warning::AddressBlocked { name, address }.into());
                     }
-                    let drift = links::drift(name, &seen.stopped, seen.keys_due);
+                    let mut drift = links::drift(name, &seen.stopped, seen.keys_due);
+                    let (service, server) = (decoded.reconnect(), name.as_str());
+                    let unit = reconnect::unit_name(&service.name);
+                    if service.drift(&seen.reconnect).is_some() {
+                        drift.push(Warning::ReconnectDrift { name, unit }.into());
+                    } else if let Some(fault) = service.fault(&seen.reconnect) {
+                        let kind = Kind::K3s;
+                        diagnostics.push(
+                            Finding::SilentConnectionsNotClosed {
+                                server,
+                                unit,
+                                fault,
+                                kind,
+                            }
+                            .into(),
+                        );
+                    }
                     // Without rules in the state, the plan has an update.
                     let active = seen.rules.as_deref().filter(|_| drift.is_empty()).unwrap_or_default();
                     diagnostics.extend(drift);

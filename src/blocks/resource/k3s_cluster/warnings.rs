@@ -27,6 +27,11 @@ pub(crate) enum Warning<'a> {
         name: &'a str,
         address: Ipv4Addr,
     },
+    #[strum(serialize = "k3s-reconnect-drift")]
+    ReconnectDrift {
+        name: &'a str,
+        unit: String,
+    },
     ServerNotWritten {
         name: &'a str,
         why: &'a str,
@@ -50,6 +55,17 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            Warning::ReconnectDrift { name, unit } => {
+                let detail = format!(
+                    "{unit} closes the silent connections of the embedded etcd. On server {name} it is missing, stopped, or differs from the \
+                     configuration. The plan shows this as a change of `rules`. Run `terraform apply`, which repairs the service without a restart of k3s."
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("The service for silent connections needs an apply on {name}"),
+                    detail,
+                )
+            }
             Warning::EvenServers { voters } => {
                 let detail = format!(
                     "{voters} servers tolerate no more failures than {} do. The additional server only adds something that can fail. Use an odd number \

@@ -10,7 +10,7 @@ use super::diagnostics::{explain, not_dialled, unverified};
 use super::model::MemberModel;
 use super::state::state_of;
 use super::warnings::{Warning, of_remarks};
-use super::{MemberResource, decoded, drift, moved, own_data, plan, program, snapshots};
+use super::{MemberResource, decoded, drift, moved, own_data, plan, program, side_services, snapshots};
 use crate::backend::etcd::member::bring_up::BringUp;
 use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::outcome::Up;
@@ -160,6 +160,10 @@ impl<'a> Change<'a> {
         }
         diagnostics.append(unverified(&member.server, &up.verified.outside));
         diagnostics.append(of_remarks(&member.server, &up.verified.remarks));
+        // Otherwise the refresh or the plan of this run has warned.
+        if self.request.prior.is_null() || drift::has_reconnect(&self.request.prior) {
+            diagnostics.append(side_services::warnings(&self.decoded, &up.reconnect, up.lacks_etcdctl));
+        }
         diagnostics.append(not_dialled(member, &up.left));
         diagnostics.append(own_data::unconfirmed(&member.server, up.accepted));
         if let Some(arch) = up.arch.filter(|arch| *arch != Arch::Amd64) {

@@ -19,14 +19,10 @@ pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Va
         .iter()
         .all(|source| binary.get(source).is_null());
     let name = planned.known(MEMBER.server())?;
-    let server = planned.get(MEMBER.cluster().servers()).entry(name);
-    let is_known = server.get(SERVER.instance_id()).is_wholly_known() && server.get(SERVER.ssh()).is_wholly_known();
-    if !downloads || !is_known || !planned.get(MEMBER.binary_sha256()).is_unknown() {
+    if !downloads || !planned.get(MEMBER.binary_sha256()).is_unknown() {
         return None;
     }
-    let server: ServerModel = from_value(&server.unknown_as_null())
-        .ok()
-        .filter(|server| connections.has_answered(server))?;
+    let server = answering_server(connections, planned)?;
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
     let layout = plan::layout(
         planned,
@@ -38,4 +34,14 @@ pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Va
         .await
         .ok()?;
     (!missing.is_empty()).then(|| Warning::DownloadToolsMissing { name, missing }.into())
+}
+
+/// The member's server, if the plan knows which machine that is, and the machine has answered in this run.
+pub(super) fn answering_server(connections: &Connections, planned: &Value) -> Option<ServerModel> {
+    let server = planned
+        .get(MEMBER.cluster().servers())
+        .entry(planned.known(MEMBER.server())?);
+    let is_known = server.get(SERVER.instance_id()).is_wholly_known() && server.get(SERVER.ssh()).is_wholly_known();
+    let server = from_value(&server.unknown_as_null()).ok();
+    server.filter(|server| is_known && connections.has_answered(server))
 }

@@ -8,6 +8,7 @@ use crate::backend::etcd::member::difference::{Difference, Drift, Kind};
 use crate::backend::etcd::member::observe::Seen;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::damage::Damage;
+use crate::etcd::reconnect;
 use crate::plugin::value::Value;
 
 // The parts of a member that are no files.
@@ -118,9 +119,19 @@ pub(super) fn needs_restart(state: &Value) -> bool {
         )
 }
 
-/// Whether `state` has no drift but that its server could not be reached.
-pub(super) fn is_only_unreached(state: &Value) -> bool {
-    kinds(state).all(|kind| kind == Some(Kind::Unreached))
+/// Whether all drift of `state` may wait for a server that is down: the server was not reached, or lacks the service for silent connections.
+pub(super) fn may_wait(state: &Value) -> bool {
+    let (service, mut drift) = (reconnect_part(state), state.known(MEMBER.drift()).into_iter().flatten());
+    drift.all(|(part, value)| *part == service || value.as_str().and_then(Kind::read) == Some(Kind::Unreached))
+}
+
+/// Whether an apply that ends the drift of `state` changes the service for silent connections.
+pub(super) fn has_reconnect(state: &Value) -> bool {
+    !state.get(MEMBER.drift()).entry(&reconnect_part(state)).is_null()
+}
+
+fn reconnect_part(state: &Value) -> String {
+    reconnect::unit_name(state.known(MEMBER.cluster().name()).unwrap_or_default())
 }
 
 /// The attribute.

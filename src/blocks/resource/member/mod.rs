@@ -26,6 +26,7 @@ mod quota;
 mod refresh;
 pub(crate) mod refusals;
 mod restarts;
+mod side_services;
 mod snapshots;
 mod state;
 mod v2;
@@ -170,6 +171,8 @@ impl Resource for MemberResource {
             diagnostics.append(Box::pin(combined::check(&self.connections, &request.prior, &planned)).await);
             let download = Box::pin(download::check(&self.connections, &request.prior, &planned));
             diagnostics.extend(download.await);
+            let timer = side_services::check_leader_timer(&self.connections, &request.prior, &planned);
+            diagnostics.extend(Box::pin(timer).await);
             diagnostics.append(self.plan_room(&request.prior, &planned, &request.config).await);
             diagnostics.append(Box::pin(self.plan_join(&request.prior, &planned, &request.config)).await);
         }

@@ -257,7 +257,11 @@ pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
     let same_cluster = || {
         let (before, after) = (prior.get(MEMBER.cluster()), planned.get(MEMBER.cluster()));
         let attributes = after.as_map().into_iter().flatten();
-        let may_wait = [CLUSTER.servers().as_str(), CLUSTER.leader_networks().as_str()];
+        let may_wait = [
+            CLUSTER.servers().as_str(),
+            CLUSTER.leader_networks().as_str(),
+            CLUSTER.close_silent_connections().as_str(),
+        ];
         let mut others = attributes.filter(|(attribute, _)| !may_wait.contains(&attribute.as_str()));
         others.all(|(attribute, value)| before.entry(attribute) == value)
             && before.get(CLUSTER.servers()).entry(name) == after.get(CLUSTER.servers()).entry(name)
@@ -280,7 +284,7 @@ pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
         }
         // How long a change may take is no change.
         _ if may_differ.contains(&attribute) => true,
-        _ if attribute == MEMBER.drift().as_str() => drift::is_only_unreached(prior),
+        _ if attribute == MEMBER.drift().as_str() => drift::may_wait(prior),
         _ => prior.entry(attribute) == value,
     };
     let mut attributes = planned.as_map().into_iter().flatten();

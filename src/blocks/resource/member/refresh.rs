@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use super::complaints::{Complaints, Settled};
 use super::state::rfc3339;
 use super::warnings::Warning;
-use super::{ANSWER, Decoded, MemberResource, READ, adoption, decoded, drift, far_leader, state};
+use super::{ANSWER, Decoded, MemberResource, READ, adoption, decoded, drift, far_leader, side_services, state};
 use crate::ambient::clock;
 use crate::backend::etcd::member::drift::drift;
 use crate::backend::etcd::member::observe::{self, Look, Seen};
@@ -117,9 +117,11 @@ impl MemberResource {
             .collect();
         let reset = seen.reset_at_boot.clone();
         let installation = seen.installation.clone();
+        let of_side_services = side_services::warnings(&decoded, &seen.reconnect, seen.lacks_etcdctl);
         let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen, asked).await;
         diagnostics.extend(without_wal);
         diagnostics.extend(locked_out);
+        diagnostics.append(of_side_services);
         if !drift::is_to_be_adopted(&state) {
             diagnostics.extend(adoption::of_installation(&installation, &state, true));
         }

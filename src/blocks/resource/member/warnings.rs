@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::backend::etcd::member::leader_timer::MissingTools;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::health::Remark;
 use crate::etcd::release::Arch;
@@ -28,6 +29,10 @@ pub(crate) enum Warning<'a> {
         nearer: (&'a str, u32),
         id: u64,
         networks: Option<BTreeSet<&'a str>>,
+    },
+    LeaderTimerToolsMissing {
+        server: &'a str,
+        missing: MissingTools,
     },
     CipherSuitesOnlyRsa {
         line: String,
@@ -167,6 +172,25 @@ impl From<Warning<'_>> for Diagnostic {
                 "A reboot may lock a member out of its directories",
                 format!("On server {server}, {reset}"),
             ),
+            Warning::LeaderTimerToolsMissing { server, missing } => {
+                let steps = [
+                    (missing.ss, "It lacks `ss`: install the package iproute2 or iproute. "),
+                    (
+                        missing.etcdctl,
+                        "It lacks `etcdctl` next to etcd: put it into the directory that `binary` names. ",
+                    ),
+                ];
+                let steps: String = steps
+                    .iter()
+                    .filter(|(is_due, _)| *is_due)
+                    .map(|(_, step)| *step)
+                    .collect();
+                let detail = format!(
+                    "The member works, but the leadership does not return to `leader_networks` while {server} can't run the timer. {steps}Or remove \
+                     `leader_networks` from the cluster."
+                );
+                Diagnostic::warning(code, format!("The leader timer can't work on {server}"), detail)
+            }
             Warning::CipherSuitesOnlyRsa { line } => {
                 let detail = format!(
                     "`cipher-suites` has only suites for RSA keys, but the provider's certificates have ECDSA keys. A client that does not speak TLS \

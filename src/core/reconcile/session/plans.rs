@@ -75,6 +75,11 @@ impl Plans {
         locked(&self.facts).refreshes = true;
     }
 
+    /// Whether this process has refreshed a member. The process of an apply has not.
+    pub fn has_refreshed(&self) -> bool {
+        locked(&self.facts).refreshes
+    }
+
     /// The plan for the cluster, for that of a member that is to go. Terraform may plan the cluster later. With a low `-parallelism` it does so only after
     /// this call. `terraform destroy` plans in a process that refreshes nothing, and there is nothing to wait for.
     /// If the whole run `skips_refresh`, it may be an apply as well.

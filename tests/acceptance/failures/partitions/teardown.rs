@@ -27,6 +27,7 @@ fn nothing_is_left(lab: &Lab, hosts: &[&str]) -> Result<()> {
 
 /// The commands that a destroy advises for an unreachable server.
 const BY_HAND: &str = "systemctl disable --now etcd-main.service etcd-hosts@main.path; \
+    systemctl disable --now etcd-reconnect@main; userdel etcd_reconnect; rm -r /etc/etcd-reconnect /etc/systemd/system/etcd-reconnect@main.service; \
     rm -r /etc/etcd/main /usr/bin/etcdctl-main /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.service \
     /etc/systemd/system/etcd-hosts@main.path; systemctl daemon-reload; systemctl reset-failed; \
     userdel etcd-main; sed '/^# BEGIN etcd cluster main/,/^# END etcd cluster main/d' /etc/hosts >/root/hosts && cat /root/hosts >/etc/hosts";

@@ -5,6 +5,7 @@ use std::time::Instant;
 use etcd_lab::System;
 
 use super::*;
+use crate::failures::reconnect::{SOONER_THAN_LINUX, after_nat_forgets, put};
 use crate::harness::configuration::STATUS;
 use crate::harness::outside::{nothing_left, to_lead};
 
@@ -87,10 +88,12 @@ fn two_homes_outlast_their_lines() -> Result<()> {
     nothing_left(&lab)
 }
 
-/// A home dials a server that accepts connections outside its link. So with the leader there, a new link is not enough: etcd waits for Linux.
-fn forgotten_while_a_cloud_leads(name: &str, retries: &str) -> Result<()> {
+/// A home dials a server that accepts connections outside its link. So with the leader there, a new link is not enough.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_home_reconnects_while_a_cloud_leads() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
-    let lab = Builder::standard(&prefix(name))
+    let lab = Builder::standard(&prefix("forgotten"))
         .only(&["a1"])
         .host(home("b1", "B", 11))
         .host(office())
@@ -100,30 +103,14 @@ fn forgotten_while_a_cloud_leads(name: &str, retries: &str) -> Result<()> {
         .iter()
         .try_for_each(|cloud| lab.wan("B", cloud, Delay::ms(75.0)))?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&cluster(&lab, &hosts, &["b1"])?.member("tcp_retries2", retries).render())?;
+    terraform.configure(&cluster(&lab, &hosts, &["b1"])?.render())?;
     terraform.apply()?;
     to_lead(&lab, &hosts, "a1")?;
     let writer = Writer::start(&lab, &["a1", "c1"])?;
-    let writes = || ctl(&lab, "b1", "--command-timeout=2s put back yes").map(|_| true);
-    eventually("the home writes", writes)?;
-    lab.forget_connections("B")?;
-    let began = Instant::now();
-    within("the home writes again", Duration::from_secs(1200), writes)?;
-    let (took, written) = (began.elapsed(), writer.stop()?);
-    eprintln!("a NAT that forgets, tcp_retries2 = {retries}: the home writes after {took:.0?}; {written}");
+    let took = after_nat_forgets(&lab, "b1", SOONER_THAN_LINUX, || put(&lab, "b1"))?;
+    let written = writer.stop()?;
+    eprintln!("a NAT that forgets: the home writes after {took:.0?}; {written}");
     written.nothing_lost()
-}
-
-#[test]
-#[ignore = "by name: tests/slow silence"]
-fn a_home_is_forgotten_as_linux_has_it() -> Result<()> {
-    forgotten_while_a_cloud_leads("forgotten", "null")
-}
-
-#[test]
-#[ignore = "by name: tests/slow silence"]
-fn a_home_is_forgotten_with_few_retries() -> Result<()> {
-    forgotten_while_a_cloud_leads("forgotten-5", "5")
 }
 
 #[test]

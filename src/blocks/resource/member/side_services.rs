@@ -1,0 +1,64 @@
+//! Warns if a server can't run a service next to its member. The member works without these services, so no apply fails for them.
+
+use std::path::Path;
+
+use super::warnings::Warning;
+use super::{Decoded, READ, download};
+use crate::backend::etcd::member::leader_timer::{MissingTools, missing_tools};
+use crate::backend::etcd::member::reconnect;
+use crate::config::schema::member::{BINARY, MEMBER};
+use crate::etcd::reconnect::{ObservedReconnect, unit_name};
+use crate::fleet::members::warnings::Finding;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+/// The warnings of a refresh or an apply.
+pub(super) fn warnings(decoded: &Decoded, observed: &ObservedReconnect, lacks_etcdctl: bool) -> Diagnostics {
+    let (member, server) = (&decoded.member, decoded.member.server.as_str());
+    let service = reconnect::desired(member, &decoded.topology, &decoded.layout, &decoded.version);
+    // With `tcp_retries2` the user has followed the warning's advice.
+    let fault = service.fault(observed).filter(|_| member.tcp_retries2.is_none());
+    let not_closed = fault.map(|fault| Finding::SilentConnectionsNotClosed {
+        server,
+        unit: unit_name(&service.name),
+        fault,
+        kind: crate::config::kind::Kind::Etcd,
+    });
+    let missing = MissingTools {
+        ss: observed.lacks_ss,
+        etcdctl: lacks_etcdctl,
+    };
+    let of_timer = leader_timer_warning(server, missing).filter(|_| !member.cluster.leader_networks().is_empty());
+    not_closed.map(Diagnostic::from).into_iter().chain(of_timer).collect()
+}
+
+/// Warns in the plan that gives a member the leader timer. From then on its refresh warns.
+pub(super) async fn check_leader_timer(
+    connections: &Connections,
+    prior: &Value,
+    planned: &Value,
+) -> Option<Diagnostic> {
+    let has_timer = |block: &Value| {
+        let networks = block.known(MEMBER.cluster().leader_networks());
+        networks.is_some_and(|networks| !networks.is_empty())
+    };
+    // Terraform plans again during the apply, which then observes the server anyway.
+    let is_apply = |token| !connections.session(token).plans.has_refreshed();
+    if has_timer(prior) || !has_timer(planned) || planned.known(MEMBER.cluster().token()).is_some_and(is_apply) {
+        return None;
+    }
+    let server = download::answering_server(connections, planned)?;
+    let host = connections.connect(&server, READ, false).await.ok()?;
+    let binary = planned.get(MEMBER.binary());
+    let host_path = binary.known(BINARY.host_path()).unwrap_or_default();
+    let mut missing = missing_tools(&host, host_path).await.ok()?;
+    if let Some(upload) = binary.known(BINARY.upload()).map(Path::new) {
+        missing.etcdctl = upload.exists() && !upload.join("etcdctl").exists();
+    }
+    leader_timer_warning(&server.name, missing)
+}
+
+fn leader_timer_warning(server: &str, missing: MissingTools) -> Option<Diagnostic> {
+    (missing.ss || missing.etcdctl).then(|| Warning::LeaderTimerToolsMissing { server, missing }.into())
+}

@@ -1,0 +1,210 @@
+//! The service that closes a member's silent connections to its peers, so that etcd dials again.
+//!
+//! Since 3.5, etcd sets no read deadline on the streams that it dials (etcd#18052), and no option reaches their sockets. If a NAT forgets such a stream,
+//! only TCP keepalive ends it, minutes later. The service has no key, and neither it nor etcd's service depends on the other.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use data_encoding::HEXLOWER;
+use sha2::{Digest as _, Sha256};
+
+use super::unit::REFUSED_STATUS;
+use crate::host::sandbox::Sandbox;
+use crate::host::shell::quote;
+use crate::host::unit::{MANAGED, Restart, Started, Unit, unit_path};
+use crate::host::{FileSpec, Fragment, Output, PRIVILEGE, Script, ServiceState};
+
+/// The shell variable `silence`: the definition of a silent connection, for awk.
+pub const SILENCE: Fragment = Fragment::functions(include_str!("reconnect/silence.sh"), &[]);
+/// The shell function `has_ss`.
+pub const HAS_SS: Fragment = Fragment::functions(include_str!("reconnect/has_ss.sh"), &[]);
+/// The shell function `remove_reconnect NAME`.
+pub const REMOVE: Fragment = Fragment::functions(include_str!("reconnect/remove.sh"), &[]);
+const INSTALL: Fragment = Fragment::functions(include_str!("reconnect/install.sh"), &[PRIVILEGE]);
+const OBSERVE: Fragment = Fragment::steps(include_str!("reconnect/observe.sh"), &[HAS_SS]);
+
+/// No cluster's name has an underscore, so this is no member's user.
+const USER: &str = "etcd_reconnect";
+/// The members' own directories are closed to [`USER`].
+const DIRECTORY: &str = "/etc/etcd-reconnect";
+
+/// The unit of the service. `name` is that of the cluster, with `k3s_` in front for k3s.
+pub fn unit_name(name: &str) -> String {
+    format!("etcd-reconnect@{name}.service")
+}
+
+fn script_file(name: &str) -> String {
+    format!("{DIRECTORY}/{name}")
+}
+
+/// The part of a command for users that removes the script, and the user if no other cluster needs it. The unit has to be removed first.
+pub fn remove_by_hand(name: &str) -> String {
+    format!(
+        "rm -f {}; rmdir {DIRECTORY} 2>/dev/null && userdel {USER}",
+        script_file(name)
+    )
+}
+
+/// The connections that one service watches.
+pub struct Watched {
+    /// A filter of `ss`.
+    filter: String,
+    owner: Option<String>,
+    limit_ms: u32,
+}
+
+impl Watched {
+    /// The connections of `owner` to these ports. A peer's NAT may choose such a port as the source of a connection to one of `own_ports`.
+    pub fn to_ports(ports: &BTreeSet<u16>, own_ports: [u16; 2], owner: String, limit_ms: u32) -> Self {
+        let dialed: Vec<String> = ports.iter().map(|port| format!("dport = :{port}")).collect();
+        let not_accepted = own_ports.map(|port| format!(" and sport != :{port}"));
+        Self {
+            filter: format!("( {} ){}", dialed.join(" or "), not_accepted.concat()),
+            owner: Some(owner),
+            limit_ms,
+        }
+    }
+
+    /// The connections to these peers, for an etcd that runs as root.
+    pub fn to_addresses(peers: impl Iterator<Item = SocketAddr>, limit_ms: u32) -> Self {
+        let dialed: Vec<String> = peers.map(|peer| format!("dst {peer}")).collect();
+        Self {
+            filter: format!("( {} )", dialed.join(" or ")),
+            owner: None,
+            limit_ms,
+        }
+    }
+}
+
+/// The service of one cluster on one server, as it should be.
+pub struct Reconnect {
+    pub name: String,
+    /// `None` if the server should not have the service.
+    pub watched: Option<Watched>,
+}
+
+/// How a server's service differs from the desired one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReconnectDrift {
+    Missing,
+    Differs,
+    NotWanted,
+    Stopped,
+    NotEnabled,
+}
+
+/// Why a service that is installed can't work. No apply can change that, so it is no drift.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReconnectFault {
+    LacksSs,
+    /// It can't start, or has found that it may not close connections.
+    Failed,
+}
+
+/// The service as a server has it.
+#[derive(Clone, Debug, Default)]
+pub struct ObservedReconnect {
+    /// The SHA-256 of its script and unit together. `None` if the server has neither.
+    sum: Option<String>,
+    is_enabled: bool,
+    is_stopped: bool,
+    has_failed: bool,
+    pub lacks_ss: bool,
+}
+
+impl ObservedReconnect {
+    /// Reads the answers of [`observe`].
+    pub fn read(output: &Output) -> Self {
+        let state = ServiceState::of_reconnect(output);
+        let sum = output.value("reconnect-sum").and_then(|line| line.split(' ').next());
+        Self {
+            sum: sum.map(str::to_owned),
+            is_enabled: state.is_enabled(),
+            is_stopped: state.is_stopped(),
+            has_failed: state.has_failed() || (state.is_starting() && state.was_restarted_often()),
+            lacks_ss: output.value("lacks-ss").is_some(),
+        }
+    }
+}
+
+/// Adds the observation of the service to a script.
+pub fn observe(script: Script, name: &str) -> Script {
+    script
+        .set("reconnect_unit", unit_name(name))
+        .set("reconnect_script", script_file(name))
+        .include(OBSERVE)
+}
+
+impl Reconnect {
+    /// The script and the unit.
+    fn texts(&self, watched: &Watched) -> [String; 2] {
+        let script = format!(
+            "#!/bin/sh\n{MANAGED}\nfilter={}\nuser={}\nlimit={}\n{SILENCE}{}",
+            quote(&watched.filter),
+            quote(watched.owner.as_deref().unwrap_or_default()),
+            watched.limit_ms,
+            include_str!("reconnect/service.sh")
+        );
+        let description = format!("Closes silent connections of the etcd cluster {}", self.name);
+        // SELinux denies a sandboxed service the change of domain that /bin/sh has.
+        let unit = Unit::service(description, Started::Forked)
+            .user(USER)
+            .run(format!("/usr/bin/env sh {}", script_file(&self.name)))
+            .restart(Restart::Always, "1")
+            .gives_up_on(REFUSED_STATUS)
+            .log_name("etcd-reconnect")
+            .grants("CAP_NET_ADMIN")
+            .sandbox(&Sandbox {
+                capabilities: "CAP_NET_ADMIN",
+                sockets: "AF_NETLINK AF_UNIX",
+                ..Sandbox::default()
+            })
+            .at_boot();
+        [script, unit.to_string()]
+    }
+
+    pub fn drift(&self, observed: &ObservedReconnect) -> Option<ReconnectDrift> {
+        let Some(watched) = &self.watched else {
+            return observed.sum.as_ref().map(|_| ReconnectDrift::NotWanted);
+        };
+        match &observed.sum {
+            None => Some(ReconnectDrift::Missing),
+            Some(sum) if *sum != HEXLOWER.encode(&Sha256::digest(self.texts(watched).concat())) => {
+                Some(ReconnectDrift::Differs)
+            }
+            Some(_) if !observed.is_enabled => Some(ReconnectDrift::NotEnabled),
+            Some(_) if observed.is_stopped && !observed.has_failed => Some(ReconnectDrift::Stopped),
+            Some(_) => None,
+        }
+    }
+
+    /// `None` while the service has drift, since the apply that repairs it observes again.
+    pub fn fault(&self, observed: &ObservedReconnect) -> Option<ReconnectFault> {
+        if self.watched.is_none() || self.drift(observed).is_some() {
+            None
+        } else if observed.lacks_ss {
+            Some(ReconnectFault::LacksSs)
+        } else {
+            observed.has_failed.then_some(ReconnectFault::Failed)
+        }
+    }
+
+    /// Adds the steps that install and start the service, or remove it.
+    pub fn put(&self, script: Script) -> Script {
+        let script = script.set("reconnect", &self.name);
+        let Some(watched) = &self.watched else {
+            return script.include(REMOVE).line("remove_reconnect \"$reconnect\"");
+        };
+        let [text, unit] = self.texts(watched);
+        script
+            .include(INSTALL)
+            .line("prepare_reconnect \"$reconnect\"")
+            .write_file(&FileSpec::of_root(script_file(&self.name), 0o644, text))
+            .write_file(&FileSpec::of_root(unit_path(&unit_name(&self.name)), 0o644, unit))
+            .line("start_reconnect \"$reconnect\"")
+    }
+}
+
+#[cfg(test)]
+mod tests;
