@@ -48,10 +48,12 @@ impl Preference {
         (!self.servers.contains(leader) && is_far(far, near) && self.is_near(other)).then_some((far, near))
     }
 
-    /// Whether no server would be a much faster leader than this one.
+    /// Whether this server may lead by `leader_networks`, and no other that may would be a much faster leader.
     pub fn is_near(&self, server: &str) -> bool {
-        let own = self.to_majority.get(server);
-        own.is_some_and(|own| !self.to_majority.values().any(|other| is_far(*own, *other)))
+        let may_lead = |name: &str| self.servers.is_empty() || self.servers.contains(name);
+        let mut rivals = self.to_majority.iter().filter(|(name, _)| may_lead(name));
+        let own = self.to_majority.get(server).filter(|_| may_lead(server));
+        own.is_some_and(|own| !rivals.any(|(_, other)| is_far(*own, *other)))
     }
 }
 
@@ -65,7 +67,8 @@ pub fn to_majority(voters: usize, mut round_trips: Vec<u32>) -> Option<u32> {
     round_trips.get(quorum(voters).checked_sub(2)?).copied()
 }
 
-/// Whether every quorum includes one of so many voters. A client that knows only those then reaches the cluster whenever it takes writes.
+/// Whether every quorum includes one of so many voters. No failure of servers then leaves a quorum without one of them, but a partition can still
+/// keep a client from that one.
 pub fn is_in_every_quorum(some: usize, voters: usize) -> bool {
     some + quorum(voters) > voters
 }
@@ -113,6 +116,13 @@ mod tests {
             ],
             [None; 4]
         );
+    }
+
+    #[test]
+    fn a_move_is_advised_only_to_the_nearest_of_the_leader_networks() {
+        let preference = preference(&["b", "d"], &[("a", 10), ("b", 40), ("c", 300), ("d", 100)]);
+        let advised = ["a", "b", "d"].map(|other| preference.far_leader("c", other));
+        assert_eq!(advised, [None, Some((300, 40)), None]);
     }
 
     #[test]
