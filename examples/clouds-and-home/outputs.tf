@@ -9,6 +9,6 @@ output "endpoints" {
 }
 
 output "near_endpoints" {
-  description = "The lists of `endpoints` without the members outside `leader_networks`, where that costs no availability."
+  description = "The lists of `endpoints` without the members outside `leader_networks`. They are faster, but a partial partition can cut their clients off from the quorum."
   value       = etcd_cluster.main.near_endpoints
 }

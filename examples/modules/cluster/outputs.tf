@@ -35,7 +35,7 @@ output "endpoints" {
 }
 
 output "near_endpoints" {
-  description = "The lists of `endpoints` without the members outside `leader_networks`, where that costs no availability."
+  description = "The lists of `endpoints` without the members outside `leader_networks`. They are faster, but a partial partition can cut their clients off from the quorum."
   value       = etcd_cluster.this.near_endpoints
   depends_on  = [etcd_member.this]
 }

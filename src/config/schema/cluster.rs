@@ -66,7 +66,7 @@ attributes! {
         /// The endpoints at which clients reach the members. Known in the plan if the servers' addresses are known.
         endpoints: Endpoints [computed, use_state, verbatim],
         /// The lists of `endpoints` without the members outside `leader_networks`. A list stays complete unless every quorum includes one of its remaining
-        /// members.
+        /// members. A shortened list is faster, but less available: in a partial partition, a client may reach the quorum only through an omitted member.
         near_endpoints: NearEndpoints [computed, use_state, verbatim],
         /// The losses of servers and networks that the cluster tolerates when all its members run.
         failure_domains: FailureDomains [computed, use_state, verbatim],

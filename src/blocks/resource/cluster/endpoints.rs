@@ -17,7 +17,7 @@ fn reached<'t>(topology: &'t Topology, network: Option<&NetworkName>) -> Vec<(&'
     topology.servers().values().filter_map(address).collect()
 }
 
-/// Only those in the networks `near`, if a client loses no availability by that.
+/// Only those in the networks `near`, if every quorum includes one of them.
 fn urls(topology: &Topology, network: Option<&NetworkName>, near: &[Value]) -> Value {
     let mut servers = reached(topology, network);
     let is_near = |server: &Server| near.iter().any(|name| name.as_str() == Some(server.network.as_str()));
