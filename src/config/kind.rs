@@ -99,6 +99,14 @@ impl Kind {
         }
     }
 
+    /// The command that stops a member of the cluster with this name.
+    pub(crate) fn stop(self, cluster: &str) -> String {
+        match self {
+            Self::Etcd => by_hand::stop_member(&format!("etcd-{cluster}")),
+            Self::K3s => by_hand::stop("k3s"),
+        }
+    }
+
     /// What disarms the alarm CORRUPT.
     pub(crate) fn disarm(self) -> String {
         match self {

@@ -25,6 +25,7 @@ use crate::fleet::members::agreement::{Answer, agreed, has_voice};
 use crate::fleet::members::certificates;
 use crate::fleet::members::comparison;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError, Lent, names_of};
+use crate::fleet::members::write_probe::{Failure, probe};
 use crate::fleet::scripts::LEND;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::dialling::{self, Target};
@@ -57,6 +58,8 @@ pub(crate) struct Look {
     pub no_quorum: Option<String>,
     /// Whether a quorum confirmed a read.
     pub confirmed: bool,
+    /// Whether reads through it pass, and writes do not.
+    pub writes_stall: bool,
     /// Its API, if it answered.
     pub api: Option<Answering>,
     /// The finding that the members hold different data. One look has it for all.
@@ -235,20 +238,25 @@ async fn ask(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: 
         let (api, status) = etcd_client.ask_until(name, deadline).await?;
         // Without a quorum the last two are never answered.
         let within = left().min(QUESTION);
-        let asked = tokio::join!(api.members(within), api.alarms(within), api.confirm_quorum(within));
+        let asked = tokio::join!(api.members(within), probe(&api, within), api.confirm_quorum(within));
         Ok::<_, EtcdClientError>((api, status, asked))
     };
     let (answered, metrics) = tokio::join!(api, etcd_client.metrics(name, left()));
     look.metrics = metrics.ok();
     match answered {
-        Ok((api, status, (members, alarms, confirmed))) => {
+        Ok((api, status, (members, written, confirmed))) => {
             look.api = Some(Answering(api));
             look.members = members.ok();
-            look.alarms = alarms.unwrap_or_default();
             look.confirmed = confirmed.is_ok();
+            let mut failed_read = confirmed.err();
+            match written {
+                Ok(alarms) => look.alarms = alarms,
+                Err(Failure::Stalled) => look.writes_stall = true,
+                Err(Failure::Unreadable(error)) => failed_read = failed_read.or(Some(error)),
+                Err(Failure::Refused) => {}
+            }
             // A learner answers no such read.
-            look.no_quorum = confirmed
-                .err()
+            look.no_quorum = failed_read
                 .filter(|_| !status.is_learner)
                 .map(|error| error.to_string());
             look.status = Some(status);

@@ -1,11 +1,14 @@
 //! Judges a cluster's health: its quorum, the failures that it tolerates, and its problems.
 
 mod messages;
+mod stall;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::preflight::{WRITE_REFUSED_MS, percent};
 use super::{SeenVoters, quorum};
+
+pub use stall::Stall;
 
 /// etcd itself warns from here on (`rafthttp/probing_status.go`): leases and certificates depend on clocks.
 const CLOCKS_APART_MS: i64 = 1000;
@@ -35,8 +38,14 @@ pub struct Look {
     pub service: Option<String>,
     /// The command that prints the log of its service.
     pub log_command: String,
+    /// The command that stops its service.
+    pub stop_command: String,
     /// Why etcd does not answer, or takes part in no quorum.
     pub unhealthy: Option<String>,
+    /// Whether reads through it pass, and writes do not.
+    pub writes_stall: bool,
+    /// Its ID in the member list.
+    pub id: Option<u64>,
     /// Its role in the member list; `None` if no member could be asked.
     pub standing: Option<Standing>,
     /// The ID of the leader that it knows.
@@ -180,6 +189,8 @@ pub enum Problem {
         quorum: usize,
         voters: usize,
     },
+    /// A quorum confirms reads, and commits no write.
+    WritesStalled(Stall),
     /// Not all follow one leader.
     #[strum(serialize = "leaders-differ")]
     Leaders,
@@ -284,6 +295,7 @@ pub fn judge(looks: &BTreeMap<String, Look>, pairs: &[Pair], elsewhere: &Elsewhe
             voters,
         }),
     }
+    health.problems.extend(stall(looks, &well, voters));
     let leaders: BTreeSet<u64> = looks
         .values()
         .filter_map(|look| look.leader)
@@ -322,6 +334,18 @@ pub fn judge(looks: &BTreeMap<String, Look>, pairs: &[Pair], elsewhere: &Elsewhe
     health.problems.extend(too_far(looks, pairs));
     health.problems.extend(lossy(pairs));
     health
+}
+
+/// One voter's word is enough: its read shows that it has applied all that is committed. `well` are the healthy voters.
+fn stall(looks: &BTreeMap<String, Look>, well: &[&Look], voters: usize) -> Option<Problem> {
+    let id = well.iter().find(|look| look.writes_stall)?.leader?;
+    let leader = looks.iter().find(|(_, look)| look.id == Some(id));
+    Some(Problem::WritesStalled(Stall {
+        leader: leader.map(|(name, _)| name.clone()),
+        stop_command: leader.map(|(_, look)| look.stop_command.clone()).unwrap_or_default(),
+        voters,
+        healthy_followers: well.iter().filter(|look| look.id != Some(id)).count(),
+    }))
 }
 
 /// The two servers that are farthest from each other, if that is too far for the shortest election timeout.

@@ -7,7 +7,9 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::etcd_client::{EtcdClient, Lent};
+use super::write_probe::Probing;
 use crate::config::model::cluster::ClusterModel;
+use crate::core::reconcile::session::Session;
 use crate::core::topology::Topology;
 use crate::etcd::api::{Api, Elsewhere, Member, Status};
 use crate::fleet::servers::connections::Connections;
@@ -24,6 +26,8 @@ pub struct Answer {
     pub status: Status,
     /// Its own view. Empty if it gives none, as a learner.
     pub members: Vec<Member>,
+    /// The cluster's write probe, if it goes through this member.
+    pub probing: Option<Probing>,
 }
 
 impl Opening {
@@ -65,11 +69,17 @@ impl Opening {
 }
 
 impl Answer {
-    /// Asks both questions at once. `None` if the member gives no status within the time.
-    pub async fn of(api: Api, within: Duration) -> Option<Self> {
+    /// Asks all questions at once. `None` if the member gives no status within the time.
+    pub async fn of(session: &Session, api: Api, within: Duration) -> Option<Self> {
+        let probing = Probing::begin(session, &api);
         let members = async { Ok(api.members(within).await.unwrap_or_default()) };
         let (status, members) = tokio::try_join!(api.status(within), members).ok()?;
-        Some(Self { api, status, members })
+        Some(Self {
+            api,
+            status,
+            members,
+            probing,
+        })
     }
 }
 
@@ -88,7 +98,7 @@ pub async fn ask(connections: &Connections, cluster: &ClusterModel, server: &str
         return Asked::Not;
     };
     match timeout(within, connecting).await {
-        Ok(Ok(Some(api))) => Answer::of(api, within)
+        Ok(Ok(Some(api))) => Answer::of(&connections.session(cluster.token()), api, within)
             .await
             .map_or(Asked::InVain, |answer| Asked::Answered(Box::new(answer))),
         // A member may listen at its previous port, where only the usual way finds it.

@@ -1,5 +1,5 @@
-//! The warnings about a cluster in every plan: no quorum, alarms, a process that keeps exiting. The same for etcd as a service of its own and for the
-//! etcd in k3s.
+//! The warnings about a cluster in every plan: no quorum, stalled writes, alarms, a process that keeps exiting. The same for etcd as a service of its
+//! own and for the etcd in k3s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,12 +14,14 @@ use super::etcd_client::EtcdClient;
 use super::sight;
 use super::survey::{Survey, survey_as};
 use super::warnings::Finding;
+use super::write_probe::{Failure, Probing, probe};
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DATA;
 use crate::config::warnings::Warning;
 use crate::core::membership::consistency::suggest_difference;
 use crate::core::membership::damage::Damage;
+use crate::core::membership::health::Stall;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::Address;
 use crate::etcd::api::{Api, Member, Status};
@@ -124,6 +126,30 @@ impl ClusterComplaints<'_> {
             found.extend(self.alarms(api).await);
         }
         found
+    }
+
+    /// A warning if reads pass and writes do not. `status` and `members` are the answers of the member that `probing` goes through.
+    pub async fn of_writes(&self, probing: Option<Probing>, status: &Status, members: &[Member]) -> Option<Diagnostic> {
+        let mut failure = probing.filter(|_| status.has_leader())?.failure().await?;
+        let leader = self.etcd_client.names_of(members).remove(&status.leader);
+        if !matches!(failure, Failure::Stalled) && !status.is_leader() {
+            // A follower that is behind can't tell.
+            let api = self.etcd_client.to(leader.as_ref()?, QUESTION).await.ok()?;
+            failure = probe(&api, QUESTION).await.err()?;
+        }
+        if !matches!(failure, Failure::Stalled) {
+            return None;
+        }
+        let standing = self.standing().await;
+        let (voters, _) = standing.voters();
+        let (_, healthy_followers) = standing.without(leader.as_deref().unwrap_or_default());
+        let stall = Stall {
+            leader,
+            stop_command: self.kind.stop(self.name),
+            voters,
+            healthy_followers,
+        };
+        Some(Finding::WritesStalled { name: self.name, stall }.into())
     }
 
     /// A warning if this member and one that was refreshed before have different revisions for the same log. Once for a cluster and run.

@@ -22,3 +22,4 @@ pub mod stale_connections;
 pub mod survey;
 pub mod turn;
 pub(crate) mod warnings;
+pub mod write_probe;

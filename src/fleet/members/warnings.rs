@@ -1,7 +1,8 @@
-//! The warnings about members that contradict each other or the state. `docs/guides/codes.md` lists their codes.
+//! The warnings about members that contradict each other or the state, or commit no write. `docs/guides/codes.md` lists their codes.
 
 use super::closed::{self, Closed};
 use crate::config::kind::Kind;
+use crate::core::membership::health::Stall;
 use crate::core::membership::member::MemberRefusal;
 use crate::etcd::api::Member;
 use crate::etcd::reconnect::ReconnectFault;
@@ -46,6 +47,10 @@ pub(crate) enum Finding<'a> {
     UnknownVoters {
         name: &'a str,
         voters: Vec<&'a str>,
+    },
+    WritesStalled {
+        name: &'a str,
+        stall: Stall,
     },
 }
 
@@ -140,6 +145,10 @@ impl From<Finding<'_>> for Diagnostic {
                     voters.join(", ")
                 );
                 Diagnostic::warning(code, format!("This state may be older than the cluster {name}"), detail)
+            }
+            Finding::WritesStalled { name, stall } => {
+                let detail = format!("In the cluster {name}, {stall}.");
+                Diagnostic::warning(code, format!("The cluster {name} accepts no writes"), detail)
             }
         }
     }

@@ -4,5 +4,6 @@ mod dynamic_dns;
 mod far_member;
 pub(crate) mod firewalls;
 mod hosts_file;
+mod large_packets;
 mod leader;
 pub(crate) mod outbound;

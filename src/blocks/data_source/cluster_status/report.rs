@@ -10,6 +10,7 @@ use super::schema::{MEMBER_STATUS, PAIR_STATUS, REJECTED, STATUS};
 use super::{snapshots, steady};
 use crate::ambient::clock;
 use crate::backend::etcd::status::{Look, Rejected, agreement};
+use crate::config::kind::Kind;
 use crate::config::schema::member::CERTIFICATES;
 use crate::core::membership::damage::copied;
 use crate::core::membership::health::{self, Elsewhere, Pair, Standing, judge};
@@ -230,7 +231,10 @@ impl<'a> Seen<'a> {
             unreached: look.unreached.clone(),
             service: Some(look.server.service.clone()).filter(|_| look.unreached.is_none() && !active),
             log_command: by_hand::log(&unit_name(self.topology.cluster())),
+            stop_command: Kind::Etcd.stop(self.topology.cluster().as_str()),
             unhealthy,
+            writes_stall: look.writes_stall,
+            id,
             standing: self.members.map(listed),
             leader: look.status.as_ref().map(|status| status.leader),
             ports_taken: look.server.ports_taken.clone(),

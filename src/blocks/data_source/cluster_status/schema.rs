@@ -29,9 +29,9 @@ attributes! {
         counters: bool,
         /// The cluster's name.
         id: String [computed],
-        /// Whether the cluster has a quorum and `problems` is empty. Null if `has_quorum` is null.
+        /// Whether the cluster has a quorum, a write passes, and `problems` is empty. Null if `has_quorum` is null.
         healthy: bool [computed],
-        /// Whether enough voting members are healthy for writes. Null if the servers that were not reached may hold or complete a quorum.
+        /// Whether a majority of the voting members is healthy. Null if the servers that were not reached may hold or complete a quorum.
         has_quorum: bool [computed],
         /// The problems of the cluster, one sentence for each.
         problems: Vec<String> [computed],

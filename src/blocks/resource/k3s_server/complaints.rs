@@ -13,6 +13,7 @@ use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::damage::{Damage, copied};
 use crate::core::membership::k3s::versions::no_way_back;
+use crate::fleet::members::ahead::Answer;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::warnings::Finding;
 use crate::host::Host;
@@ -76,8 +77,7 @@ impl K3sServerResource {
         }
         let answered = async {
             let api = etcd_client.to(server, ANSWER).await.ok()?;
-            let (status, members) = tokio::join!(api.status(ANSWER), api.members(ANSWER));
-            Some((api, status.ok()?, members.unwrap_or_default()))
+            Answer::of(&self.connections.session(decoded.etcd.token()), api, ANSWER).await
         };
         let answered = match seen.runs() {
             true => answered.await,
@@ -85,7 +85,12 @@ impl K3sServerResource {
         };
         let mut damage = None;
         match answered {
-            Some((api, status, members)) => {
+            Some(Answer {
+                api,
+                status,
+                members,
+                probing,
+            }) => {
                 damage = copied(server, status.member_id, &etcd_client.names_of(&members));
                 if status.is_learner && ServiceState::Running.is_in(state) {
                     ServiceState::Learner.set(state);
@@ -93,6 +98,7 @@ impl K3sServerResource {
                 diagnostics.append(of_cluster.of_status(server, &api, &status).await);
                 diagnostics.extend(of_cluster.of_strangers(&members));
                 diagnostics.extend(of_cluster.of_split(&api, &members).await);
+                diagnostics.extend(of_cluster.of_writes(probing, &status, &members).await);
             }
             None => {
                 if !seen.runs() && seen.data_id.is_some() {

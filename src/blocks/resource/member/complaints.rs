@@ -98,7 +98,8 @@ impl Complaints<'_> {
     /// Connecting and asking may each take `within`.
     pub(super) async fn answer(&self, within: Duration) -> Option<Box<Answer>> {
         let api = self.etcd_client.to(&self.decoded.member.server, within).await.ok()?;
-        Answer::of(api, within).await.map(Box::new)
+        let session = self.connections.session(self.decoded.member.cluster.token());
+        Answer::of(&session, api, within).await.map(Box::new)
     }
 
     /// Waits for the answer of a process that was started a moment ago. One that ends meanwhile is met in the middle of ending again and again.

@@ -326,6 +326,7 @@ impl MemberResource {
         }
         let split = looked.of_cluster().of_split(api, &members).await;
         diagnostics.extend(split);
+        diagnostics.extend(looked.of_cluster().of_writes(answer.probing, &status, &members).await);
         diagnostics.extend(looked.of_cluster().of_strangers(&members));
         let session = looked.connections.session(cluster.token());
         diagnostics.extend(far_leader::warning(&session, &decoded.member, &status, &names));

@@ -56,6 +56,7 @@ impl fmt::Display for Problem {
                 "it is unknown whether there is a quorum. {healthy} of {voters} voting members are known to be healthy, and {quorum} are needed. The \
                  servers of {unreached} members could not be reached. Restore SSH access to those servers, and check again"
             ),
+            Self::WritesStalled(stall) => write!(f, "{stall}"),
             Self::Leaders => write!(
                 f,
                 "the members follow different leaders: an election is under way, or the network is partitioned. Check again in a minute. If the leaders \

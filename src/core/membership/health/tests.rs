@@ -48,6 +48,45 @@ fn one_dead_server_leaves_a_quorum_that_tolerates_no_failure() {
     assert!(said(&health)[0].starts_with("no quorum: 0 of 3 voting members healthy, 2 needed"));
 }
 
+/// Three members, of which a1 leads, and through b1 no write passes.
+fn stalled() -> BTreeMap<String, Look> {
+    let mut looks = looks(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+    for (id, (name, look)) in (1..).zip(&mut looks) {
+        (look.id, look.writes_stall) = (Some(id), name == "b1");
+        look.stop_command = format!("stop {name}");
+    }
+    looks
+}
+
+#[test]
+fn stalled_writes_are_a_problem_although_there_is_a_quorum() {
+    let health = judge(&stalled(), &[], &Elsewhere::default());
+    assert_eq!(health.has_quorum(), Some(true));
+    assert!(matches!(health.problems[..], [Problem::WritesStalled(_)]));
+    for named in ["MTU", "disk", "`stop a1` as root on a1"] {
+        assert!(said(&health)[0].contains(named), "{named}");
+    }
+}
+
+#[test]
+fn a_stalled_leader_is_to_be_stopped_only_if_the_others_are_a_quorum() {
+    let advises_stop = |looks| said(&judge(&looks, &[], &Elsewhere::default()))[0].contains("`stop a1`");
+    let mut looks = stalled();
+    looks.get_mut("a1").unwrap().unreached = Some("no answer".to_owned());
+    assert!(advises_stop(looks));
+    let mut looks = stalled();
+    looks.get_mut("c1").unwrap().service = Some("failed".to_owned());
+    assert!(!advises_stop(looks));
+}
+
+#[test]
+fn the_stalled_writes_of_an_unhealthy_member_are_not_the_clusters() {
+    let mut looks = stalled();
+    looks.get_mut("b1").unwrap().unhealthy = Some("it has a separate quorum".to_owned());
+    let health = judge(&looks, &[], &Elsewhere::default());
+    assert!(matches!(health.problems[..], [Problem::Unhealthy(..)]));
+}
+
 #[test]
 fn learners_and_strangers_do_not_vote_and_foreign_members_do() {
     let mut looks = looks(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
