@@ -16,7 +16,7 @@ use crate::host::unit::{MANAGED, Restart, Started, Unit, unit_path};
 use crate::host::{FileSpec, Fragment, Output, PRIVILEGE, Script, ServiceState};
 
 /// The shell variable `silence`: the definition of a silent connection, for awk.
-pub const SILENCE: Fragment = Fragment::functions(include_str!("reconnect/silence.sh"), &[]);
+pub const IS_SILENT: Fragment = Fragment::functions(include_str!("reconnect/silence.sh"), &[]);
 /// The shell function `has_ss`.
 pub const HAS_SS: Fragment = Fragment::functions(include_str!("reconnect/has_ss.sh"), &[]);
 /// The shell function `remove_reconnect NAME`.
@@ -140,7 +140,7 @@ impl Reconnect {
     /// The script and the unit.
     fn texts(&self, watched: &Watched) -> [String; 2] {
         let script = format!(
-            "#!/bin/sh\n{MANAGED}\nfilter={}\nuser={}\nlimit={}\n{SILENCE}{}",
+            "#!/bin/sh\n{MANAGED}\nfilter={}\nuser={}\nlimit={}\n{IS_SILENT}{}",
             quote(&watched.filter),
             quote(watched.owner.as_deref().unwrap_or_default()),
             watched.limit_ms,

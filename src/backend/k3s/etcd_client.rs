@@ -10,7 +10,7 @@ use crate::ambient::clock;
 use crate::config::model::k3s::{DATA, K3sClusterModel};
 use crate::config::model::server::ServerModel;
 use crate::core::membership::pairs::{self, Reached};
-use crate::core::topology::timing::{K3S_ELECTION_MS, silence_limit_ms};
+use crate::core::topology::timing::{K3S_ELECTION_MS, silent_after_ms};
 use crate::core::topology::translation::{ETCD_PORTS, Translation};
 use crate::etcd::api::{ApiTarget, Pages, TlsMaterial};
 use crate::etcd::certificates::have_ended;
@@ -105,7 +105,7 @@ pub async fn end_stale_connections(
         servers: &cluster.servers,
         unit: "k3s.service",
         ports: &BTreeSet::from([PEERS]),
-        limit_ms: silence_limit_ms(K3S_ELECTION_MS),
+        limit_ms: silent_after_ms(K3S_ELECTION_MS),
     };
     let lost = async {
         let all: Vec<String> = names.values().cloned().collect();

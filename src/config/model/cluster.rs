@@ -98,8 +98,8 @@ impl ClusterModel {
     }
 
     /// How long a connection between its members may receive nothing.
-    pub fn silence_limit_ms(&self) -> u32 {
-        timing::silence_limit_ms(self.election_timeout.unwrap_or(timing::DEFAULT.election_ms))
+    pub fn silent_after_ms(&self) -> u32 {
+        timing::silent_after_ms(self.election_timeout.unwrap_or(timing::DEFAULT.election_ms))
     }
 
     pub fn tls_enabled(&self) -> bool {

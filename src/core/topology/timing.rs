@@ -15,7 +15,7 @@ pub const K3S_ELECTION_MS: u32 = 5000;
 
 /// How long a connection between peers may receive nothing before it counts as silent. It is etcd's own limit for a request, in whole seconds.
 #[must_use]
-pub fn silence_limit_ms(election_ms: u32) -> u32 {
+pub fn silent_after_ms(election_ms: u32) -> u32 {
     (5000 + 2 * election_ms.min(LONGEST_ELECTION_MS)).next_multiple_of(1000)
 }
 

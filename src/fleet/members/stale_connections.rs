@@ -17,7 +17,7 @@ use crate::core::membership::pairs;
 use crate::core::topology::{Endpoint, Topology};
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::lost_peers;
-use crate::etcd::reconnect::SILENCE;
+use crate::etcd::reconnect::IS_SILENT;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
 use crate::host::hosts_file::LOOK_UP;
@@ -27,7 +27,7 @@ use crate::host::{Fragment, Host, RunError, Script};
 const QUESTION: Duration = Duration::from_secs(5);
 /// How long a member may take to say whom it has lost; others wait for that.
 const METRICS: Duration = Duration::from_secs(3);
-const STALE_CONNECTIONS: Fragment = Fragment::steps(include_str!("stale_connections.sh"), &[LOOK_UP, SILENCE]);
+const STALE_CONNECTIONS: Fragment = Fragment::steps(include_str!("stale_connections.sh"), &[LOOK_UP, IS_SILENT]);
 
 /// Where each server's etcd dials members which it says that it has lost.
 pub type Lost = BTreeMap<String, Vec<Endpoint>>;
@@ -109,7 +109,7 @@ pub async fn end(
         servers: &cluster.servers,
         unit: &unit_name(topology.cluster()),
         ports: &topology.peer_ports(),
-        limit_ms: cluster.silence_limit_ms(),
+        limit_ms: cluster.silent_after_ms(),
     };
     let lost = async {
         match etcd_client {

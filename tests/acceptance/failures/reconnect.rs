@@ -261,6 +261,7 @@ fn a_server_that_cannot_close_connections_gets_a_warning_and_a_clean_plan() -> R
     terraform.converge(&configuration.member("tcp_retries2", "5").render())?;
     let plan = terraform.coded("plan", &[])?.ok()?;
     ensure!(!plan.warnings.contains(NOT_CLOSED), "{plan}");
+    on(&lab, "c1", &format!("rm -r /etc/systemd/system/{UNIT}.d"))?;
     terraform.destroy().map(drop)
 }
 

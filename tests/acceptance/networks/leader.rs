@@ -171,7 +171,7 @@ fn the_leader_returns_under_openrc_without_tls() -> Result<()> {
     on(
         &lab,
         "a1",
-        "systemctl stop etcd-leader@main.timer; ln -s /bin/false /usr/local/sbin/ss",
+        "systemctl stop etcd-leader@main.timer; mv /bin/ss /bin/hidden",
     )?;
     on(&lab, "a1", "systemctl stop etcd-main")?;
     terraform
@@ -182,7 +182,7 @@ fn the_leader_returns_under_openrc_without_tls() -> Result<()> {
         "a1",
         "systemctl is-active etcd-leader@main.timer && systemctl is-active etcd-main",
     )?;
-    on(&lab, "a1", "rm /usr/local/sbin/ss")?;
+    on(&lab, "a1", "mv /bin/hidden /bin/ss")?;
     let plan = terraform.coded("plan", &["-detailed-exitcode"])?.ok()?;
     ensure!(!plan.warnings.contains(TOOLS_MISSING), "{plan}");
     terraform.destroy()?;
@@ -199,7 +199,7 @@ fn the_first_plan_names_the_programs_that_the_timer_lacks() -> Result<()> {
     on(
         &lab,
         "a1",
-        &format!("cp /opt/etcd/{USUAL}/etcd /usr/local/bin/; ln -s /bin/false /usr/local/sbin/ss"),
+        &format!("cp /opt/etcd/{USUAL}/etcd /usr/local/bin/; mv /bin/ss /bin/hidden"),
     )?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(&near.render())?;

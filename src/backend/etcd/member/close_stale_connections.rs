@@ -35,7 +35,7 @@ pub(super) async fn close_stale_connections(
         servers: &member.cluster.servers,
         unit: &layout.unit_name(),
         ports: &topology.peer_ports(),
-        limit_ms: member.cluster.silence_limit_ms(),
+        limit_ms: member.cluster.silent_after_ms(),
     };
     let each = servers.map(|(name, server)| async move {
         let dead = topology.dials(name, &member.server).ok();

@@ -16,7 +16,7 @@ pub(crate) fn desired(member: &MemberModel, topology: &Topology, layout: &Layout
             &topology.peer_ports(),
             own_ports,
             layout.user(),
-            member.cluster.silence_limit_ms(),
+            member.cluster.silent_after_ms(),
         )
     });
     Reconnect {

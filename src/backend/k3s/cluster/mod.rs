@@ -15,7 +15,7 @@ use crate::backend::k3s::observe::{NO_FIB, Observation};
 use crate::backend::k3s::unit;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::K3sClusterModel;
-use crate::core::topology::timing::{K3S_ELECTION_MS, silence_limit_ms};
+use crate::core::topology::timing::{K3S_ELECTION_MS, silent_after_ms};
 use crate::core::topology::{ServerName, Topology, Translation};
 use crate::etcd::reconnect::{Reconnect, Watched};
 use crate::host::Fragment;
@@ -51,7 +51,7 @@ impl Decoded {
             .filter(|_| self.etcd.closes_silent_connections());
         let watched = translation.map(|translation| {
             let peers = translation.members().values().map(|address| (*address, PEERS).into());
-            Watched::to_addresses(peers, silence_limit_ms(K3S_ELECTION_MS))
+            Watched::to_addresses(peers, silent_after_ms(K3S_ELECTION_MS))
         });
         Reconnect {
             name: unit::instance(&self.cluster.name),
