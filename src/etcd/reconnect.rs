@@ -154,6 +154,7 @@ impl Reconnect {
             .restart(Restart::Always, "1")
             .gives_up_on(REFUSED_STATUS)
             .log_name("etcd-reconnect")
+            .without_own_slice()
             .grants("CAP_NET_ADMIN")
             .sandbox(&Sandbox {
                 capabilities: "CAP_NET_ADMIN",

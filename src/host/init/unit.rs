@@ -255,6 +255,11 @@ impl Unit {
         self.set("Nice", 10).set("IOSchedulingPriority", 7)
     }
 
+    /// Without this, systemd creates a slice for a name with an `@`, and that slice outlives the service.
+    pub fn without_own_slice(self) -> Self {
+        self.set("Slice", "system.slice")
+    }
+
     /// Gives these capabilities to a user other than root.
     pub fn grants(self, capabilities: &str) -> Self {
         self.set("AmbientCapabilities", capabilities)
