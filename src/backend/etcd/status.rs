@@ -16,7 +16,7 @@ use crate::core::membership::damage::copied;
 use crate::core::membership::health::Fsyncs;
 use crate::core::membership::sockets::{Socket, is_big_endian};
 use crate::core::topology::{Dialled, ServerName, Topology};
-use crate::etcd::api::{Alarm, Member, Status};
+use crate::etcd::api::{Alarm, ApiError, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::Metrics;
@@ -238,7 +238,14 @@ async fn ask(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: 
         let (api, status) = etcd_client.ask_until(name, deadline).await?;
         // Without a quorum the last two are never answered.
         let within = left().min(QUESTION);
-        let asked = tokio::join!(api.members(within), probe(&api, within), api.confirm_quorum(within));
+        // etcd fails the reads that wait while the leader changes.
+        let confirm = async {
+            match api.confirm_quorum(within).await {
+                outcome @ (Ok(()) | Err(ApiError::Timeout { .. })) => outcome,
+                Err(_) => api.confirm_quorum(left().min(QUESTION)).await,
+            }
+        };
+        let asked = tokio::join!(api.members(within), probe(&api, within), confirm);
         Ok::<_, EtcdClientError>((api, status, asked))
     };
     let (answered, metrics) = tokio::join!(api, etcd_client.metrics(name, left()));

@@ -6,9 +6,10 @@ use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, members, name_of};
 use crate::config::refusals::Code;
-use crate::core::membership::upkeep::successor;
+use crate::core::membership::upkeep::{avoid_lost, successor};
 use crate::core::reconcile::upkeep::take_turn;
-use crate::fleet::members::survey::Survey;
+use crate::etcd::metrics::lost_peers;
+use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
@@ -54,12 +55,23 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
         } else {
             COMMON.cluster().any()
         };
-        Diagnostic::error("The leader was not moved", format!("Nothing was changed: {why}."))
+        Diagnostic::error("The leader was not moved", format!("This step changed nothing: {why}."))
             .at(at)
             .coded(Some(Code::ActionNoSuccessor.into()))
     };
     let preference = backend.etcd_client.leader_preference();
-    let chosen = successor(&members(seen), seen.leader, wanted, &preference).map_err(refused)?;
+    let mut members = members(seen);
+    if wanted.is_none() {
+        // A follower can keep up through the leader's connections, while others can't connect to it.
+        let names: Vec<String> = seen.list.answering().into_iter().collect();
+        let metrics = backend.etcd_client.metrics_of(&names, QUESTION).await;
+        avoid_lost(
+            &mut members,
+            seen.leader,
+            &lost_peers(&metrics).into_values().flatten().collect(),
+        );
+    }
+    let chosen = successor(&members, seen.leader, wanted, &preference).map_err(refused)?;
     let (from, leader) = (name_of(seen, seen.leader), name_of(seen, chosen.unwrap_or(seen.leader)));
     match chosen {
         Some(id) => {

@@ -152,6 +152,14 @@ pub fn defragment(
     Next::Defragment(next.id)
 }
 
+/// Leaves out the followers that a peer has `lost`, if another healthy follower can lead.
+pub fn avoid_lost(members: &mut Vec<Member>, leader: u64, lost: &BTreeSet<u64>) {
+    let is_fit = |one: &Member| one.voter && one.id != leader && one.says.is_some() && !lost.contains(&one.id);
+    if members.iter().any(is_fit) {
+        members.retain(is_fit);
+    }
+}
+
 /// The next leader: the one that is asked for, or else the best of the healthy followers.
 ///
 /// # Errors
@@ -286,6 +294,16 @@ mod tests {
     }
 
     const NEW: Option<(u64, u64, u64)> = Some((3, 6, 16));
+
+    #[test]
+    fn a_follower_that_a_peer_has_lost_leads_only_as_the_last_resort() {
+        let next = |lost: &[u64]| {
+            let mut members = vec![member(1, true, NEW), member(2, true, NEW), member(3, true, NEW)];
+            avoid_lost(&mut members, 1, &lost.iter().copied().collect());
+            successor(&members, 1, None, &Preference::default())
+        };
+        assert_eq!([next(&[]), next(&[3]), next(&[2, 3])], [3, 2, 3].map(|id| Ok(Some(id))));
+    }
 
     #[test]
     fn the_leader_is_the_last_and_leads_no_more() {

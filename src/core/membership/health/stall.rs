@@ -29,7 +29,8 @@ impl fmt::Display for Stall {
         // A restart would not do: the old leader has the longest log, and may win the election.
         write!(
             f,
-            ". `etcdctl move-leader` fails while the other members lack the leader's last entries. To move the leadership, run `{}` as root on {leader}. \
+            ". `etcdctl move-leader` fails while the other members lack the leader's last entries. If writes still fail and {leader} still \
+             leads, move the leadership: run `{}` as root on {leader}. \
              Then repair the path or the disk, and run `terraform apply`, which starts that member again",
             self.stop_command
         )
