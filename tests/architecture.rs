@@ -403,7 +403,7 @@ fn warnings_are_rendered_in_their_own_files() {
     assert!(files.is_empty(), "add a variant in `warnings.rs`: {files:#?}");
 }
 
-/// An error that says "Nothing was changed" or the like is a refusal, so its function gives it a code.
+/// An error that says "This step changed nothing" or the like is a refusal, so its function gives it a code.
 #[test]
 fn refusals_have_a_code() {
     let exempt = [
@@ -415,13 +415,16 @@ fn refusals_have_a_code() {
     ];
     let lacks_code = |code: &str| {
         // A delete says this if the provider is not configured.
-        let code = code.replace("(error.to_string(), \"Nothing was changed.\")", "");
+        let code = code.replace("(error.to_string(), \"This step changed nothing.\")", "");
         code.split("fn ").any(|function| {
-            let refuses = function.contains("Diagnostic::error(") && function.contains("othing was ");
+            let refuses = function.contains("Diagnostic::error(")
+                && ["othing was ", "changed nothing"]
+                    .iter()
+                    .any(|words| function.contains(words));
             refuses && !function.contains("coded(") && !exempt.iter().any(|one| function.starts_with(one))
         })
     };
-    let sample = "fn refuse() { Diagnostic::error(summary, \"Nothing was changed.\") }";
+    let sample = "fn refuse() { Diagnostic::error(summary, \"This step changed nothing.\") }";
     assert!(lacks_code(sample), "the test sees no refusal");
     let files = files_with(lacks_code);
     assert!(files.is_empty(), "add a variant in `refusals.rs`: {files:#?}");

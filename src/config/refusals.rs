@@ -109,13 +109,13 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             SharedRefusal::BastionRelayChanged { home, relay, way } => {
                 let detail = format!(
                     "Terraform reaches server {home} through the SSH link that {home} keeps to server {relay}. This plan removes {relay}, or gives \
-                     it a different address or machine. Only an apply that reaches {home} can set up a new link. Nothing was changed. {way}."
+                     it a different address or machine. Only an apply that reaches {home} can set up a new link. This step changed nothing. {way}."
                 );
                 Diagnostic::error(format!("Terraform would lose SSH access to server {home}"), detail)
             }
             SharedRefusal::ClusterDeletionProtected { block, name } => {
                 let detail = format!(
-                    "The cluster has `deletion_protection = true`. Nothing was changed. To destroy the cluster, set `deletion_protection = false` in \
+                    "The cluster has `deletion_protection = true`. This step changed nothing. To destroy the cluster, set `deletion_protection = false` in \
                      {block}, run `terraform apply`, and then repeat this command."
                 );
                 let summary = format!("The cluster {name} is protected from being destroyed");
@@ -137,7 +137,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 };
                 let detail = format!(
                     "The plan destroys the existing cluster {old} and creates the cluster {new} in its place. The existing members would be stopped, \
-                     and the new cluster would be empty. Nothing was changed.\n\n{renamed}If only the Terraform addresses of the resources changed, \
+                     and the new cluster would be empty. This step changed nothing.\n\n{renamed}If only the Terraform addresses of the resources changed, \
                      write a `moved` block for each {cluster}, {member} and etcd_server that the plan destroys and creates. Use the addresses that \
                      the plan shows:\n\nmoved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\nmoved {{\n  from = {member}.<old>\n  to   \
                      = {member}.<new>\n}}\nmoved {{\n  from = etcd_server.<old>\n  to   = etcd_server.<new>\n}}\n\nFor a module: `from = module.<old>`, `to = module.<new>`. If you passed `-replace`, leave it out: it \
@@ -150,7 +150,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             SharedRefusal::ResourceAtTwoAddresses { block, name } => {
                 let detail = format!(
                     "The state has {name} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
-                     that would delete {name} itself. Nothing was changed. Only the old address has everything, such as the keys of the CAs. Remove the \
+                     that would delete {name} itself. This step changed nothing. Only the old address has everything, such as the keys of the CAs. Remove the \
                      `import` block. If `terraform state list` shows the new address, run `terraform state rm` with it. Then write this block, and \
                      apply:\n\n  moved {{\n    from = {block}.<old>\n    to   = {block}.<new>\n  }}"
                 );
@@ -162,8 +162,8 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             SharedRefusal::MemberServerChanged { block, before, after } => {
                 let detail = format!(
                     "The member runs on server {before}, but the configuration now has server {after} for it, which would replace the member. If \
-                     this happens to all members, all would be replaced at once, and the cluster's data would be moved aside. Nothing was \
-                     changed.\n\nWith `count`, the indexes shift when you remove a server that is not the last. Use `for_each` with the names of the \
+                     this happens to all members, all would be replaced at once, and the cluster's data would be moved aside. This step \
+                     changed nothing.\n\nWith `count`, the indexes shift when you remove a server that is not the last. Use `for_each` with the names of the \
                      servers as keys, and write this block for each member that stays:\n\n  moved {{\n    from = {block}.<name>[<number>]\n    to   \
                      = {block}.<name>[\"<server>\"]\n  }}\n\nTo run the member on a different server, remove it in one apply, and add the new member \
                      in the next."
@@ -192,13 +192,13 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             }
             SharedRefusal::NoTunnels { name } => {
                 let detail = "The SSH server there does not forward TCP connections. Without forwarding, the provider needs bash on the server, and \
-                    `MaxSessions 4` or more. Nothing was changed. Install bash and set `MaxSessions`, or write `AllowTcpForwarding local` into the \
+                    `MaxSessions 4` or more. This step changed nothing. Install bash and set `MaxSessions`, or write `AllowTcpForwarding local` into the \
                     server's sshd_config. Then run the command again.";
                 Diagnostic::error(format!("etcd on server {name} could not be reached over SSH"), detail)
             }
             SharedRefusal::ServerAccessDenied { name, error } => {
                 let detail = format!(
-                    "The provider has no SSH access to server {name}, so it can't check the server's state. Nothing was changed.\n\n{error}.\n\nIf \
+                    "The provider has no SSH access to server {name}, so it can't check the server's state. This step changed nothing.\n\n{error}.\n\nIf \
                      the login failed, correct the user and the credentials in `ssh`, or the server's authorized keys. To continue without this \
                      server, give it the addresses of a different machine, remove it from the configuration, or set ETCD_ALLOW_UNREACHABLE=true for \
                      this command."
@@ -217,8 +217,8 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             SharedRefusal::ClusterUnreached { cluster, errors } => {
                 let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();
                 let detail = format!(
-                    "The provider can't check the state of the cluster. Nothing was changed.\n\nIf all servers have new addresses and the \
-                     configuration has them, run `terraform apply` once with ETCD_ALLOW_UNREACHABLE=true: a refresh knows only the addresses in the \
+                    "The provider can't check the state of the cluster. This step changed nothing.\n\nIf all servers have new addresses or new `ssh` settings, \
+                     such as another port, and the configuration has them, run `terraform apply` once with ETCD_ALLOW_UNREACHABLE=true: a refresh knows only those in the \
                      state, and the apply then moves the members with their data. Do that before a destroy too.\n\nOtherwise check the user and the \
                      credentials in the provider's \
                      `ssh`, and check that the machine that runs Terraform can reach the servers:\n\n{}\n\nIf all of these machines are permanently \

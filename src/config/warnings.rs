@@ -24,6 +24,8 @@ pub(crate) enum Warning<'a> {
         name: &'a str,
         voters: usize,
         well: usize,
+        /// How many voters were only not reached.
+        unreached: usize,
         down: String,
         way_out: String,
     },
@@ -80,6 +82,13 @@ pub(crate) enum Warning<'a> {
         kind: Kind,
         cluster: &'a str,
         aside: &'a BTreeMap<String, Vec<String>>,
+    },
+    /// `leaving` and `coming` list the servers.
+    FewServersStay {
+        cluster: &'a str,
+        staying: usize,
+        leaving: String,
+        coming: String,
     },
     ServerNotObserved {
         name: &'a str,
@@ -166,15 +175,23 @@ impl From<Warning<'_>> for Diagnostic {
                 name,
                 voters,
                 well,
+                unreached,
                 down,
                 way_out,
             } => {
                 let needed = quorum(voters);
+                let (has, effect) = match unreached >= needed {
+                    true => (
+                        "may have",
+                        "The members that were not reached may still form a quorum without the others",
+                    ),
+                    false => ("has", "The cluster accepts no writes"),
+                };
                 let detail = format!(
-                    "{well} of its {voters} members are healthy, and a quorum needs {needed}. The cluster accepts no writes. These members are \
+                    "{well} of its {voters} members are healthy, and a quorum needs {needed}. {effect}. These members are \
                      not healthy:{down}\n\n{way_out}"
                 );
-                let summary = format!("The {} {name} has no quorum at the time of this plan", kind.cluster());
+                let summary = format!("The {} {name} {has} no quorum at the time of this plan", kind.cluster());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster())
             }
             Warning::Split {
@@ -247,7 +264,7 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::MemberCutOff { server } => {
                 let summary = format!("The member on server {server} has no leader");
                 let detail = "The member runs but serves no clients, so the cluster tolerates one fewer failure. The member may be cut off from the \
-                    other members. If a NAT has dropped its connections, the member reconnects by itself within about 90 s. Otherwise check the \
+                    other members. If a NAT has dropped its connections, the member reconnects by itself. Otherwise check the \
                     network and the firewalls. The data source `etcd_cluster_status` shows which members reach each other.";
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
@@ -272,7 +289,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::NotDeletedFromOtherCluster { what, servers } => {
                 let detail = format!(
-                    "{what} was only removed from the state, and nothing was changed on these servers: {}. They have a different cluster token than \
+                    "{what} was only removed from the state, and this step changed nothing on these servers: {}. They have a different cluster token than \
                      the state, as after a recovery or a restore, so this state may be older than the cluster. To change or destroy the cluster that \
                      runs there, use its newest state, or import it.",
                     servers.join(", ")
@@ -317,14 +334,28 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("The cluster {cluster} is bootstrapped without the earlier data");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
+            Warning::FewServersStay {
+                cluster,
+                staying,
+                leaving,
+                coming,
+            } => {
+                let members = if staying == 1 { "member" } else { "members" };
+                let detail = format!(
+                    "Terraform removes {leaving} before it adds {coming}, so the cluster shrinks to {staying} {members} on the way. If a new server can't \
+                     join, the cluster stays that small. Two applies avoid that: add {coming} in the first, and remove {leaving} in the second."
+                );
+                let summary = format!("This plan shrinks the cluster {cluster} before it adds servers");
+                Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
+            }
             Warning::ServerNotObserved { name, what, error } => {
                 let summary = format!("The state of server {name} could not be read");
                 Diagnostic::warning(code, summary, format!("{what} {error}")).at(CLUSTER.servers().entry(name))
             }
             Warning::ServerUnreached { name, what, error } => {
                 let detail = format!(
-                    "{error}. {what} A refresh uses the addresses in the state. If the configuration has different addresses, the apply uses the new \
-                     ones."
+                    "{error}. {what} A refresh uses the addresses in the state. If the configuration has different addresses or `ssh` settings, \
+                     the apply uses the new ones."
                 );
                 Diagnostic::warning(code, format!("Server {name} can't be reached"), detail).at(SERVER.ssh())
             }
@@ -477,9 +508,14 @@ impl From<Warning<'_>> for Diagnostic {
 }
 
 pub(crate) fn of_failure_domains(warning: &FailureDomainWarning) -> Diagnostic {
-    Diagnostic::warning(
-        warning.into(),
-        "This cluster is less fault-tolerant than it looks",
-        warning.to_string(),
-    )
+    let (code, detail) = (warning.into(), warning.to_string());
+    match warning {
+        FailureDomainWarning::EvenVoters { .. } => {
+            Diagnostic::warning(code, "The cluster has an even number of members", detail)
+        }
+        FailureDomainWarning::CriticalNetwork { network, .. } => {
+            Diagnostic::warning(code, format!("The quorum depends on the network {network}"), detail)
+        }
+        FailureDomainWarning::FewRelays { .. } => Diagnostic::warning(code, "The quorum depends on few relays", detail),
+    }
 }

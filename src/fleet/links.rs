@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
 use crate::config::warnings::Warning;
-use crate::core::membership::preflight::{Findings, Outcome};
+use crate::core::membership::preflight::{Outcome, Pair};
 use crate::core::topology::links::{Links, Traffic, links, near_end, relays};
 use crate::core::topology::{Endpoint, ServerName, Topology};
 use crate::fleet::scripts::WHOLE_KEY;

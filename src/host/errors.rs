@@ -435,7 +435,7 @@ pub enum UploadError {
     },
     /// Other bytes than expected arrived; nothing was put in place.
     #[error(
-        "{server}: {path} arrived with sha256 {seen} instead of {expected}; nothing was changed. Apply again to repeat the upload"
+        "{server}: {path} arrived with sha256 {seen} instead of {expected}; this step changed nothing. Apply again to repeat the upload"
     )]
     Checksum {
         /// `user@host:port`.

@@ -126,14 +126,14 @@ impl InitSystem {
             } => Some((
                 format!("The systemd of server {server} is too old"),
                 format!(
-                    "The server has systemd {version}, and the provider needs {OLDEST_SYSTEMD} or later. Nothing was changed. Use a newer system, such \
+                    "The server has systemd {version}, and the provider needs {OLDEST_SYSTEMD} or later. This step changed nothing. Use a newer system, such \
                      as RHEL 8, Amazon Linux 2023 or Debian 12."
                 ),
             )),
             Self::OpenRc { lacks } if !lacks.is_empty() => Some((
                 format!("Server {server} lacks programs"),
                 format!(
-                    "Nothing was changed. Install these packages on the server, and apply again. On Alpine, run: apk add {}",
+                    "This step changed nothing. Install these packages on the server, and apply again. On Alpine, run: apk add {}",
                     lacks.join(" ")
                 ),
             )),

@@ -88,7 +88,7 @@ pub struct ApplyResponse {
 }
 
 impl ApplyResponse {
-    /// Nothing was changed.
+    /// This step changed nothing.
     pub fn refused(prior: Value, private: Vec<u8>, diagnostics: Diagnostics) -> Self {
         Self {
             state: prior,

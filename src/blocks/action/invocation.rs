@@ -110,7 +110,7 @@ impl<'a> Invocation<'a> {
         let error = match obstacle {
             Obstacle::NoQuorum => self.trouble(
                 "has no quorum",
-                "No member of a quorum answers, so nothing was changed. `data \"etcd_cluster_status\"` shows the state of each member. Bring a majority \
+                "No member of a quorum answers, so this step changed nothing. `data \"etcd_cluster_status\"` shows the state of each member. Bring a majority \
                  of the members back, and invoke the action again.",
             ),
             Obstacle::Late(error) => self.busy(&error),

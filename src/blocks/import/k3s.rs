@@ -71,7 +71,7 @@ impl FoundServer {
 pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Found, Diagnostics> {
     let name = &given.cluster;
     if given.adopted_from.is_some() {
-        let problem = "The import has adopted_from, but the provider can't adopt a k3s that was installed by other means. Nothing was changed on any \
+        let problem = "The import has adopted_from, but the provider can't adopt a k3s that was installed by other means. This step changed nothing on any \
             server. Leave adopted_from out if this provider installed k3s: the import then only reads the servers. If a different tool installed k3s, \
             remove the import and its resources from the configuration, and keep managing k3s with that tool.";
         return Err(refused(name, problem));

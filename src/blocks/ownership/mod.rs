@@ -9,3 +9,5 @@ pub(crate) mod ordering;
 pub mod previous;
 pub mod refounding;
 pub mod replacing;
+pub(crate) mod rerouting;
+pub(crate) mod size;

@@ -52,7 +52,7 @@ pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, cha
     let (leaving, coming) = (list(&before, &after), list(&after, &before));
     let detail = format!(
         "This plan removes {leaving}, adds {coming}, and changes {change}. Terraform removes members first. The remaining members are too few for a \
-         rolling restart without quorum loss, and {coming} can't join until they have restarted. Nothing was changed. Change the servers in one apply, \
+         rolling restart without quorum loss, and {coming} can't join until they have restarted. This step changed nothing. Change the servers in one apply, \
          and {change} in the next.\n\nIf the new server itself causes the change, add {coming} in one apply and remove {leaving} in the next; if \
          {leaving} is down, remove it first."
     );
@@ -67,8 +67,8 @@ pub(crate) fn refuse_join(session: &Session, prior: &Value, planned: &Value, cha
     };
     let coming = servers(planned).into_iter().find(joins)?;
     let detail = format!(
-        "A new member joins on {coming}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. Nothing was \
-         changed. Revert {change} and apply, so that {coming} joins. Then make the change in the next apply."
+        "A new member joins on {coming}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. This step \
+         changed nothing. Revert {change} and apply, so that {coming} joins. Then make the change in the next apply."
     );
     session.once.claim_message("two applies").then(|| two_applies(detail))
 }
@@ -84,7 +84,7 @@ pub(crate) fn refuse_replacement(planned: &Value, others: &[u64]) -> Option<Diag
     let (server, other) = (planned.known(MEMBER.server())?, others.first()?);
     Some(two_applies(format!(
         "This plan replaces the member on {server} with one that runs etcd 3.{minor}, and the others run 3.{other}. It can't join until they have restarted, and \
-         without it they are too few for a rolling restart. Nothing was changed. Replace the member with `version` set to a release of 3.{other}, and \
+         without it they are too few for a rolling restart. This step changed nothing. Replace the member with `version` set to a release of 3.{other}, and \
          change `version` in the next apply."
     )))
 }

@@ -81,7 +81,7 @@ fn try_out(kind: Field<Authority>, certificate: &str, planned: &Value, now: Offs
     });
     let unfit = trial::unfit(certificate, &requests.collect::<Vec<_>>(), now)?;
     let detail = format!(
-        "etcd would reject the certificates that this CA signs: {unfit}. Nothing was changed on any server. Use a different CA certificate, or leave \
+        "etcd would reject the certificates that this CA signs: {unfit}. This step changed nothing on any server. Use a different CA certificate, or leave \
          the attribute out to have the provider create a CA."
     );
     Some(Diagnostic::error(format!("The {kind} CA can't be used"), detail).coded(Some(Code::AuthorityUnfit.into())))
@@ -261,7 +261,8 @@ pub fn key(
         }
         None => "Set it to the private key of that CA, and apply again.",
     };
-    let text = format!("{given} does not match the {kind} CA of the cluster {name}. {why} Nothing was changed. {way}");
+    let text =
+        format!("{given} does not match the {kind} CA of the cluster {name}. {why} This step changed nothing. {way}");
     let diagnostic = Diagnostic::error(summary, text).coded(Some(Code::AuthorityKeyMismatch.into()));
     Some(match attribute {
         Some(attribute) => diagnostic.at(attribute),

@@ -1,5 +1,6 @@
 //! A server's configuration, and its conversion for the topology.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::config::schema::server::SERVER;
@@ -15,6 +16,19 @@ impl ServerModel {
     pub fn ssh_address(&self) -> &str {
         self.public_address.as_deref().unwrap_or(&self.private_address)
     }
+}
+
+/// The servers of both maps that SSH reaches at another address or port. Their old machines can be told from the new ones.
+pub fn relocated(before: &BTreeMap<String, ServerModel>, after: &BTreeMap<String, ServerModel>) -> BTreeSet<String> {
+    let way = |server: &ServerModel| {
+        let ssh = server.ssh.clone().unwrap_or_default();
+        let host = ssh.host.unwrap_or_else(|| server.ssh_address().to_owned());
+        (host, ssh.port, ssh.bastion.map(|bastion| bastion.host))
+    };
+    let moved = after
+        .iter()
+        .filter(|(name, now)| before.get(*name).is_some_and(|old| way(old) != way(now)));
+    moved.map(|(name, _)| name.clone()).collect()
 }
 
 /// The attribute that an error of the topology is about.

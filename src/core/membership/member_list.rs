@@ -43,6 +43,10 @@ impl MemberList {
         self.entries.iter().any(|one| one.id == id)
     }
 
+    pub fn voters(&self) -> usize {
+        self.entries.iter().filter(|one| one.voter).count()
+    }
+
     pub fn id_on(&self, server: &str) -> Option<u64> {
         let found = self.entries.iter().rfind(|one| one.server.as_deref() == Some(server));
         found.map(|one| one.id)

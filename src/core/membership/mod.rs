@@ -26,6 +26,7 @@
 //! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
 //! * [`upkeep`]: defragmentation, and how much history is kept.
 //! * [`preflight`]: the checks before the first change.
+//! * [`rerouting`]: whether running members may be sent to other addresses of their peers.
 //! * [`whereabouts`]: which machine answers for which server.
 //! * [`vacating`]: whether a server may leave the map of servers.
 
@@ -54,6 +55,7 @@ pub mod recovery;
 pub mod refounding;
 pub mod remedy;
 pub mod replacing;
+pub mod rerouting;
 pub mod snapshot;
 pub mod sockets;
 pub mod standing;

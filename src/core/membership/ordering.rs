@@ -28,6 +28,12 @@ pub fn is_deadlock(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> b
     before.len() >= ENOUGH && planned.len() >= ENOUGH && before.intersection(planned).count() < ENOUGH
 }
 
+/// How many servers stay, if a plan adds servers while fewer than a quorum of the old ones stay. A plan that keeps none is refused.
+pub fn too_few_stay(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> Option<usize> {
+    let staying = before.intersection(planned).count();
+    (planned.len() > staying && (1..super::quorum(before.len())).contains(&staying)).then_some(staying)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

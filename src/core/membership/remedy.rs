@@ -214,7 +214,8 @@ impl fmt::Display for Remedy {
                 let survivor = if let [only] = survivors.as_slice() { only } else { "<survivor>" };
                 write!(
                     f,
-                    "Too few members have intact data for a quorum. Recover the cluster from one that does: add this to the etcd_cluster, and apply. \
+                    "Too few members have intact data for a quorum. If the old machines still exist, put their addresses back, and apply: nothing is \
+                     lost. Otherwise recover the cluster from a member that has its data: add this to the etcd_cluster, and apply. \
                      Writes that only the other members had are lost, and their data is moved aside.\n\n  recovery = {{\n    survivor         = \
                      {survivor:?}\n    lost             = {:?}\n    accept_data_loss = {:?}\n  }}\n\n",
                     Vec::from_iter(lost),

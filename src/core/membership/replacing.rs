@@ -71,6 +71,28 @@ pub fn risk(machines: &BTreeMap<String, Machine>, absent: &Absent) -> Option<Ris
     })
 }
 
+/// The voters of a cluster whose servers get the addresses of empty machines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Relocation {
+    pub voters: usize,
+    /// How many have their data at their planned addresses.
+    pub with_data: usize,
+    pub unreached: usize,
+}
+
+impl Relocation {
+    pub fn keeps_quorum(self) -> bool {
+        self.with_data >= quorum(self.voters)
+    }
+
+    /// Whether the change would give up a quorum that `old_machines` with data still complete. Otherwise a recovery or a restore needs the new addresses.
+    pub fn abandons_quorum(self, old_machines: usize) -> bool {
+        !self.keeps_quorum()
+            && old_machines > 0
+            && self.with_data + self.unreached + old_machines >= quorum(self.voters)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::Machine::{Leaves, MayBeReplaced, Replaced, Stays};

@@ -34,6 +34,8 @@ pub struct Machine {
 pub enum Misplaced {
     /// The machine holds the member of another name.
     OtherMember(String),
+    /// The machine holds the member of another name, and so does that server's own machine.
+    CopyOf(String),
     /// The machine belongs to another cluster of the same name.
     OtherCluster(String),
     /// The same machine answers for another server.
@@ -51,6 +53,7 @@ impl Misplaced {
     pub fn code(&self) -> &'static str {
         match self {
             Self::OtherMember(_) => "other-member",
+            Self::CopyOf(_) => "copy-of-another",
             Self::OtherCluster(_) => "other-cluster",
             Self::SameMachine(_) => "same-machine",
             Self::PrivateOf(..) => "private-address-of-another",
@@ -64,6 +67,10 @@ impl fmt::Display for Misplaced {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OtherMember(name) => write!(f, "leads to the machine that holds the member {name}"),
+            Self::CopyOf(name) => write!(
+                f,
+                "leads to a copy of the machine of {name}: both hold the member {name}"
+            ),
             Self::OtherCluster(token) => write!(
                 f,
                 "leads to a machine of a different cluster of the same name, whose token is {token:?}"
@@ -100,7 +107,15 @@ pub fn misplaced(servers: &BTreeMap<String, Server>) -> BTreeMap<String, Vec<Mis
 fn judge(name: &str, server: &Server, machine: &Machine, all: &BTreeMap<String, Server>) -> Vec<Misplaced> {
     let mut wrong = Vec::new();
     if let Some(member) = machine.member.as_ref().filter(|member| *member != name) {
-        wrong.push(Misplaced::OtherMember(member.clone()));
+        // If that server has moved too, either machine may be the original.
+        let original = all.get(member).filter(|original| !original.moved);
+        let original = original.and_then(|original| original.machine.as_ref());
+        let is_copy =
+            original.is_some_and(|original| original.member == machine.member && original.system != machine.system);
+        wrong.push(match is_copy {
+            true => Misplaced::CopyOf(member.clone()),
+            false => Misplaced::OtherMember(member.clone()),
+        });
     }
     if let Some(token) = machine.other_token.as_ref().filter(|_| server.moved) {
         wrong.push(Misplaced::OtherCluster(token.clone()));

@@ -165,6 +165,13 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     }
     session.setbacks.note_end(&desired.server, outcome.is_ok());
     run.end_turn().await;
+    // The old member may have left in this run, so the error says how small the cluster is now.
+    if outcome.is_err() && there.data != Data::Member && there.permit.is_none() && !limits.stopped() {
+        let survey = backend.survey(None).await.ok().flatten();
+        session
+            .seen
+            .note_voters(survey.map(|survey| backend.list(&survey).voters()));
+    }
     let stays = match &outcome {
         Ok(_) => true,
         Err(Obstacle::Stopped { runs: true }) => K::HAS_STATE_IF_STOPPED,

@@ -64,9 +64,9 @@ pub struct Cleared {
     pub anothers: Option<String>,
     /// Where data was kept.
     pub data_left_at: Option<String>,
-    /// The mounts below the folders to delete. If there are any, nothing was changed.
+    /// The mounts below the folders to delete. If there are any, this step changed nothing.
     pub mounted: Vec<String>,
-    /// A mount point for the data at which nothing is mounted. Nothing was changed then.
+    /// A mount point for the data at which nothing is mounted. This step changed nothing then.
     pub unmounted: Option<String>,
 }
 

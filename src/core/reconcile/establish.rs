@@ -2,10 +2,12 @@
 //! before the first one is written to.
 
 mod decide;
+mod paths;
 mod remove;
 mod retire;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,6 +18,7 @@ use super::session::Session;
 use crate::core::membership::founding::{self, Holding};
 use crate::core::membership::k3s::{self, addresses::NotRetired};
 use crate::core::membership::preflight::{Findings, Verdict};
+use crate::core::membership::rerouting::NewPath;
 use crate::core::membership::vacating::{self, Vacating};
 use crate::core::membership::whereabouts::{Machine, Misplaced, Server};
 
@@ -35,6 +38,10 @@ pub trait Backend: Clear + Admin<Error = String> {
     fn fleet(&self, look: &Self::Look) -> ObservedFleet;
     /// Asks whether the member of another server answers at the new public address of one that moved.
     async fn answered_by_others(&self, look: &Self::Look, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
+    /// Observes these servers at the addresses that the state has of them.
+    async fn observe_old_machines(&self, servers: &BTreeSet<String>) -> Each;
+    /// Dials the pairs whose addresses change, and returns those whose old path works. The preflight has the pairs of the servers in `empty`.
+    async fn try_new_paths(&self, look: &Self::Look, empty: &BTreeSet<String>) -> Vec<NewPath>;
     /// Tries the network between the servers, and the disks of those that are `fresh`.
     async fn preflight(&self, look: &Self::Look, fresh: &BTreeSet<String>) -> Findings;
     /// Removes the previous member of a server of [`Change::renewed`]. The default is for backends that renew none.
@@ -98,6 +105,16 @@ impl Observed {
 /// The observed state of each server, or why it could not be observed.
 pub type Each = BTreeMap<String, Result<Observed, String>>;
 
+/// The addresses on the interfaces of each server that was reached.
+pub fn interfaces(servers: &Each) -> BTreeMap<String, BTreeSet<IpAddr>> {
+    let reached = servers
+        .iter()
+        .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?)));
+    reached
+        .map(|(name, seen)| (name, seen.machine.addresses.clone()))
+        .collect()
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct ObservedFleet {
     /// The servers that the cluster is to have.
@@ -134,6 +151,10 @@ pub struct Change {
     pub fresh: BTreeSet<String>,
     /// Those whose members are to listen for peers at another port.
     pub moved: BTreeSet<String>,
+    /// Whether a server that stays is to dial another one at a new address.
+    pub reroutes: bool,
+    /// The servers that stay, and that SSH reaches at another address. Their old machines may still run.
+    pub relocated: BTreeSet<String>,
     /// The new machines of a k3s cluster that get another member address than the previous ones had.
     pub renewed: BTreeSet<String>,
 }
@@ -150,7 +171,7 @@ pub struct Before {
     pub recovers: bool,
 }
 
-/// Why nothing was changed on any server.
+/// Why the step changed nothing on any server.
 #[derive(Clone, Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "change-")]
 pub enum Obstacle {
@@ -165,6 +186,12 @@ pub enum Obstacle {
     /// The previous members of [`Change::renewed`] are still listed.
     #[strum(serialize = "previous-member-listed")]
     NotRetired(NotRetired),
+    /// These servers get the addresses of empty machines, while their old machines run members that the quorum needs.
+    QuorumOnOldMachines(BTreeSet<String>),
+    /// The members of these servers don't listen yet where their peers are to dial them.
+    ListenersFirst(BTreeSet<String>),
+    /// A path that works is to be replaced by one that does not.
+    NewPathClosed(Verdict),
     /// The preflight refuses: see [`Established::verdict`] and [`Backend::last_checks`].
     #[strum(serialize = "preflight-failed")]
     Preflight,
@@ -234,6 +261,13 @@ pub async fn establish<B: Backend>(
     };
     if let Err(obstacle) = establishing.run(&mut done).await {
         done.obstacle = Some(obstacle);
+        // Terraform has removed members before this step, so the error says how small the cluster is now.
+        if done.founded {
+            let survey = backend.survey(None).await.ok().flatten();
+            session
+                .seen
+                .note_voters(survey.map(|survey| backend.list(&survey).voters()));
+        }
     }
     done
 }
@@ -295,6 +329,7 @@ impl<B: Backend> Establishing<'_, B> {
             && leave.is_empty()
             && self.change.fresh.is_empty()
             && self.change.moved.is_empty()
+            && !self.change.reroutes
         {
             self.write(desired, None, None, done).await;
             return Ok(());

@@ -28,7 +28,7 @@ pub trait Backend: Sync {
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "recovery-")]
 pub enum Obstacle {
-    /// Rules forbid it. Nothing was changed.
+    /// Rules forbid it. This step changed nothing.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
     /// These members may still run. The survivor's data was not touched.
     NotFenced(BTreeMap<String, Failure>),

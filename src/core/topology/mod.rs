@@ -11,6 +11,7 @@
 //! * [`dialled`]: the results of connecting to a server from another one.
 //! * [`failure_domains`]: which networks a cluster can lose.
 //! * [`links`]: how to reach members that accept no connections.
+//! * [`routes`]: the pairs whose addresses a change of the layout affects.
 //! * [`translation`]: addresses for an etcd that knows no names, and the rules that give it a view all the same.
 //! * [`measured`]: numbers that servers say.
 //! * [`timing`]: heartbeat and election timeout, from round trips.
@@ -26,6 +27,7 @@ pub mod failure_domains;
 pub mod links;
 pub mod measured;
 pub mod names;
+pub mod routes;
 pub mod server;
 pub mod timing;
 pub mod translation;

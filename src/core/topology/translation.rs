@@ -251,6 +251,12 @@ impl Translation {
         &self.members
     }
 
+    /// The ports through which servers and agents join.
+    #[must_use]
+    pub fn join_ports(&self) -> &[u16] {
+        &self.join_ports
+    }
+
     #[must_use]
     pub fn traffic(&self) -> Traffic<'_> {
         Traffic::K3s(&self.members)

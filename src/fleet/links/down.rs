@@ -148,9 +148,9 @@ impl Linking<'_> {
     }
 }
 
-/// Notes in what the preflight found which pairs lack their link.
-pub(crate) fn note(down: &[Down], findings: &mut Findings) {
-    for pair in &mut findings.pairs {
+/// Sets the outcome of the pairs that lack their link.
+pub(crate) fn note<'p>(down: &[Down], pairs: impl IntoIterator<Item = &'p mut Pair>) {
+    for pair in pairs {
         let link = down.iter().find(|one| one.from == pair.from && one.to == pair.to);
         if let Some(link) = link.filter(|link| !link.may_be_blocked) {
             pair.outcome = Outcome::LinkUnusable {

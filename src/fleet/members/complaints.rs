@@ -84,6 +84,7 @@ impl ClusterComplaints<'_> {
                 name,
                 voters,
                 well,
+                unreached: standing.unreached_voters(),
                 down,
                 way_out: standing.way_to_quorum(kind, name, None),
             }

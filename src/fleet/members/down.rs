@@ -130,16 +130,21 @@ impl Standings {
     /// Whether they have a quorum, if what was reached tells.
     pub fn has_quorum(&self) -> Option<bool> {
         let (all, well) = self.voters();
-        let unreached = self.down.iter().filter(|one| one.standing == Standing::NotReached);
-        let unreached = unreached.filter(|one| self.voters.iter().any(|name| name.as_ref() == Some(&one.server)));
         let leaderless = self.down.iter().any(|one| one.answers);
         let voters = SeenVoters {
             all,
             well,
-            unreached: unreached.count(),
+            unreached: self.unreached_voters(),
             leader: (self.led || leaderless).then_some(self.led),
         };
         voters.have_quorum()
+    }
+
+    pub fn unreached_voters(&self) -> usize {
+        let unreached = self.down.iter().filter(|one| one.standing == Standing::NotReached);
+        unreached
+            .filter(|one| self.voters.iter().any(|name| name.as_ref() == Some(&one.server)))
+            .count()
     }
 
     /// Whether there is no leader, and enough voters answer to elect one.

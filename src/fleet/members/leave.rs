@@ -101,7 +101,7 @@ impl Delete {
         let (kind, cluster, name, server) = (leaver.kind, leaver.cluster, leaver.name, leaver.server);
         let limits = match leaver.connections.limits(Instant::now() + self.within) {
             Ok(limits) => limits,
-            Err(error) => return Diagnostic::error(error.to_string(), "Nothing was changed.").into(),
+            Err(error) => return Diagnostic::error(error.to_string(), "This step changed nothing.").into(),
         };
         if leaver.topology.find(server).is_err() {
             return Diagnostics::new();

@@ -131,23 +131,26 @@ pub fn code(obstacle: &Obstacle<StepError>) -> &'static str {
 
 /// Says why a member did not leave, and what to do.
 pub fn explain(obstacle: &Obstacle<StepError>) -> String {
-    let turn =
-        |error: &dyn std::fmt::Display| format!("Nothing was changed: {error}. Try again, or raise timeouts.delete.");
+    let turn = |error: &dyn std::fmt::Display| {
+        format!("This step changed nothing: {error}. Try again, or raise timeouts.delete.")
+    };
     match obstacle {
-        Obstacle::Refused(refusal) => format!("Nothing was changed: {refusal}."),
+        Obstacle::Refused(refusal) => format!("This step changed nothing: {refusal}."),
         Obstacle::Late(late) => turn(late),
         Obstacle::Stopped => ConnectionError::Stopped.to_string(),
         Obstacle::Superseded => {
-            "Nothing was changed: the member is owned by a different Terraform resource.".to_owned()
+            "This step changed nothing: the member is owned by a different Terraform resource.".to_owned()
         }
         Obstacle::Step(StepError::Turn(error)) => turn(error),
         Obstacle::Step(StepError::Connections(error)) => error.to_string(),
         Obstacle::Step(StepError::Mounted(detail)) => detail.clone(),
-        Obstacle::Step(StepError::Unmounted(point)) => format!("Nothing was changed: {}.", unmounted::advice(point)),
+        Obstacle::Step(StepError::Unmounted(point)) => {
+            format!("This step changed nothing: {}.", unmounted::advice(point))
+        }
         Obstacle::Step(StepError::Unlisted(unlisted)) => unlisted.of_removal(),
         Obstacle::Step(StepError::Owner(error)) => {
             format!(
-                "Nothing was changed. The ownership record, which says which Terraform resource owns the member, could not be read from the cluster \
+                "This step changed nothing. The ownership record, which says which Terraform resource owns the member, could not be read from the cluster \
                  ({error}). Apply again."
             )
         }

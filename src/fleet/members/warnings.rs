@@ -60,7 +60,7 @@ impl From<Finding<'_>> for Diagnostic {
         match finding {
             Finding::MemberWalDeleted { server } => {
                 let detail = format!("On server {server}, {}.", MemberRefusal::WalDeleted);
-                Diagnostic::warning(code, "A running member has lost its WAL", detail)
+                Diagnostic::warning(code, format!("The running member on {server} has lost its WAL"), detail)
             }
             Finding::MemberUnstartedVoter { name, id } => {
                 let detail = format!("In the cluster {name}, {}.", MemberRefusal::UnstartedVoter(id));

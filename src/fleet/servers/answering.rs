@@ -2,6 +2,7 @@
 //! another way: then only another server can tell, by the certificate that is shown there.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -64,9 +65,15 @@ impl Answering<'_> {
         if !matches!(dialled.get(name), Some(Dialled::Open(_))) {
             return None;
         }
+        let other = self.server_at(viewer, place).await.filter(|other| other != name)?;
+        Some((name.to_owned(), vec![Misplaced::AnsweredBy(place.ip(), other)]))
+    }
+
+    /// The server whose member answers `viewer` at `place`. The port has to be known to be open: a silent one would hold up the SSH connection.
+    pub async fn server_at(&self, viewer: &str, place: SocketAddr) -> Option<String> {
+        let connected = self.connections.connect(self.servers.get(viewer)?, QUESTION, false);
         let names: Vec<String> = self.names.keys().cloned().collect();
-        let answers = member_at(&host, place, self.authority_pem, &names, QUESTION).await?;
-        let other = self.names.get(&answers).filter(|other| *other != name)?;
-        Some((name.to_owned(), vec![Misplaced::AnsweredBy(place.ip(), other.clone())]))
+        let answers = member_at(&connected.await.ok()?, place, self.authority_pem, &names, QUESTION).await?;
+        self.names.get(&answers).cloned()
     }
 }

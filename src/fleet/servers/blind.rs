@@ -53,7 +53,7 @@ impl<'a> Unseen<'a> {
         if let ConnectionError::Config(error) = error {
             return Diagnostic::error(
                 "Invalid SSH configuration",
-                format!("{error}. This setting is in the provider's `ssh`. Nothing was changed."),
+                format!("{error}. This setting is in the provider's `ssh`. This step changed nothing."),
             )
             .into();
         }

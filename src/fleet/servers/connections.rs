@@ -46,6 +46,8 @@ struct Configured {
     contacts: Mutex<HashMap<Target, Contact>>,
     /// The clusters of the plan that is being made, by their kind. They are compared with each other, and a new one has no token yet.
     clusters: Mutex<HashMap<&'static str, Clusters>>,
+    /// The pinned host key of each server that this process has tried to reach, by the server's name.
+    pinned_keys: Mutex<BTreeMap<String, HostKey>>,
     newest: Arc<Newest>,
     /// Whether this run has reported that the SSH configuration is of no use.
     said_unusable: AtomicBool,
@@ -53,6 +55,13 @@ struct Configured {
 }
 
 impl Configured {
+    /// A server other than `server` for which this host key is pinned.
+    fn other_owner(&self, key: &HostKey, server: &str) -> Option<String> {
+        let keys = locked(&self.pinned_keys);
+        let found = keys.iter().find(|(name, pinned)| *name != server && *pinned == key);
+        found.map(|(name, _)| name.clone())
+    }
+
     fn contact<T>(&self, target: &Target, use_it: impl FnOnce(&mut Contact) -> T) -> T {
         use_it(locked(&self.contacts).entry(target.clone().without_pins()).or_default())
     }
@@ -96,6 +105,7 @@ impl Connections {
             stop,
             contacts: Mutex::default(),
             clusters: Mutex::default(),
+            pinned_keys: Mutex::default(),
             newest: Arc::default(),
             said_unusable: AtomicBool::new(false),
             allow_unreachable,
@@ -217,6 +227,9 @@ impl Connections {
             bastion: server.bastion_host_key.as_deref(),
         };
         let target = configured.ssh.target(&own, server.ssh_address(), pins)?;
+        if let Some(key) = target.host_keys.pinned().and_then(HostKey::from_line) {
+            locked(&configured.pinned_keys).insert(server.name.clone(), key);
+        }
         let known = configured.contact(&target, |contact| contact.host.clone());
         if let Some(host) = known.filter(|host| shows_what_is_pinned(host, &target)) {
             return Ok(host.until(deadline));
@@ -234,7 +247,16 @@ impl Connections {
             timeout,
             retry: patient,
         };
-        let connected = configured.hosts.connect(&target, options).await;
+        let mut connected = configured.hosts.connect(&target, options).await;
+        if let Err(ConnectError::HostKeyChanged { seen, advice, .. }) = &mut connected
+            && let Some(other) = configured.other_owner(seen, &server.name)
+        {
+            *advice = format!(
+                "That key is pinned for the server {other}, so this address now leads to the machine of {other}. Don't pin the key for {}. Write the \
+                 present addresses of both machines into their etcd_server, and run `terraform apply`",
+                server.name
+            );
+        }
         configured.contact(&target, |contact| contact.note(&connected));
         Ok(connected?.until(deadline))
     }

@@ -10,6 +10,7 @@ pub mod coordination;
 pub mod dialling;
 pub mod each;
 pub mod mounted;
+pub mod new_paths;
 pub mod ports;
 pub mod round_trips;
 pub mod whereabouts;

@@ -39,7 +39,10 @@ pub fn coded(error: Diagnostic) -> Diagnostic {
 
 /// The error for a server that is not cleared because nothing is mounted at `point`.
 pub fn missing(server: &str, point: &str) -> Diagnostic {
-    let detail = format!("Nothing was changed on this server: {}.", unmounted::advice(point));
+    let detail = format!(
+        "This step changed nothing on this server: {}.",
+        unmounted::advice(point)
+    );
     Diagnostic::error(format!("Server {server} could not be cleaned up"), detail)
         .coded(Some(Code::ServerDiskNotMounted.into()))
 }

@@ -45,13 +45,35 @@ pub fn servers(
     topology.servers().iter().map(server).collect()
 }
 
+/// One error for all servers whose machines are copies of other servers' machines. `command` clears such a machine.
+pub fn refuse_copies(cluster: &str, wrong: &BTreeMap<String, Vec<Misplaced>>, command: &str) -> Option<Diagnostic> {
+    let (mut text, mut copies) = (String::new(), Vec::new());
+    for (name, wrong) in wrong {
+        if let Some(copy) = wrong.iter().find(|one| matches!(one, Misplaced::CopyOf(_))) {
+            let _ = writeln!(text, "Server {name} {copy}.");
+            copies.push(name.as_str());
+        }
+    }
+    let detail = format!(
+        "This step changed nothing on any server.\n\n{text}\nKeep the addresses of all servers. Clear the copy: run this as root on {}, and nowhere \
+         else:\n\n  {command}\n\nThe command stops the copied member, and moves its data aside. Then apply again.",
+        copies.join(", ")
+    );
+    let code: &'static str = Obstacle::Misplaced(wrong.clone()).into();
+    let error = Diagnostic::error(
+        format!("A new server of cluster {cluster} is a copy of another"),
+        detail,
+    );
+    (!copies.is_empty()).then(|| error.at(CLUSTER.servers()).coded(Some(code)))
+}
+
 /// One error for all servers that are not where the map has them.
 pub fn refusal(
     cluster: &str,
     wrong: &BTreeMap<String, Vec<Misplaced>>,
     servers: &BTreeMap<String, ServerModel>,
 ) -> Diagnostic {
-    let mut text = String::from("Nothing was changed on any server.\n\n");
+    let mut text = String::from("This step changed nothing on any server.\n\n");
     let mut right = BTreeMap::new();
     for (name, wrong) in wrong {
         let place = servers.get(name).map(place_of).unwrap_or_default();
@@ -69,7 +91,10 @@ pub fn refusal(
                 Misplaced::PublicOf(address, other) | Misplaced::AnsweredBy(address, other) => {
                     right.insert(other.clone(), format!("public_address = \"{address}\""));
                 }
-                Misplaced::OtherMember(_) | Misplaced::OtherCluster(_) | Misplaced::SameMachine(_) => {}
+                Misplaced::OtherMember(_)
+                | Misplaced::CopyOf(_)
+                | Misplaced::OtherCluster(_)
+                | Misplaced::SameMachine(_) => {}
             }
         }
     }

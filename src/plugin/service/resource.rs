@@ -42,7 +42,7 @@ impl ResourceEntry {
         Diagnostic::error(
             format!("{}: the state lacks {attribute}", self.name),
             format!(
-                "Terraform stores {attribute} in the private part of the state, and that part is empty. Nothing was changed. Run `terraform apply` \
+                "Terraform stores {attribute} in the private part of the state, and that part is empty. This step changed nothing. Run `terraform apply` \
                  first: the apply takes {attribute} from the configuration again."
             ),
         )

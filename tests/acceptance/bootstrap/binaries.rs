@@ -201,7 +201,7 @@ fn a_known_release_is_told_from_another_archive() -> Result<()> {
         &terraform.complaints()?,
         "etcd_member.this[\"a1\"]",
         "binary",
-        &[own, KNOWN_SUM, "Nothing was changed"],
+        &[own, KNOWN_SUM, "This step changed nothing"],
     )?;
     terraform.write("main.tf", &refused.member("binary", host_path(own)).render())?;
     terraform.apply()?;

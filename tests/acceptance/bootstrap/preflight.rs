@@ -45,7 +45,7 @@ fn one_closed_direction(name: &str, extent: Extent) -> Result<()> {
     let good = Configuration::new(&lab, &FIVE, CHOSEN)?;
     let wrong = Wrong::new(&lab, "1.15", &good)?;
     let words = [
-        "Nothing was changed on any server",
+        "This step changed nothing on any server",
         "a1    b1  203.0.113.21:2380  no answer within 5 s  TCP from a1 (203.0.113.11) to b1 port 2380",
     ];
     let before = Fingerprint::take(&lab)?;
@@ -161,6 +161,11 @@ fn what_is_wrong_with_a_server_is_named() -> Result<()> {
         "ICMP \"fragmentation needed\" to c1, or a smaller MTU there",
     ];
     wrong.refused("an MTU that is too large", &good, CLUSTER, "servers", &words)?;
+    let said = wrong.terraform.coded("apply", &[])?.text();
+    ensure!(
+        !said.contains("Open the port") && !said.contains("no action is needed"),
+        "{said}"
+    );
     lab.open_ports("a1")?;
 
     // The client's port, and its taker.

@@ -78,7 +78,10 @@ fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> R
         for word in words {
             ensure!(said.contains(word), "{what}: no {word} in {said}");
         }
-        ensure!(said.contains("Nothing was changed on any server."), "{what}: {said}");
+        ensure!(
+            said.contains("This step changed nothing on any server."),
+            "{what}: {said}"
+        );
         ensure!(files(&lab, &THREE)? == before, "{what}: something was changed");
         // It fails again: the refused change is not in the state.
         let said = scene

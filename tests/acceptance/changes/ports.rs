@@ -75,7 +75,7 @@ fn ports_change(name: &str, extent: Extent) -> Result<()> {
     lab.exec("b1", closed)?.ok()?;
     let refused = terraform.apply_fails()?;
     ensure!(refused.contains("203.0.113.21:2390"), "{refused}");
-    ensure!(refused.contains("Nothing was changed"), "{refused}");
+    ensure!(refused.contains("This step changed nothing"), "{refused}");
     ensure!(
         (processes(&lab)?, ctl(&lab, "a1", "member list")?) == before,
         "it was changed"

@@ -41,7 +41,7 @@ fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
     let flat = said.split_whitespace().collect::<Vec<_>>().join(" ");
     for word in [
         "Nothing was deleted",
-        "Nothing was changed",
+        "This step changed nothing",
         "/var/lib/etcd/main/back ups",
     ] {
         ensure!(flat.contains(word), "{word}: {said}");

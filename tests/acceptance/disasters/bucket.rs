@@ -56,7 +56,12 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
 
     // A wrong key is an error before anything of the member is there.
     terraform.configure(&with(&with_key("wrong")))?;
-    let words = ["a1", "backups", "403 SignatureDoesNotMatch", "Nothing was changed"];
+    let words = [
+        "a1",
+        "backups",
+        "403 SignatureDoesNotMatch",
+        "This step changed nothing",
+    ];
     Complaint::expect(
         &terraform.complaints()?,
         "etcd_member.this[\"a1\"]",

@@ -154,7 +154,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
     let refused = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     ensure!(!refused.success(), "{}", refused.stdout);
     let said = refused.stdout + &refused.stderr;
-    ensure!(said.contains("Nothing was changed on any server"), "{said}");
+    ensure!(said.contains("This step changed nothing on any server"), "{said}");
     ensure!(said.contains("Member b1 was only removed from the state"), "{said}");
     ensure!(token()? == old_token, "the recovery has begun");
     lab.exec("b2", "systemctl stop taken")?.ok()?;

@@ -115,7 +115,7 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
             &complaints,
             &address,
             "snapshots",
-            &[host, "*-02-30 never comes", "Nothing was changed"],
+            &[host, "*-02-30 never comes", "This step changed nothing"],
         )?;
         let there = lab.exec(host, "ls /etc/systemd/system/etcd* /etc/etcd/main/etcd.yaml")?;
         ensure!(there.stdout.is_empty(), "{host}: {}", there.stdout);

@@ -26,6 +26,7 @@ mod flannel;
 mod guide;
 mod interfaces;
 mod kept;
+mod layout_edits;
 mod layouts;
 mod lost;
 mod names;

@@ -250,7 +250,7 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
     terraform.write("main.tf", &replaced.running(&["b1"]).render())?;
     let said = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
     ensure!(
-        !said.success() && said.stderr.contains("Nothing was changed"),
+        !said.success() && said.stderr.contains("This step changed nothing"),
         "{}",
         said.stderr
     );

@@ -23,7 +23,10 @@ fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Res
     terraform.configure(&k3s.render())?;
     lab.exec("c1", "mv /usr/sbin/nft /usr/sbin/nft.away")?.ok()?;
     let complaints = terraform.complaints()?;
-    let words = ["Server c1 lacks the command nft", "Nothing was changed on any server"];
+    let words = [
+        "Server c1 lacks the command nft",
+        "This step changed nothing on any server",
+    ];
     Complaint::expect(&complaints, "etcd_k3s_cluster.main", "servers", &words)?;
     ensure!(!lab.exec("a1", "test -e /etc/etcd-k3s")?.success(), "a1 was changed");
     lab.exec("c1", "mv /usr/sbin/nft.away /usr/sbin/nft")?.ok()?;

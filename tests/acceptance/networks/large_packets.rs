@@ -4,7 +4,8 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::Builder;
 use serde_json::{Value, json};
 
-use crate::harness::configuration::STATUS;
+use crate::harness::configuration::{Configuration, STATUS};
+use crate::harness::etcd_version::CHOSEN;
 use crate::harness::outside::{ctl, eventually, leader, on, status, to_lead};
 use crate::harness::scene::Scene;
 use crate::prefix;
@@ -26,7 +27,9 @@ fn has_stall(seen: &Value) -> bool {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_leader_that_commits_no_write_is_reported_and_the_advice_leads_out() -> Result<()> {
     let lab = Builder::standard(&prefix("stalled")).only(&HOSTS).up()?;
-    let scene = Scene::found(&lab, &HOSTS)?;
+    // Closing the stalled streams would hold up the heartbeats too, and an election would end the stall.
+    let stock = Configuration::new(&lab, &HOSTS, CHOSEN)?.cluster("close_silent_connections", "false");
+    let scene = Scene::found_as(&lab, &HOSTS, &stock)?;
     let terraform = &scene.terraform;
     terraform.write("status.tf", STATUS)?;
     to_lead(&lab, &HOSTS, "a1")?;

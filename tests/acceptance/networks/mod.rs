@@ -5,5 +5,6 @@ mod far_member;
 pub(crate) mod firewalls;
 mod hosts_file;
 mod large_packets;
+mod layout_edits;
 mod leader;
 pub(crate) mod outbound;

@@ -130,7 +130,10 @@ fn each_obstacle_is_named_before_a_member_is_installed() -> Result<()> {
     )?;
     terraform.configure(&at("/srv/etcd")?)?;
     on(&lab, "a1", "install -d -m 700 /etc/etcd /etc/etcd/other")?;
-    terraform.refuses(&["Nothing was changed on any server", "/etc/etcd (root:root, mode 700)"])?;
+    terraform.refuses(&[
+        "This step changed nothing on any server",
+        "/etc/etcd (root:root, mode 700)",
+    ])?;
     nothing_left(&lab)?;
     on(&lab, "a1", "rm -r /etc/etcd")?;
     for (cause, words, cure) in [

@@ -323,13 +323,16 @@ impl Builder {
         let router = namespace(&self.prefix, &router_of(self.site_named(&to.site)?));
         let outgoing = match (from.egress, &from.public) {
             (Some(address), _) => address,
-            (None, Public::OneToOne(address)) => *address,
+            (None, Public::OneToOne(address) | Public::OnInterface(address)) => *address,
             (None, _) => self.site_named(&from.site)?.public,
+        };
+        let incoming = match to.public {
+            Public::OnInterface(address) => address,
+            _ => to.private,
         };
         let rules = format!(
             "table ip closed {{ chain through {{ type filter hook forward priority filter - 1;\n\
-             ip saddr {outgoing} ip daddr {} {what} drop;\n}}\n}}\n",
-            to.private
+             ip saddr {outgoing} ip daddr {incoming} {what} drop;\n}}\n}}\n"
         );
         must(in_namespace(&router, "nft").args(["-f", "-"]), &rules).map(drop)
     }

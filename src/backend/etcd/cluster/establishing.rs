@@ -13,10 +13,11 @@ use super::restoring::Restoring;
 use super::servers::{observe_and_borrow, prepare};
 use crate::config::kind::Kind as Program;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::server::ServerModel;
+use crate::config::model::server::{ServerModel, relocated};
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::phase::Phase;
 use crate::core::membership::preflight::{Findings, Verdict, judge};
+use crate::core::membership::rerouting::{self, NewPath};
 use crate::core::membership::whereabouts::Misplaced;
 use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
 use crate::core::reconcile::establish::{self, Backend, Change, Kind, ObservedFleet, Permit};
@@ -24,14 +25,16 @@ use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
 use crate::core::topology::Topology;
 use crate::core::topology::links::Traffic;
+use crate::core::topology::routes::{self, Route};
 use crate::etcd::lock::Lock;
-use crate::fleet::links::{Down, Linking, linked};
+use crate::fleet::links::{self, Down, Linking, linked};
 use crate::fleet::members::etcd_client::{EtcdClient, Lent};
 use crate::fleet::members::survey::{Survey, survey_as};
 use crate::fleet::members::turn::take_lock;
 use crate::fleet::servers::answering::Answering;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each, with_causes};
+use crate::fleet::servers::new_paths::NewPaths;
 use crate::fleet::servers::whereabouts;
 
 /// A cluster that is made or changed.
@@ -57,6 +60,14 @@ pub(crate) struct Establishing<'a> {
 pub(crate) struct Look {
     staying: Each<Observation>,
     leaving: Each<Observation>,
+}
+
+fn observed(servers: &Each<Observation>) -> establish::Each {
+    let seen = servers.iter().map(|(name, outcome)| {
+        let seen = outcome.as_ref().map(Observation::observed);
+        (name.clone(), seen.map_err(ToString::to_string))
+    });
+    seen.collect()
 }
 
 /// The keys of links are replaced together with the certificate authorities.
@@ -123,7 +134,39 @@ impl<'a> Establishing<'a> {
             before,
             fresh: self.fresh.clone(),
             moved: self.moved.clone(),
+            reroutes: !self.routes().is_empty(),
+            relocated: (self.before().iter())
+                .flat_map(|before| relocated(&before.cluster.servers, &self.cluster.servers))
+                .collect(),
         }
+    }
+
+    fn routes(&self) -> Vec<Route> {
+        let before = self.before().into_iter();
+        before
+            .flat_map(|before| routes::changed(&before.topology, self.topology))
+            .collect()
+    }
+
+    /// `None` without TLS.
+    fn answering(&self, staying: &establish::Each) -> Option<Answering<'a>> {
+        let authorities = self.before()?.cluster.certificate_authorities.as_ref()?;
+        let topology = self.topology;
+        let names = topology.servers().keys();
+        let reached = staying.iter().filter_map(|(name, seen)| {
+            let seen = seen.as_ref().ok()?;
+            Some((name.clone(), seen.runs && seen.machine.member.as_ref() == Some(name)))
+        });
+        Some(Answering {
+            connections: self.connections,
+            servers: &self.cluster.servers,
+            topology,
+            authority_pem: authorities.peer.trusted(),
+            names: names
+                .map(|name| (topology.domain().stable_name(name), name.to_string()))
+                .collect(),
+            reached: reached.collect(),
+        })
     }
 
     /// Tries out the servers that come, and leaves nothing there. For a change that begins with something that can't be taken back.
@@ -136,6 +179,14 @@ impl<'a> Establishing<'a> {
 
     pub(crate) fn before(&self) -> Option<&'a Before> {
         self.previous.as_ref().map(|previous| previous.before)
+    }
+
+    /// These servers as the state has them.
+    fn old_servers(&self, names: &BTreeSet<String>) -> BTreeMap<String, ServerModel> {
+        let servers = self.before().map(|before| before.cluster.servers.clone());
+        let mut servers = servers.unwrap_or_default();
+        servers.retain(|name, _| names.contains(name));
+        servers
     }
 
     /// Makes the links, once for a change.
@@ -244,9 +295,7 @@ impl Backend for Establishing<'_> {
     }
 
     async fn observe(&self, leave: &BTreeSet<String>) -> Look {
-        let servers = self.before().map(|before| before.cluster.servers.clone());
-        let mut leaving = servers.unwrap_or_default();
-        leaving.retain(|name, _| leave.contains(name));
+        let leaving = self.old_servers(leave);
         let borrow = !leave.is_empty();
         let (mut staying, leaving) = tokio::join!(
             self.look(&self.cluster.servers, Some(&self.preflight), borrow),
@@ -260,42 +309,47 @@ impl Backend for Establishing<'_> {
     }
 
     fn fleet(&self, look: &Look) -> ObservedFleet {
-        let each = |servers: &Each<Observation>| {
-            let seen = servers.iter().map(|(name, outcome)| {
-                let seen = outcome.as_ref().map(Observation::observed);
-                (name.clone(), seen.map_err(ToString::to_string))
-            });
-            seen.collect()
-        };
         ObservedFleet {
             k3s: BTreeMap::new(),
-            staying: each(&look.staying),
-            leaving: each(&look.leaving),
+            staying: observed(&look.staying),
+            leaving: observed(&look.leaving),
         }
     }
 
     async fn answered_by_others(&self, _: &Self::Look, staying: &establish::Each) -> BTreeMap<String, Vec<Misplaced>> {
-        let before = self.before();
-        let Some(authorities) = before.and_then(|before| before.cluster.certificate_authorities.as_ref()) else {
-            return BTreeMap::new();
-        };
-        let topology = self.topology;
-        let names = topology.servers().keys();
-        let reached = staying.iter().filter_map(|(name, seen)| {
-            let seen = seen.as_ref().ok()?;
-            Some((name.clone(), seen.runs && seen.machine.member.as_ref() == Some(name)))
+        match self.answering(staying) {
+            Some(answering) => answering.by_others(&self.fresh).await,
+            None => BTreeMap::new(),
+        }
+    }
+
+    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> establish::Each {
+        observed(&self.look(&self.old_servers(names), None, false).await)
+    }
+
+    async fn try_new_paths(&self, look: &Look, empty: &BTreeSet<String>) -> Vec<NewPath> {
+        if !self.cluster.preflight.clone().unwrap_or_default().dials() {
+            return Vec::new();
+        }
+        let mut routes = self.routes();
+        routes.retain(|route| {
+            !empty.contains(&route.from) && !empty.contains(&route.to) && !self.moved.contains(&route.to)
         });
-        let answering = Answering {
+        let staying = observed(&look.staying);
+        let new_paths = NewPaths {
             connections: self.connections,
             servers: &self.cluster.servers,
-            topology,
-            authority_pem: authorities.peer.trusted(),
-            names: names
-                .map(|name| (topology.domain().stable_name(name), name.to_string()))
-                .collect(),
-            reached: reached.collect(),
+            topology: self.topology,
+            interfaces: establish::interfaces(&staying),
+            answering: self.answering(&staying),
+            within: self.within,
         };
-        answering.by_others(&self.fresh).await
+        let mut paths = new_paths.test(&routes).await;
+        // Making the new links ends the old ones, so that comes last.
+        if paths.iter().any(|path| path.pair.linked) && !rerouting::verdict(&paths).refuses() {
+            links::note(self.link().await, paths.iter_mut().map(|path| &mut path.pair));
+        }
+        paths
     }
 
     async fn preflight(&self, look: &Look, fresh: &BTreeSet<String>) -> Findings {

@@ -5,7 +5,6 @@ mod reading;
 mod renewing;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::time::Duration;
 
 use super::observation::Observation;
@@ -189,7 +188,7 @@ impl<'a> Preflight<'a> {
             }
         }
         findings.settle_round_trips();
-        links::note(down, &mut findings);
+        links::note(down, &mut findings.pairs);
         findings.firewalls = self.firewalls(&findings.pairs, within).await;
         findings
     }
@@ -237,23 +236,7 @@ impl<'a> Preflight<'a> {
                 (None, false) => Outcome::Untried(format!("nothing listens on {to}")),
             };
             let listens = matches!(there.listening, Some(Ok(_)));
-            pairs.push(Pair {
-                from: from.to_owned(),
-                to: to.clone(),
-                address: place.to_string(),
-                port: place.port,
-                linked: place.socket().is_some_and(|place| place.ip().is_loopback()),
-                may_be_apart: self
-                    .cluster
-                    .servers
-                    .get(from)
-                    .zip(self.cluster.servers.get(to.as_str()))
-                    .is_some_and(|(one, other)| {
-                        one.network == other.network && one.public_address != other.public_address
-                    }),
-                expected_sources: self.sources(from, to),
-                outcome,
-            });
+            pairs.push(Pair::new(self.topology, (from, to), &place, outcome));
             if listens || (there.listening.is_none() && there.runs) {
                 let target = Target {
                     name: to.clone(),
@@ -264,21 +247,6 @@ impl<'a> Preflight<'a> {
             }
         }
         targets
-    }
-
-    /// The addresses that one server may come from, as far as its configuration says, the likeliest first.
-    fn sources(&self, from: &str, to: &str) -> Vec<IpAddr> {
-        let (Ok((_, one)), Ok((_, other))) = (self.topology.find(from), self.topology.find(to)) else {
-            return Vec::new();
-        };
-        let mut all = Vec::new();
-        if one.network == other.network {
-            all.push(one.private_address);
-        }
-        all.extend(&one.egress_addresses);
-        all.extend(one.public_ip());
-        all.push(one.private_address);
-        all.iter().map(IpAddr::to_canonical).collect()
     }
 
     fn script(&self, probes: &[Target], plain: &[Target]) -> Script {

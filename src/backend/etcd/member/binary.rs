@@ -58,7 +58,7 @@ pub(crate) enum BinaryError {
         wanted: Version,
     },
     #[error(
-        "{path} has the SHA-256 sum {found}, but binary.sha256 is {wanted}. Nothing was changed on server {server}. Check that the file is the build that \
+        "{path} has the SHA-256 sum {found}, but binary.sha256 is {wanted}. This step changed nothing on server {server}. Check that the file is the build that \
          you want. If it is, correct binary.sha256, and apply again"
     )]
     OtherSum {
@@ -71,7 +71,7 @@ pub(crate) enum BinaryError {
     /// Nothing says what the archive is to be.
     #[error(
         "the provider has no built-in checksum of etcd {version} for {arch}, the processor of server {server}. Set binary.sha256 to the checksum of the \
-         archive. Nothing was changed on this server"
+         archive. This step changed nothing on this server"
     )]
     NoSum {
         server: String,
@@ -80,8 +80,8 @@ pub(crate) enum BinaryError {
     },
     /// It takes another program to run.
     #[error(
-        "on server {server} {path} is a script. The member's service may execute only etcd, so give the path of the etcd binary itself. Nothing was \
-         changed on this server"
+        "on server {server} {path} is a script. The member's service may execute only etcd, so give the path of the etcd binary itself. This step \
+         changed nothing on this server"
     )]
     IsScript {
         server: String,
@@ -113,7 +113,7 @@ pub(crate) enum BinaryError {
     /// Others can change it.
     #[error(
         "on server {server} a user other than root can modify the binary at {path} ({loose}). Make the binary and its parent directories writable only \
-         by root (`chown root:root`, `chmod go-w`), or use a different location. Nothing was changed on this server"
+         by root (`chown root:root`, `chmod go-w`), or use a different location. This step changed nothing on this server"
     )]
     Loose {
         server: String,

@@ -168,7 +168,7 @@ pub(crate) enum BringUpError {
     /// The snapshot that it is to start with is of a newer etcd.
     #[error(
         "the member of server {server} is to be restored from a snapshot of etcd 3.{needs}, which etcd {version} can't read. Set `version` to 3.{needs}, \
-         or give `restore` a different snapshot, and apply again. Nothing was changed on this server"
+         or give `restore` a different snapshot, and apply again. This step changed nothing on this server"
     )]
     OldForSnapshot {
         server: String,
@@ -185,7 +185,9 @@ pub(crate) enum BringUpError {
     #[error("the member of server {server} was not added. {refusal}")]
     Join { server: String, refusal: JoinRefusal },
     /// It can't be adopted from the service that runs it.
-    #[error("the member can't be adopted from {service} on server {server}: {why}. Nothing was changed on this server")]
+    #[error(
+        "the member can't be adopted from {service} on server {server}: {why}. This step changed nothing on this server"
+    )]
     Adoption {
         server: String,
         service: String,
@@ -217,7 +219,7 @@ pub(crate) enum BringUpError {
     Rename { server: String, url: String, why: String },
     /// Something on the server is in the way of snapshots by a timer.
     #[error(
-        "server {server} can't take scheduled snapshots: {why}. Nothing was changed on this server. Correct that, and apply again"
+        "server {server} can't take scheduled snapshots: {why}. This step changed nothing on this server. Correct that, and apply again"
     )]
     Scheduled { server: String, at: Setting, why: String },
     /// No certificate to talk to the members with.

@@ -85,7 +85,7 @@ impl Steps for Leave<'_> {
             return Err(StepError::Unmounted(point));
         }
         let mounted = mounted::read(&output);
-        let state = "Nothing was changed. The member is still in its cluster.";
+        let state = "This step changed nothing. The member is still in its cluster.";
         mounted::refusal(&self.member.server, &mounted, state).map_or(Ok(()), |detail| Err(StepError::Mounted(detail)))
     }
 

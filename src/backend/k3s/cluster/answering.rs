@@ -1,36 +1,32 @@
 //! Whether another k3s server answers at a public address. The certificates of k3s' etcd are for the names of nodes; addresses in them may be several servers'.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::Decoded;
 use crate::backend::k3s::observe::Observation;
-use crate::core::membership::whereabouts::{Misplaced, Server};
+use crate::core::membership::whereabouts::Server;
 use crate::fleet::servers::answering::Answering;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::Each;
 
-/// The servers at whose new public address another server's member answers. `places` are those of the map, with the machines that answered.
-pub(super) async fn answered_by_others(
-    connections: &Connections,
-    decoded: &Decoded,
-    moved: &BTreeSet<String>,
+/// Identifies the members that answer at an address. `places` are the servers of the map, with the machines that answered.
+pub(super) fn answering<'a>(
+    connections: &'a Connections,
+    decoded: &'a Decoded,
     places: &BTreeMap<String, Server>,
-    observed: &Each<Observation>,
-) -> BTreeMap<String, Vec<Misplaced>> {
+    observed: &'a Each<Observation>,
+) -> Option<Answering<'a>> {
     let seen = || {
         observed
             .iter()
             .filter_map(|(name, outcome)| Some((name, outcome.as_ref().ok()?)))
     };
-    let authority = seen().find_map(|(_, seen)| seen.peer_authority.as_deref());
-    let Some(authority_pem) = authority else {
-        return BTreeMap::new();
-    };
+    let authority_pem = seen().find_map(|(_, seen)| seen.peer_authority.as_deref())?;
     let is_own = |name: &String| {
         let machine = places.get(name).and_then(|place| place.machine.as_ref());
         machine.is_some_and(|machine| machine.member.as_ref() == Some(name))
     };
-    let answering = Answering {
+    Some(Answering {
         connections,
         servers: &decoded.cluster.servers,
         topology: &decoded.topology,
@@ -41,6 +37,5 @@ pub(super) async fn answered_by_others(
         reached: seen()
             .map(|(name, seen)| (name.clone(), seen.holding.runs && is_own(name)))
             .collect(),
-    };
-    answering.by_others(moved).await
+    })
 }

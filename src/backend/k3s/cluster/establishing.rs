@@ -9,22 +9,25 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::Decoded;
-use super::answering::answered_by_others;
+use super::answering::answering;
 use super::clearing::{Before, Clearing, InUse, in_use, places};
 use super::prepare::{Parts, prepare};
 use crate::backend::k3s::etcd_client::end_stale_connections;
 use crate::backend::k3s::observe::{self, Observation};
 use crate::config::kind::Kind as Program;
 use crate::config::model::k3s::{DATA, K3sClusterModel};
+use crate::config::model::server::relocated;
 use crate::core::membership::founding::Holding;
 use crate::core::membership::k3s::Data;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::preflight::Findings;
+use crate::core::membership::rerouting::NewPath;
 use crate::core::membership::whereabouts::{Misplaced, Server};
 use crate::core::reconcile::clear::{Clear, Cleared, Failure, Members};
 use crate::core::reconcile::establish::{self, Backend, Change, Kind, Observed, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
+use crate::core::topology::routes::{self, Route};
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::fleet::links::Down;
@@ -33,6 +36,7 @@ use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::members::turn::take_lock;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each, with_causes};
+use crate::fleet::servers::new_paths::NewPaths;
 
 pub(crate) struct Establishing<'a> {
     pub previous: Clearing<'a>,
@@ -60,6 +64,28 @@ pub(crate) struct Look {
     leaving: Each<Observation>,
 }
 
+/// `places` have the machines with the names of their members.
+fn observed(all: &Each<Observation>, places: &BTreeMap<String, Server>) -> establish::Each {
+    let observed = |name: &String, seen: &Observation| Observed {
+        holding: Holding {
+            data: matches!(seen.holding.data, Data::Etcd | Data::Removed).then(|| DATA.to_owned()),
+            ..Holding::default()
+        },
+        runs: seen.holding.runs,
+        machine: places
+            .get(name)
+            .and_then(|place| place.machine.as_ref())
+            .unwrap_or(&seen.machine)
+            .clone(),
+        aside: seen.aside.clone(),
+    };
+    let all = all.iter().map(|(name, seen)| match seen {
+        Ok(seen) => (name.clone(), Ok(observed(name, seen))),
+        Err(error) => (name.clone(), Err(error.to_string())),
+    });
+    all.collect()
+}
+
 impl Establishing<'_> {
     pub(crate) fn change(&self, stranded: bool) -> Change {
         Change {
@@ -78,8 +104,35 @@ impl Establishing<'_> {
             // k3s has no preflight of the network and the disks.
             fresh: BTreeSet::new(),
             moved: BTreeSet::new(),
+            reroutes: !self.routes().is_empty(),
+            relocated: (self.before.iter())
+                .flat_map(|before| relocated(&before.decoded.cluster.servers, &self.decoded.cluster.servers))
+                .collect(),
             renewed: self.renewed.clone(),
         }
+    }
+
+    /// The pairs whose addresses change. [`Self::failed_check`] tries the links.
+    fn routes(&self) -> Vec<Route> {
+        let Some((before, rules)) = self
+            .before
+            .and_then(|before| Some((&before.decoded, before.decoded.translation.as_ref()?)))
+        else {
+            return Vec::new();
+        };
+        let mut routes = routes::changed(&before.topology, &self.decoded.topology);
+        routes.retain(|route| !route.is_linked);
+        for route in &mut routes {
+            // The present rules would send a connection to a member address along the old path, but only one to etcd's ports.
+            let is_translated = rules
+                .members()
+                .values()
+                .any(|member| route.new.address.ip() == Some((*member).into()));
+            if let Some(port) = rules.join_ports().first().filter(|_| is_translated) {
+                (route.old.port, route.new.port) = (*port, *port);
+            }
+        }
+        routes
     }
 
     fn seen(&self) -> MutexGuard<'_, BTreeMap<String, Observation>> {
@@ -224,39 +277,48 @@ impl Backend for Establishing<'_> {
 
     fn fleet(&self, look: &Look) -> ObservedFleet {
         let places = self.places(&look.staying);
-        let observed = |name: &String, seen: &Observation| Observed {
-            holding: Holding {
-                data: matches!(seen.holding.data, Data::Etcd | Data::Removed).then(|| DATA.to_owned()),
-                ..Holding::default()
-            },
-            runs: seen.holding.runs,
-            machine: places
-                .get(name)
-                .and_then(|place| place.machine.as_ref())
-                .unwrap_or(&seen.machine)
-                .clone(),
-            aside: seen.aside.clone(),
-        };
-        let each = |all: &Each<Observation>| {
-            let all = all.iter().map(|(name, seen)| match seen {
-                Ok(seen) => (name.clone(), Ok(observed(name, seen))),
-                Err(error) => (name.clone(), Err(error.to_string())),
-            });
-            all.collect()
-        };
         ObservedFleet {
-            staying: each(&look.staying),
-            leaving: each(&look.leaving),
+            staying: observed(&look.staying, &places),
+            leaving: observed(&look.leaving, &places),
             k3s: observe::seen(&look.staying),
         }
     }
 
     async fn answered_by_others(&self, look: &Look, _: &establish::Each) -> BTreeMap<String, Vec<Misplaced>> {
-        let Some(moved) = &self.moved else {
-            return BTreeMap::new();
-        };
+        let answering = answering(
+            self.connections(),
+            self.decoded,
+            &self.places(&look.staying),
+            &look.staying,
+        );
+        match answering.zip(self.moved.as_ref()) {
+            Some((answering, moved)) => answering.by_others(moved).await,
+            None => BTreeMap::new(),
+        }
+    }
+
+    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> establish::Each {
+        let mut old = self.previous.cluster.clone();
+        old.servers.retain(|name, _| names.contains(name));
+        let seen = self.observe_all(&old).await;
+        observed(&seen, &self.places(&seen))
+    }
+
+    async fn try_new_paths(&self, look: &Look, _: &BTreeSet<String>) -> Vec<NewPath> {
         let places = self.places(&look.staying);
-        answered_by_others(self.connections(), self.decoded, moved, &places, &look.staying).await
+        let new_paths = NewPaths {
+            connections: self.connections(),
+            servers: &self.decoded.cluster.servers,
+            topology: &self.decoded.topology,
+            interfaces: establish::interfaces(&observed(&look.staying, &places)),
+            answering: answering(self.connections(), self.decoded, &places, &look.staying),
+            within: self.previous.within,
+        };
+        // A new machine has no member that could lose a path.
+        let has_member = |name: &String| !matches!(look.staying.get(name), Some(Ok(seen)) if !seen.holding.runs);
+        let mut routes = self.routes();
+        routes.retain(|route| has_member(&route.from) && has_member(&route.to));
+        new_paths.test(&routes).await
     }
 
     async fn preflight(&self, _: &Look, _: &BTreeSet<String>) -> Findings {

@@ -19,7 +19,7 @@ use crate::host::RunError;
 pub(crate) enum BringUpError {
     #[error(transparent)]
     Connections(#[from] ConnectionError),
-    /// Its own server was not reached, so nothing was changed.
+    /// Its own server was not reached, so this step changed nothing.
     #[error(transparent)]
     Unreached(ConnectionError),
     #[error(transparent)]
@@ -134,7 +134,7 @@ fn said(differences: &[Difference]) -> String {
 }
 
 impl BringUpError {
-    /// Whether its own server was not reached, and nothing was changed.
+    /// Whether its own server was not reached, and this step changed nothing.
     pub(crate) fn is_unreached(&self) -> bool {
         matches!(self, Self::Unreached(ConnectionError::Connect(_)))
     }

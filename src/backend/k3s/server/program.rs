@@ -114,7 +114,7 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
     if let Some(loose) = loose {
         return Err(failed(format!(
             "a user other than root can modify the binary at {path}, which runs as root ({loose}). Make the binary and its parent directories writable \
-             only by root (`chown root:root`, `chmod go-w`), or use a different location. Nothing was changed on this server"
+             only by root (`chown root:root`, `chmod go-w`), or use a different location. This step changed nothing on this server"
         )));
     }
     is_wanted(install, &path, sum.as_deref()).map_err(&failed)?;
@@ -155,7 +155,7 @@ async fn make_place(host: &Host, usual: &str) -> Result<String, RunError> {
 fn is_wanted(install: &Install, path: &str, found: Option<&str>) -> Result<(), String> {
     match (&install.sha256, found) {
         (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(format!(
-            "{path} has the SHA-256 {found}, but `sha256` is {wanted}. Nothing was changed on this server. Check that the file is the build that you want. \
+            "{path} has the SHA-256 {found}, but `sha256` is {wanted}. This step changed nothing on this server. Check that the file is the build that you want. \
              If it is, correct `sha256`, and apply again"
         )),
         _ => Ok(()),

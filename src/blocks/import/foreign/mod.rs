@@ -287,7 +287,7 @@ const AUTHENTICATION: &str = "The cluster has authentication (RBAC) enabled (etc
 
 /// The order matters: with `client-cert-auth`, the gateway refuses every certificate that has a common name.
 const BY_PASSWORD: &str = "The cluster has authentication (RBAC) enabled, and its members run without client-cert-auth, so only passwords log in. The \
-    provider logs in as root with a certificate, which needs that option. Nothing was changed. Take these steps in this order:\n\n\
+    provider logs in as root with a certificate, which needs that option. This step changed nothing. Take these steps in this order:\n\n\
     1. Give each client of etcd's HTTP gateway, such as Patroni, a certificate without a common name. It keeps its password. With client-cert-auth, \
     the gateway refuses a certificate that has a common name.\n\
     2. Check who else has a certificate of this CA. With client-cert-auth, a certificate logs in as the user of its common name, without a password.\n\

@@ -89,7 +89,7 @@ pub(super) async fn look(
     for (kind, all) in [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().zip(&authorities) {
         let [certificate] = all.values().collect::<Vec<_>>()[..] else {
             let problem = format!(
-                "The members trust different {kind} CAs. All members have to trust the same CA. Nothing was changed. Compare the \
+                "The members trust different {kind} CAs. All members have to trust the same CA. This step changed nothing. Compare the \
                 members' CA files (`peer-trusted-ca-file` for peers, `trusted-ca-file` for clients) with `openssl x509 -noout -fingerprint -in FILE`. \
                 With the tool that manages the cluster now, give all members the same CA and certificates from that CA. Then import again."
             );

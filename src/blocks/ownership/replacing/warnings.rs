@@ -31,7 +31,7 @@ impl From<Finding<'_>> for Diagnostic {
             }
             Finding::Protected { cluster, risk } => {
                 let detail = format!(
-                    "{} The cluster has `deletion_protection`, so the plan is refused. Nothing was changed. Replace one instance in each apply, with \
+                    "{} The cluster has `deletion_protection`, so the plan is refused. This step changed nothing. Replace one instance in each apply, with \
                      `terraform apply -replace=<instance>`. If all instances keep their data volumes, set `deletion_protection = false` for this \
                      apply. {GUIDE}",
                     count(&risk, "get new machines, according to their `instance_id`")

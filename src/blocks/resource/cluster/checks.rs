@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use super::{ClusterResource, measured, older, plan, recovering, renaming, restoring};
 use crate::blocks::ownership::founded::{as_known, is_lost};
 use crate::blocks::ownership::older_state::note_servers;
-use crate::blocks::ownership::{cluster_fate, refounding, replacing};
+use crate::blocks::ownership::{cluster_fate, refounding, replacing, size};
 use crate::blocks::snapshot::planned::note_restore;
 use crate::config::model::authority_checks;
 use crate::config::model::private_state::ClusterPrivateState;
@@ -110,10 +110,11 @@ impl ClusterResource {
         } = plan;
         let connections = &*self.connections;
         #[rustfmt::skip]
-        let checks: [(&[Intent], BoxFuture<'_, Diagnostics>); 10] = [
+        let checks: [(&[Intent], BoxFuture<'_, Diagnostics>); 11] = [
             (ALL,              ready(of_values).boxed()),
             (FOUNDED,          async { plan::refuse_refounding(prior, planned, intent == NotYetKnown) }.boxed()),
             (FOUNDED,          self.check_replaced_machines(prior, planned).boxed()),
+            (&[Change],        async { size::check_plan(prior, planned).into_iter().collect() }.boxed()),
             (NEW,              async { self.refuse_token_of_lost(prior, planned) }.boxed()),
             (ALL,              async { self.check_authority_keys(planned) }.boxed()),
             (ALL,              async { self.check_logins(prior, planned) }.boxed()),

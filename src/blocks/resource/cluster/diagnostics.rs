@@ -12,6 +12,7 @@ use crate::backend::etcd::cluster::clearing::Before;
 use crate::backend::etcd::cluster::establishing::Establishing;
 use crate::backend::etcd::cluster::restoring::Restoring;
 use crate::blocks::ownership::previous::{how_to_keep, set_aside};
+use crate::blocks::ownership::rerouting;
 use crate::config::kind::Kind;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
@@ -37,8 +38,18 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
         Some(Obstacle::Snapshot(why)) => diagnostics.push(unusable(why)),
         Some(Obstacle::Misplaced(wrong)) => diagnostics.push(match of_other_clusters(wrong) {
             Some(tokens) => left_by_previous_cluster(change.topology.cluster(), &tokens),
-            None => whereabouts::refusal(cluster, wrong, &change.cluster.servers),
+            None => whereabouts::refuse_copies(cluster, wrong, &clearing_command(change.topology.cluster()))
+                .unwrap_or_else(|| whereabouts::refusal(cluster, wrong, &change.cluster.servers)),
         }),
+        Some(
+            obstacle @ (Obstacle::NewPathClosed(_) | Obstacle::ListenersFirst(_) | Obstacle::QuorumOnOldMachines(_)),
+        ) => {
+            let servers = change
+                .before()
+                .map(|before| (&before.cluster.servers, &change.cluster.servers));
+            diagnostics
+                .extend(servers.and_then(|servers| rerouting::refusal((Kind::Etcd, cluster), obstacle, servers)));
+        }
         Some(Obstacle::Founding(reasons)) => {
             diagnostics.append(refusals(change.topology.cluster(), &change.cluster.servers, reasons));
         }
@@ -67,6 +78,11 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
     diagnostics
 }
 
+fn clearing_command(cluster: &ClusterName) -> String {
+    let command = Layout::new(cluster, None).map(|layout| put_away::command(&layout));
+    command.unwrap_or_default()
+}
+
 fn at(server: &str) -> Path {
     CLUSTER.servers().entry(server)
 }
@@ -88,20 +104,19 @@ fn of_other_clusters(wrong: &BTreeMap<String, Vec<Misplaced>>) -> Option<Vec<(&s
 
 /// One error for machines that are to come into a cluster, and have what another one of its name has left there.
 fn left_by_previous_cluster(cluster: &ClusterName, tokens: &[(&str, &str)]) -> Diagnostic {
-    let mut detail = String::from("Nothing was changed on any server.\n\n");
+    let mut detail = String::from("This step changed nothing on any server.\n\n");
     for (server, token) in tokens {
         let _ = writeln!(
             detail,
             "Server {server} has a member of a different cluster with the same name, whose token is {token:?}."
         );
     }
-    let command = Layout::new(cluster, None).map(|layout| put_away::command(&layout));
     let _ = write!(
         detail,
         "\nThat cluster may be this cluster as it was before a `recovery`. If that member is still in use, give the server the addresses of a \
          different machine. Otherwise, run this as root on the server:\n\n  {}\n\nThen apply again. The command moves the member's data aside, and \
          does not delete it.",
-        command.unwrap_or_default()
+        clearing_command(cluster)
     );
     let summary = format!("Servers belong to a different cluster that is also named {cluster}");
     Diagnostic::error(summary, detail).at(CLUSTER.servers())
@@ -127,7 +142,7 @@ fn refusals(
             let _ = writeln!(detail, "Server {server} {reason}.");
         }
         detail.push_str(
-            "A cluster is bootstrapped on all of its servers or on none, so nothing was changed on any server.",
+            "A cluster is bootstrapped on all of its servers or on none, so this step changed nothing on any server.",
         );
         if std::mem::take(&mut is_there) {
             detail.push_str(&how_to_keep(Kind::Etcd, cluster.as_str(), servers));
@@ -151,7 +166,7 @@ fn vacating(
 ) -> Option<Diagnostic> {
     let (first, reason) = refused.first_key_value()?;
     let cluster = &before.cluster.name;
-    let mut detail = String::from("Nothing was changed on any server.\n\n");
+    let mut detail = String::from("This step changed nothing on any server.\n\n");
     for (name, refusal) in refused {
         let _ = writeln!(detail, "Server {name} can't be removed: {refusal}.");
     }
@@ -221,7 +236,7 @@ pub(super) fn left<'a>(cluster: &str, left: impl IntoIterator<Item = &'a (String
 
 fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let mounted = mounted::refusal(name, &cleared.mounted, "Nothing was changed there.");
+    let mounted = mounted::refusal(name, &cleared.mounted, "This step changed nothing there.");
     if cleared.runs {
         diagnostics.push(ClusterRefusal::ServerStillInUse { name }.into());
     } else if let Some(directory) = &cleared.holds {

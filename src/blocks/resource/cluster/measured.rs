@@ -50,7 +50,8 @@ pub(super) fn refine(
             }
         }
         _ => {
-            planned.set(CLUSTER.measured(), Value::Unknown);
+            let growing = topology.zip(fresh.as_ref()).and_then(|(topology, fresh)| of_growth(prior, topology, fresh));
+            planned.set(CLUSTER.measured(), growing.unwrap_or(Value::Unknown));
             planned.set(CLUSTER.source_addresses(), Value::Unknown);
         }
     }
@@ -71,6 +72,38 @@ pub(super) fn refine(
     if !measures {
         set_timing(planned, before.unwrap_or(timing::DEFAULT), config);
     }
+}
+
+/// `measured` of a plan that only adds servers: the old pairs keep their values, and each new pair is one unknown element. Terraform would print
+/// every old value of a list that is unknown as a whole.
+fn of_growth(prior: &Value, topology: &Topology, fresh: &BTreeSet<String>) -> Option<Value> {
+    let old = prior.known(CLUSTER.servers())?;
+    let kept = pairs(prior, topology);
+    let is_growth = fresh.iter().all(|name| !old.contains_key(name));
+    if !is_growth || kept.is_empty() || kept != prior.known(CLUSTER.measured().links())? {
+        return None;
+    }
+    let links = all_pairs(topology).filter_map(|(from, to)| match fresh.contains(from) || fresh.contains(to) {
+        true => Some(Value::Unknown),
+        false => kept.iter().find(|pair| is_between(pair, from, to)).cloned(),
+    });
+    let links: Vec<Value> = links.collect();
+    let mut measured = prior.get(CLUSTER.measured()).clone();
+    measured.set(MEASURED.links(), links);
+    measured.set(MEASURED.longest_round_trip_ms(), Value::Unknown);
+    measured.set(MEASURED.majority_round_trip_ms(), Value::Unknown);
+    Some(measured)
+}
+
+/// The directed pairs, in the order of `measured.links`.
+fn all_pairs(topology: &Topology) -> impl Iterator<Item = (&str, &str)> {
+    let names = || topology.servers().keys().map(|name| name.as_str());
+    let pairs = names().flat_map(move |from| names().map(move |to| (from, to)));
+    pairs.filter(|(from, to)| from != to)
+}
+
+fn is_between(pair: &Value, from: &str, to: &str) -> bool {
+    pair.known(MEASURED_PAIR.from()) == Some(from) && pair.known(MEASURED_PAIR.to()) == Some(to)
 }
 
 fn before(prior: &Value) -> Option<Timing> {
@@ -231,6 +264,17 @@ fn source_addresses(pairs: &[Value], topology: &Topology) -> Value {
     Value::Map(all.collect())
 }
 
+fn unmeasured(topology: &Topology, (from, to): (&str, &str)) -> Value {
+    object!(MEASURED_PAIR {
+        from,
+        to,
+        address: topology.dials(from, to).ok().map(|place| place.to_string()),
+        source_address: Value::Null,
+        round_trip_ms: Value::Null,
+        loss_percent: Value::Null
+    })
+}
+
 /// Puts what was found into the state, and the timing that follows where the plan left it open.
 pub(super) fn complete(
     state: &mut Value,
@@ -241,7 +285,14 @@ pub(super) fn complete(
 ) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let mut all = pairs(prior, topology);
-    let found: Vec<Value> = findings.pairs.iter().filter_map(pair).collect();
+    let mut found: Vec<Value> = findings.pairs.iter().filter_map(pair).collect();
+    if !state.get(CLUSTER.measured()).is_unknown() && !state.get(CLUSTER.measured()).is_wholly_known() {
+        // The plan of a growth has promised the old pairs as they are, and an element for each new one.
+        let is_new = |name: &str| prior.get(CLUSTER.servers()).entry(name).is_null();
+        let new = all_pairs(topology).filter(|(from, to)| is_new(from) || is_new(to));
+        let measured = |(from, to)| found.iter().find(|pair| is_between(pair, from, to)).cloned();
+        found = new.map(|ends| measured(ends).unwrap_or_else(|| unmeasured(topology, ends))).collect();
+    }
     let same = |one: &Value, other: &Value| {
         [MEASURED_PAIR.from(), MEASURED_PAIR.to()]
             .iter()

@@ -40,7 +40,7 @@ use crate::backend::etcd::cluster::servers::seen;
 use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::blocks::ownership::founded::note_refresh;
 use crate::blocks::ownership::replacing::{self, Holds};
-use crate::blocks::ownership::{cluster_fate, refounding};
+use crate::blocks::ownership::{cluster_fate, refounding, size};
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED, phase};
@@ -180,7 +180,8 @@ impl ClusterResource {
         }
         let session = self.connections.session(cluster.token());
         let established = establish(&backend, &session, &backend.change(recovery.is_some()), within).await;
-        diagnostics.append(diagnostics::established(&backend, &established));
+        let of_change = diagnostics::established(&backend, &established);
+        diagnostics.append(size::add_to_errors(of_change, &session, cluster.servers.len()));
         for name in established.unwritten.keys() {
             session.once.claim_message(&model::not_written(name));
         }

@@ -4,18 +4,19 @@ use std::fmt::Write as _;
 
 use super::warnings::Warning;
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::preflight::{Severity, Verdict, table};
+use crate::core::membership::preflight::{MTU_CODE, Severity, Verdict, table};
 use crate::core::reconcile::establish::Obstacle;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-/// Renders the obstacles as one error, and the tolerable findings as one warning.
+/// Renders the obstacles as one error, or else the tolerable findings as one warning.
 pub(super) fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
-    let mut diagnostics = Diagnostics::new();
     if verdict.refuses() {
         let summary = format!("The servers of cluster {cluster} are not ready");
         let error = Diagnostic::error(summary, explain(verdict)).at(CLUSTER.servers());
-        diagnostics.push(error.coded(Some(Obstacle::Preflight.into())));
+        // The warnings are about a cluster that works, and the next apply repeats them.
+        return error.coded(Some(Obstacle::Preflight.into())).into();
     }
+    let mut diagnostics = Diagnostics::new();
     let lines: Vec<String> = verdict
         .texts(Severity::Warning)
         .map(|warning| format!("{warning}."))
@@ -29,9 +30,14 @@ pub(super) fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
 }
 
 fn explain(verdict: &Verdict) -> String {
-    let mut text = String::from("Nothing was changed on any server.\n");
+    let mut text = String::from("This step changed nothing on any server.\n");
     let pairs = table(verdict);
-    if !pairs.is_empty() {
+    if verdict.codes(Severity::Error) == [MTU_CODE].into() {
+        let _ = write!(
+            text,
+            "\nThese servers connect, but their path drops large packets:\n\n{pairs}"
+        );
+    } else if !pairs.is_empty() {
         let _ = write!(
             text,
             "\nThese servers can't reach each other's peer port, though a process was listening on it:\n\n{pairs}\nOpen the port in the firewall or \

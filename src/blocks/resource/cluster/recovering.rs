@@ -210,7 +210,7 @@ fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> 
         for reason in reasons {
             let _ = writeln!(text, "Server {server} {reason}.");
         }
-        text.push_str("Nothing was changed on any server.");
+        text.push_str("This step changed nothing on any server.");
         if let Some(way) = reasons.iter().find_map(|reason| of_another(cluster, server, reason)) {
             text.push_str(&way);
         }

@@ -69,7 +69,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 };
                 let detail = format!(
                     "The plan removes all current servers of the cluster: {}. No member would be left to pass the data to the new members, so the \
-                     cluster would be lost. Nothing was changed. {way}",
+                     cluster would be lost. This step changed nothing. {way}",
                     before.join(", ")
                 );
                 Diagnostic::error("A cluster can't change all its servers at once", detail).at(CLUSTER.servers())
@@ -78,7 +78,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 let before = before.map_or_else(String::new, |before| format!(" ({before:?})"));
                 let detail = format!(
                     "The configuration changes {path}, but the members of the cluster are running and hold data. A different {path} would make it a \
-                     different, empty cluster. Nothing was changed. Set {path} back to its previous value{before}. To run a second cluster, add another \
+                     different, empty cluster. This step changed nothing. Set {path} back to its previous value{before}. To run a second cluster, add another \
                      etcd_cluster, with its own name, servers and ports."
                 );
                 Diagnostic::error("The identity of a running cluster can't be changed", detail).at(path)
@@ -86,7 +86,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
             ClusterRefusal::ClusterRestoreChanged => {
                 let summary = "`restore` can't be changed after the bootstrap has begun";
                 let detail = "The configuration changes `restore`, which is possible only while no server has data. A server already has data from this \
-                    bootstrap, or the plan could not check all servers. Nothing was changed. Set `restore` back to its previous value, and apply. To \
+                    bootstrap, or the plan could not check all servers. This step changed nothing. Set `restore` back to its previous value, and apply. To \
                     start over with a different snapshot, run `terraform destroy` first, which moves that data aside.";
                 Diagnostic::error(summary, detail).at(CLUSTER.restore())
             }
@@ -96,7 +96,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     false => "",
                 };
                 let detail = format!(
-                    "{now}Without TLS, the provider has members listen for clients only on their private address. Nothing was changed. Give your \
+                    "{now}Without TLS, the provider has members listen for clients only on their private address. This step changed nothing. Give your \
                      clients the private addresses, and set `advertise_to_clients = \"private_addresses\"` in the etcd_cluster. If the servers are \
                      in several networks, set `\"names\"`, and give clients that follow the member list the lines of `endpoints.hosts_by_network`."
                 );
@@ -105,8 +105,8 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
             }
             ClusterRefusal::ClusterTokenReused => {
                 let detail = "The plan replaces a cluster whose data is lost, but the configuration still sets the same `token`. With the `token` of \
-                    the lost cluster, the new cluster would get the same cluster ID. Clients and old members could not tell the two apart. Nothing was \
-                    changed. Give `token` a different value, or leave it out, and run the command again.";
+                    the lost cluster, the new cluster would get the same cluster ID. Clients and old members could not tell the two apart. This step \
+                    changed nothing. Give `token` a different value, or leave it out, and run the command again.";
                 Diagnostic::error("A new cluster needs a new token", detail).at(CLUSTER.token())
             }
             ClusterRefusal::CertificateInUse {
@@ -117,7 +117,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
             } => {
                 let detail = format!(
                     "The member on server {server} still uses the certificate {serial} (/etc/etcd/{cluster}/pki/{file}.crt), which `tls.revoked` lists. \
-                     Revoking it would cut the member off from the other members. Nothing was changed. If the server is lost, remove it from the \
+                     Revoking it would cut the member off from the other members. This step changed nothing. If the server is lost, remove it from the \
                      configuration first.\n\nIf the key has leaked and you still control the server, delete that file on the server, and apply without \
                      this entry in `tls.revoked`: the apply issues a new certificate. Then add the entry again, and apply."
                 );

@@ -130,7 +130,7 @@ pub(super) fn complete(state: &mut Value) {
 
 /// Says why a snapshot can't be used.
 pub(super) fn unusable(why: &str) -> Diagnostic {
-    let text = format!("{why}. Nothing was changed on any server.");
+    let text = format!("{why}. This step changed nothing on any server.");
     let code: &'static str = Obstacle::Snapshot(why.to_owned()).into();
     Diagnostic::error("This snapshot can't be restored", text)
         .at(CLUSTER.restore().snapshot_file())

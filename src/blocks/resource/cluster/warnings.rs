@@ -190,7 +190,12 @@ impl From<Warning<'_>> for Diagnostic {
                     "The cluster was recovered from the data on {survivor}. The errors of this apply come from later steps. Keep `recovery` in the \
                      configuration, correct the errors, and apply again. Keep the old machines off."
                 );
-                Diagnostic::warning(code, format!("Cluster {cluster} is recovered"), detail).at(CLUSTER.recovery())
+                Diagnostic::warning(
+                    code,
+                    format!("Cluster {cluster} is recovered, and a later step failed"),
+                    detail,
+                )
+                .at(CLUSTER.recovery())
             }
             Warning::ClusterRecovered { cluster, survivor } => {
                 let detail = format!(
@@ -252,7 +257,11 @@ impl From<Warning<'_>> for Diagnostic {
                      if you renamed the server, or gave its address to {member}. Otherwise check whether the addresses of {name} lead to the right \
                      machine."
                 );
-                Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
+                Diagnostic::warning(
+                    code,
+                    format!("Server {name} holds another member, and was left as it is"),
+                    detail,
+                )
             }
             Warning::DataKept { name, directory } => {
                 let detail = format!(

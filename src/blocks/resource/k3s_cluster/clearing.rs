@@ -67,7 +67,7 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
 pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, VacatingRefusal>) -> Option<Diagnostic> {
     let refused: Vec<(&String, &VacatingRefusal)> = refused.iter().collect();
     let &(first, reason) = refused.first()?;
-    let mut detail = String::from("Nothing was changed on any server.\n\n");
+    let mut detail = String::from("This step changed nothing on any server.\n\n");
     for (name, refusal) in &refused {
         let _ = writeln!(detail, "Server {name} can't be removed: {refusal}.");
     }

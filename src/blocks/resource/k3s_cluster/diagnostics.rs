@@ -7,7 +7,8 @@ use super::refusals::K3sClusterRefusal;
 use super::warnings::Warning;
 use crate::backend::k3s::cluster::clearing::InUse;
 use crate::backend::k3s::cluster::establishing::FailedCheck;
-use crate::blocks::ownership::previous;
+use crate::backend::k3s::unit;
+use crate::blocks::ownership::{previous, rerouting};
 use crate::config::kind::Kind;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_CLUSTER;
@@ -22,12 +23,20 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// The errors of a change that was refused before anything was written. `checks` is the last check that failed.
 pub(super) fn refusal(
-    cluster: &K3sClusterModel,
+    (before, cluster): (&K3sClusterModel, &K3sClusterModel),
     (obstacle, renewed): (&Obstacle, &BTreeSet<String>),
     checks: Option<FailedCheck>,
 ) -> Diagnostics {
     let errors: Diagnostics = match obstacle {
-        Obstacle::Misplaced(wrong) => whereabouts::refusal(&cluster.name, wrong, &cluster.servers).into(),
+        Obstacle::Misplaced(wrong) => whereabouts::refuse_copies(&cluster.name, wrong, &unit::put_away(&cluster.name))
+            .unwrap_or_else(|| whereabouts::refusal(&cluster.name, wrong, &cluster.servers))
+            .into(),
+        Obstacle::NewPathClosed(_) | Obstacle::ListenersFirst(_) | Obstacle::QuorumOnOldMachines(_) => {
+            let servers = (&before.servers, &cluster.servers);
+            rerouting::refusal((Kind::K3s, &cluster.name), obstacle, servers)
+                .into_iter()
+                .collect()
+        }
         Obstacle::Founding(refusals) => refusals_of(cluster, refusals),
         Obstacle::Vacating(refused) => clearing::refusal(cluster, refused).into_iter().collect(),
         Obstacle::NotRetired(why) => not_retired(renewed, why).into(),
@@ -35,7 +44,7 @@ pub(super) fn refusal(
             Some(FailedCheck::InUse(service)) => in_use(service).into(),
             Some(FailedCheck::Blocked(servers)) => Diagnostic::from(K3sClusterRefusal::PoolBlocked { servers }).into(),
             Some(FailedCheck::LinksDown(down)) => links_down(&down).into_iter().collect(),
-            None => Diagnostic::error("The change was refused", "Nothing was changed on any server.").into(),
+            None => Diagnostic::error("The change was refused", "This step changed nothing on any server.").into(),
         },
     };
     errors.coded(obstacle.into())

@@ -25,7 +25,7 @@ use crate::backend::k3s::cluster::establishing::Establishing;
 use crate::backend::k3s::cluster::{Decoded, READ};
 use crate::backend::k3s::peers::peers;
 use crate::blocks::ownership::founded::{as_known, by_state};
-use crate::blocks::ownership::{older_state, refounding, replacing};
+use crate::blocks::ownership::{older_state, refounding, replacing, size};
 use crate::config::model::cluster::not_written;
 use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED};
 use crate::config::model::k3s::{self, API_PORT, K3sClusterModel};
@@ -132,11 +132,12 @@ impl K3sClusterResource {
         let session = self.connections.session(decoded.cluster.id());
         let done = establish(&backend, &session, &change, within).await;
         if let Some(obstacle) = &done.obstacle {
-            return refused(diagnostics::refusal(
-                &decoded.cluster,
+            let errors = diagnostics::refusal(
+                (backend.previous.cluster, &decoded.cluster),
                 (obstacle, &backend.renewed),
                 backend.refused.into_inner(),
-            ));
+            );
+            return refused(size::add_to_errors(errors, &session, decoded.cluster.servers.len()));
         }
         backend
             .end_links(&crate::core::reconcile::clear::remaining(&done.left))
@@ -372,6 +373,7 @@ impl Resource for K3sClusterResource {
                 older_state::note_servers(&session, &prior, &planned);
                 let down = Box::pin(members::down(&self.connections, &prior));
                 diagnostics.append(replacing::judge_plan(&session, &prior, &planned, down).await);
+                diagnostics.extend(size::check_plan(&prior, &planned));
             }
         }
         // Terraform plans again at apply, in a process that has not refreshed. So values that it may not see stay unknown.

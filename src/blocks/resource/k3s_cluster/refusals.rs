@@ -45,14 +45,14 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
         let error = match refusal {
             K3sClusterRefusal::ClusterIdentityChanged { name } => {
                 let detail = "The configuration changes this attribute of a cluster that already exists. The change would make it a different cluster, \
-                    on servers that hold the data of this cluster. Nothing was changed. Set the attribute back to its previous value. To run a second \
+                    on servers that hold the data of this cluster. This step changed nothing. Set the attribute back to its previous value. To run a second \
                     cluster, add another etcd_k3s_cluster, on different servers.";
                 Diagnostic::error(format!("The {name} of a running k3s cluster can't be changed"), detail).at(name)
             }
             K3sClusterRefusal::ServiceRunning { service, running } => {
                 let detail = format!(
                     "{service} is running on {}. Without the address translation that this resource manages, and that this run would remove, the \
-                     service would lose its peers. Nothing was changed. Run `{}` there, and repeat the Terraform command.",
+                     service would lose its peers. This step changed nothing. Run `{}` there, and repeat the Terraform command.",
                     running.join(", "),
                     by_hand::disable(service)
                 );
@@ -61,7 +61,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
             K3sClusterRefusal::AddressTaken { name, holder, address } => {
                 let detail = format!(
                     "Server {name} has the private address {address}. That is still the member address of server {holder} in the same network, so {holder} \
-                     could not reach {name}. Nothing was changed on any server. Give {name} a different private address, and apply again.\n\nIf {name} has \
+                     could not reach {name}. This step changed nothing on any server. Give {name} a different private address, and apply again.\n\nIf {name} has \
                      to keep its address, see \"Give a server a new member address\" in the guide \"k3s operations\"."
                 );
                 let summary = format!("Server {name} has the member address of server {holder}");

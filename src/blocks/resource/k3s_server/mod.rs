@@ -26,7 +26,7 @@ use crate::backend::k3s::server::model::K3sServerModel;
 use crate::backend::k3s::server::{install, model, thing};
 use crate::blocks::import::given;
 use crate::blocks::ownership::change::Request;
-use crate::blocks::ownership::ordering;
+use crate::blocks::ownership::{ordering, size};
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::API_PORT;
@@ -147,7 +147,9 @@ impl K3sServerResource {
             Err(error) => {
                 let may_wait = error.is_unreached() && !self.connections.stopped();
                 let Some(state) = state::unreached(prior, planned).filter(|_| may_wait) else {
-                    return request.failed(diagnostics::not_up(&decoded.server, &error).into());
+                    let (cluster, error) = (&decoded.server.cluster, diagnostics::not_up(&decoded.server, &error));
+                    let session = self.connections.session(cluster.id());
+                    return request.failed(size::add_to_errors(error.into(), &session, cluster.servers.len()));
                 };
                 let (server, error) = (&decoded.server.server, error.to_string());
                 let warning = Warning::MemberNotChanged { server, error }.into();

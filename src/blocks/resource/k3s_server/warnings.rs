@@ -93,8 +93,12 @@ impl From<Warning<'_>> for Diagnostic {
                      {DATA}/storage are deleted. To keep them in a replacement, set `on_destroy = \"keep_data\"`. Before a destroy or a removal, \
                      apply that change first."
                 );
-                Diagnostic::warning(code, "A destroyed or replaced server loses its local volumes", detail)
-                    .at(K3S_SERVER.on_destroy())
+                Diagnostic::warning(
+                    code,
+                    format!("A destroy or replacement deletes the local volumes on {server}"),
+                    detail,
+                )
+                .at(K3S_SERVER.on_destroy())
             }
             Warning::CertificatesExpire { server, date } => {
                 let detail = format!(
@@ -227,7 +231,8 @@ impl From<Warning<'_>> for Diagnostic {
                      root:\n\n  {command}\n\nThen reboot the machine. Never run that command on a new machine at its address. The data of k3s \
                      stays in {DATA}. The server could not be reached: {error}"
                 );
-                Diagnostic::warning(code, format!("Server {server} was left as it is"), detail).at(K3S_SERVER.server())
+                Diagnostic::warning(code, format!("The files of k3s stay on server {server}"), detail)
+                    .at(K3S_SERVER.server())
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::outcome::Up;
 use crate::backend::etcd::member::{Decoded, thing};
 use crate::blocks::ownership::change::Request;
-use crate::blocks::ownership::ordering;
+use crate::blocks::ownership::{ordering, size};
 use crate::config::model::keys::Keys;
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::service_state::ServiceState;
@@ -43,9 +43,15 @@ impl MemberResource {
             }
             Err(error @ BringUpError::Stopped { runs: true }) => change.interrupted(&error),
             Err(error) if change.can_be_postponed(&error) => change.postponed(&error),
-            Err(error) => change
-                .request
-                .failed(explain(change.member(), &change.request.prior, &error).into()),
+            Err(error) => {
+                let (member, prior) = (change.member(), &change.request.prior);
+                let (session, servers) = (
+                    self.connections.session(member.cluster.token()),
+                    member.cluster.servers.len(),
+                );
+                let errors = size::add_to_errors(explain(member, prior, &error).into(), &session, servers);
+                change.request.failed(errors)
+            }
         }
     }
 

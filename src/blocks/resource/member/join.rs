@@ -87,7 +87,7 @@ fn explain(server: &str, replaces: bool, refusal: JoinRefusal) -> Diagnostic {
         ),
         JoinRefusal::NoCaKeys => (MEMBER.server().to_path(), ""),
     };
-    let detail = format!("Nothing was changed. {refusal}{until_then}");
+    let detail = format!("This step changed nothing. {refusal}{until_then}");
     Diagnostic::error(format!("A new member on {server} could not join"), detail)
         .at(at)
         .coded(Some(refusal.into()))

@@ -187,6 +187,7 @@ impl Resource for MemberResource {
         }
         diagnostics.append(self.plan_lifetime(&request.prior, &mut planned, &request.config));
         restarts::refine(&request.prior, &mut planned, &request.config);
+        diagnostics.extend(restarts::announce(&request.prior, &planned));
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);
         let moves = plan::changes_data_dir(&request.prior, &planned);

@@ -77,7 +77,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             MemberBlockRefusal::MemberDataDirChanged { before, after } => {
                 let detail = format!(
                     "The member has data_dir {before:?}, but the configuration has {after:?}, which would replace the member. If all members change, \
-                     all would be replaced at once, and the cluster's data would be moved aside. Nothing was changed. `-replace` does not get past \
+                     all would be replaced at once, and the cluster's data would be moved aside. This step changed nothing. `-replace` does not get past \
                      this check. Change `data_dir` of one member at a time, and run:\n\n  terraform taint 'ADDRESS'\n  terraform apply\n\nADDRESS is \
                      the address of this etcd_member. The member leaves the cluster, and joins again with the new directory."
                 );
@@ -87,19 +87,19 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             MemberBlockRefusal::AdoptionWithUpgrade { before, after } => {
                 let detail = format!(
                     "The member runs etcd {before} and has not been adopted yet. Adopt it with `version` set to a release of {}, and change to \
-                     {after} in a later apply. Nothing was changed.",
+                     {after} in a later apply. This step changed nothing.",
                     before.minor()
                 );
                 Diagnostic::error("Cannot adopt and upgrade in the same apply", detail).at(MEMBER.version())
             }
             MemberBlockRefusal::AdoptionDataUnplaced { server, why } => {
-                let detail = format!("On server {server}, {why}. Nothing was changed.");
+                let detail = format!("On server {server}, {why}. This step changed nothing.");
                 Diagnostic::error("The data of the member can't be adopted", detail).at(MEMBER.data_dir())
             }
             MemberBlockRefusal::AdoptionFolderUnfit { server, commands } => {
                 let detail = format!(
                     "The provider keeps the member's files below /etc/etcd. So only root may be able to change that directory, and the member's new \
-                     user has to pass through it. Nothing was changed. Run these commands as root on server {server}, and plan again. The old service \
+                     user has to pass through it. This step changed nothing. Run these commands as root on server {server}, and plan again. The old service \
                      keeps its access and needs no restart, and no other user can read its files:\n\n  {}",
                     commands.join("\n  ")
                 );
@@ -108,7 +108,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             MemberBlockRefusal::AdoptionOptionsLost { server, lines } => {
                 let detail = format!(
                     "The etcd on server {server} runs with options, and the etcd_member has no `config`. After the adoption the member would run \
-                     without them. Nothing was changed. Add this to the etcd_member, or set `config = {{}}` to drop them:\n\n  config = {{{lines}\n  }}"
+                     without them. This step changed nothing. Add this to the etcd_member, or set `config = {{}}` to drop them:\n\n  config = {{{lines}\n  }}"
                 );
                 Diagnostic::error("The adoption would lose options of the member", detail).at(MEMBER.config())
             }
@@ -119,7 +119,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             } => {
                 let detail = format!(
                     "The member on server {server} has no TLS, and listens for peers only in its own network. With a `public_address` it would listen on \
-                     {listener}, where anyone could read and change its data. Servers in one network need no public address. Nothing was changed. In the \
+                     {listener}, where anyone could read and change its data. Servers in one network need no public address. This step changed nothing. In the \
                      etcd_server and in all import blocks, replace `public_address` with this, and plan again:\n\n  ssh = {{ host = {public:?} }}"
                 );
                 Diagnostic::error("The adoption would open the peer port", detail).at(MEMBER.server())
@@ -127,7 +127,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             MemberBlockRefusal::AdoptionRevocationsLost { server, files } => {
                 let detail = format!(
                     "The etcd on server {server} rejects the certificates that are revoked in {}. After the adoption the member would accept them \
-                     again. Nothing was changed. Print their serial numbers there with `openssl crl -inform DER -noout -text -in FILE`, and list them \
+                     again. This step changed nothing. Print their serial numbers there with `openssl crl -inform DER -noout -text -in FILE`, and list them \
                      in `tls.revoked` of the etcd_cluster. If there are none, set `revoked = []`.",
                     files.join(" and ")
                 );
@@ -136,13 +136,13 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             MemberBlockRefusal::CipherSuitesUnusable { line } => {
                 let detail = format!(
                     "`cipher-suites` has only suites for RSA keys, but the provider's certificates have ECDSA keys. This member does not speak TLS \
-                     1.3, so every connection to it would fail. Nothing was changed. Put this line into `config`:\n\n  {line}"
+                     1.3, so every connection to it would fail. This step changed nothing. Put this line into `config`:\n\n  {line}"
                 );
                 Diagnostic::error("No cipher suite fits the member's certificates", detail).at(MEMBER.config())
             }
             MemberBlockRefusal::VersionOlderThanSnapshot { version, needs } => {
                 let detail = format!(
-                    "The snapshot in `restore` was taken with etcd 3.{needs}, and etcd {version} can't read it. Nothing was changed. Set `version` \
+                    "The snapshot in `restore` was taken with etcd 3.{needs}, and etcd {version} can't read it. This step changed nothing. Set `version` \
                      to a release of 3.{needs}, or use a different snapshot."
                 );
                 Diagnostic::error("The snapshot is from a newer version of etcd", detail).at(MEMBER.version())
@@ -160,7 +160,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                     ),
                 };
                 let detail = format!(
-                    "The {what} has {size} bytes, and the quota would be {quota}. The whole cluster would refuse writes. Nothing was changed. Set \
+                    "The {what} has {size} bytes, and the quota would be {quota}. The whole cluster would refuse writes. This step changed nothing. Set \
                      `quota-backend-bytes` in `config` to {} or more.{other_way}",
                     size.saturating_mul(2)
                 );
@@ -192,8 +192,8 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::LeavingNotAdopted { name, service } => {
                 let detail = format!(
-                    "The member was imported, and still belongs to {service}. The provider does not remove a member that it has not adopted. Nothing was \
-                     changed. To adopt the member, leave it in the configuration, and apply.\n\nIf you want to stop managing the cluster, replace each of \
+                    "The member was imported, and still belongs to {service}. The provider does not remove a member that it has not adopted. This step \
+                     changed nothing. To adopt the member, leave it in the configuration, and apply.\n\nIf you want to stop managing the cluster, replace each of \
                      its blocks with a block like this one, and apply.\n\nremoved {{\n  from = etcd_member.<label>\n  lifecycle {{\n    destroy = false\n  \
                      }}\n}}"
                 );
@@ -201,7 +201,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::LeavingNotLost { name } => {
                 let detail = format!(
-                    "Server {name} responds, but the cluster's `recovery` lists it as lost. Nothing was changed. If the lost servers are back, \
+                    "Server {name} responds, but the cluster's `recovery` lists it as lost. This step changed nothing. If the lost servers are back, \
                      remove `recovery`, put them back into the configuration, and apply. If only this server's data is gone, remove the server from \
                      `lost` and keep it in the configuration. To give the server up, shut the machine down, and apply again."
                 );
@@ -213,7 +213,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
 }
 
 pub(super) fn of_version(refusal: &VersionRefusal) -> Diagnostic {
-    let detail = format!("{refusal}. Nothing was changed.");
+    let detail = format!("{refusal}. This step changed nothing.");
     Diagnostic::error("The member can't be changed to this version", detail)
         .at(MEMBER.version())
         .coded(Some(refusal.into()))

@@ -1,10 +1,12 @@
 //! The attribute `last_change`, which tells in a plan whether the member restarts. It follows `restart_needed` of the apply.
 
-use super::drift;
+use super::warnings::Warning;
+use super::{drift, plan};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::config::schema::member::MEMBER;
 use crate::etcd::config::restarting;
+use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
@@ -39,7 +41,54 @@ fn is_unchanged(prior: &Value, planned: &Value) -> bool {
     })
 }
 
+/// Announces a restart that `last_change` can't show yet, if the known part of the plan needs it already.
+pub(super) fn announce(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let is_running = ServiceState::Running.is_in(prior) && !drift::joins_again(prior);
+    if !is_running || !planned.get(MEMBER.last_change()).is_unknown() {
+        return None;
+    }
+    let mut assumed = unchanged_where_unknown(prior, planned);
+    // A new server may have unknown addresses, and restarts no member by itself.
+    let mut servers = assumed.known(MEMBER.cluster().servers())?.clone();
+    servers.retain(|name, _| !prior.get(MEMBER.cluster().servers()).entry(name).is_null());
+    assumed.set(MEMBER.cluster().servers(), Value::Map(servers));
+    let reasons = reasons(prior, &plan::refine(prior, assumed).0);
+    let server = planned.known(MEMBER.server())?;
+    (!reasons.is_empty()).then(|| Warning::MemberRestarts { server, reasons }.into())
+}
+
+fn unchanged_where_unknown(prior: &Value, planned: &Value) -> Value {
+    match planned {
+        Value::Map(entries) => {
+            let filled = entries
+                .iter()
+                .map(|(name, value)| (name.clone(), unchanged_where_unknown(prior.entry(name), value)));
+            Value::Map(filled.collect())
+        }
+        known if known.is_wholly_known() => known.clone(),
+        _ => prior.clone(),
+    }
+}
+
 fn effect(prior: &Value, planned: &Value) -> String {
+    if drift::joins_again(prior) {
+        return "joins again".to_owned();
+    }
+    if [ServiceState::Stopped, ServiceState::Failed]
+        .iter()
+        .any(|state| state.is_in(prior))
+    {
+        return "starts".to_owned();
+    }
+    match reasons(prior, planned).as_slice() {
+        [] if prior.get(MEMBER.binary()) != planned.get(MEMBER.binary()) => "restarts if the binary differs".to_owned(),
+        [] if planned.get(MEMBER.member_id()).is_unknown() => "no restart, unless the machine is new".to_owned(),
+        [] => NO_RESTART.to_owned(),
+        reasons => format!("restarts: {}", reasons.join(", ")),
+    }
+}
+
+fn reasons(prior: &Value, planned: &Value) -> Vec<&'static str> {
     let differs = |field: Field| prior.get(field) != planned.get(field);
     let configuration = |block: &Value| block.known(MEMBER.configuration()).unwrap_or_default().to_owned();
     let trusted = |block: &Value| {
@@ -58,15 +107,6 @@ fn effect(prior: &Value, planned: &Value) -> String {
             .unwrap_or_default()
             .to_vec()
     };
-    if drift::joins_again(prior) {
-        return "joins again".to_owned();
-    }
-    if [ServiceState::Stopped, ServiceState::Failed]
-        .iter()
-        .any(|state| state.is_in(prior))
-    {
-        return "starts".to_owned();
-    }
     let reasons = [
         (differs(MEMBER.running_version().any()), "version"),
         (
@@ -77,15 +117,8 @@ fn effect(prior: &Value, planned: &Value) -> String {
         (revoked(prior) != revoked(planned), "revoked certificates"),
         (drift::needs_restart(prior), "drift"),
     ];
-    let reasons: Vec<&str> = reasons
-        .iter()
-        .filter(|(holds, _)| *holds)
-        .map(|(_, reason)| *reason)
-        .collect();
-    match reasons.as_slice() {
-        [] if differs(MEMBER.binary().any()) => "restarts if the binary differs".to_owned(),
-        [] if planned.get(MEMBER.member_id()).is_unknown() => "no restart, unless the machine is new".to_owned(),
-        [] => NO_RESTART.to_owned(),
-        reasons => format!("restarts: {}", reasons.join(", ")),
-    }
+    reasons
+        .into_iter()
+        .filter_map(|(holds, reason)| holds.then_some(reason))
+        .collect()
 }

@@ -93,6 +93,10 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         file: &'a str,
     },
+    MemberRestarts {
+        server: &'a str,
+        reasons: Vec<&'static str>,
+    },
     MemberNotObserved {
         server: &'a str,
         error: String,
@@ -169,7 +173,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::FolderResetAtBoot { server, reset } => Diagnostic::warning(
                 code,
-                "A reboot may lock a member out of its directories",
+                format!("A reboot may lock the member on {server} out of its directories"),
                 format!("On server {server}, {reset}"),
             ),
             Warning::LeaderTimerToolsMissing { server, missing } => {
@@ -385,6 +389,13 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("Cluster {cluster} was bootstrapped empty"), detail)
                     .at(MEMBER.snapshots().s3())
             }
+            Warning::MemberRestarts { server, reasons } => {
+                let detail = format!(
+                    "Reason: {}. The members restart one at a time. No action is needed.",
+                    reasons.join(", ")
+                );
+                Diagnostic::warning(code, format!("The member on {server} restarts in this apply"), detail)
+            }
             Warning::MemberNotObserved { server, error } => {
                 let detail = format!("Keeping the last known state. {error}");
                 Diagnostic::warning(code, format!("The state of member {server} could not be read"), detail)
@@ -452,7 +463,11 @@ impl From<Warning<'_>> for Diagnostic {
                      state of these members, and bring them back.",
                     others.join(", ")
                 );
-                Diagnostic::warning(code, "Some members did not answer", detail)
+                Diagnostic::warning(
+                    code,
+                    format!("Some members did not answer before {server} was changed"),
+                    detail,
+                )
             }
             Warning::PeersNotDialled { server, left } => {
                 let summary = format!("Member {server} is not connected to all peers at their new addresses");
@@ -489,7 +504,8 @@ impl From<Warning<'_>> for Diagnostic {
                     "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {command}\n\nNever run that on a new machine at its \
                      address. The member's data stays in {data}. The server could not be reached: {error}"
                 );
-                Diagnostic::warning(code, format!("Server {name} was left as it is"), detail).at(MEMBER.server())
+                Diagnostic::warning(code, format!("The member's files stay on server {name}"), detail)
+                    .at(MEMBER.server())
             }
             Warning::LastMemberStopped { name, cluster, data } => {
                 let detail = format!(
@@ -505,12 +521,16 @@ impl From<Warning<'_>> for Diagnostic {
 }
 
 pub(super) fn of_version(warning: &VersionWarning) -> Diagnostic {
-    Diagnostic::warning(
-        warning.into(),
-        "Consider a different version of etcd",
-        warning.to_string(),
-    )
-    .at(MEMBER.version())
+    let (code, detail) = (warning.into(), warning.to_string());
+    let diagnostic = match warning {
+        VersionWarning::NewerThanKnown { .. } => {
+            Diagnostic::warning(code, "This version of etcd is newer than the provider", detail)
+        }
+        VersionWarning::BelowFloor { .. } => {
+            Diagnostic::warning(code, "This version of etcd has a known vulnerability", detail)
+        }
+    };
+    diagnostic.at(MEMBER.version())
 }
 
 /// One warning for a member whose disk, clock or lines have become poor since the preflight. It has the code of the first remark.

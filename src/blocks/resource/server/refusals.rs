@@ -52,8 +52,8 @@ impl From<ServerRefusal<'_>> for Diagnostic {
             }
             ServerRefusal::Lockout { port } => {
                 let detail = format!(
-                    "Terraform reaches the server through the server's SSH link, at port {port}, and this change closes that port. Nothing was \
-                     changed. Set `ssh_link`, `outbound_only` and `peer_port` back to their previous values. To change them, first configure a \
+                    "Terraform reaches the server through the server's SSH link, at port {port}, and this change closes that port. This step \
+                     changed nothing. Set `ssh_link`, `outbound_only` and `peer_port` back to their previous values. To change them, first configure a \
                      different route to the server in `ssh`."
                 );
                 Diagnostic::error("Terraform would lock itself out", detail).at(SERVER.ssh_link())

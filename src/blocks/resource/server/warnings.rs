@@ -48,8 +48,8 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::MachineNotChecked { name, error } => {
                 let detail = format!(
-                    "The server did not respond, so the provider can't tell whether it is a new machine, which would have no member. Nothing was \
-                     changed on the server. Run `terraform apply` again when the server responds, and replace no further machine until then. {error}"
+                    "The server did not respond, so the provider can't tell whether it is a new machine, which would have no member. This step \
+                     changed nothing on the server. Run `terraform apply` again when the server responds, and replace no further machine until then. {error}"
                 );
                 Diagnostic::warning(code, format!("Server {name} may be a new machine"), detail).at(SERVER.ssh())
             }

@@ -43,20 +43,20 @@ pub struct Peer {
 pub enum Mismatch {
     /// The cluster has a newer one.
     #[error(
-        "The token was rotated on server {0}, and k3s would not start with the previous token. Nothing was changed. Write the new token into `token` or \
+        "The token was rotated on server {0}, and k3s would not start with the previous token. This step changed nothing. Write the new token into `token` or \
          `token_wo`, and apply. The new token is in /var/lib/rancher/k3s/server/token on that server. If the rotation failed, write the previous token \
          into that file"
     )]
     Rotated(String),
     /// An earlier apply has replaced it.
     #[error(
-        "An earlier apply replaced this token on server {0}. Nothing was changed. Put the new token back into the configuration. If the rotation had \
+        "An earlier apply replaced this token on server {0}. This step changed nothing. Put the new token back into the configuration. If the rotation had \
          failed, delete /etc/etcd-k3s/*/former-token on all servers"
     )]
     Replaced(String),
     /// The cluster does not know it.
     #[error(
-        "No server that was reached has this token, and k3s would not start with it. Nothing was changed. Put the cluster's token back into the \
+        "No server that was reached has this token, and k3s would not start with it. This step changed nothing. Put the cluster's token back into the \
          configuration, or run `k3s token rotate` on one server first. If this cluster is empty, and is only there for a restore, run \
          `terraform destroy`, and apply again"
     )]

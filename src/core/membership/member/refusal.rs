@@ -77,7 +77,10 @@ pub enum MemberRefusal {
     Disagree(Box<Disagreement>),
     /// The member must restart, but no member reports a leader.
     NoQuorum,
-    /// The same, and this run has started it as it was.
+    /// The cluster had a quorum when this run began, and has none since the members dial each other at new addresses.
+    #[strum(serialize = "new-addresses-lost-quorum")]
+    Rerouted,
+    /// No member reports a leader, and this run has started this one as it was.
     #[strum(serialize = "started-unchanged")]
     StartedOnly,
     /// An authority that it trusts has ended, and it gets more than another one.
@@ -158,24 +161,29 @@ impl fmt::Display for MemberRefusal {
                  until all members are healthy, and repeat that with the next one. With fewer, restore that snapshot. See \"A running member has lost \
                  its WAL\" in the guide \"Disaster recovery\"",
             ),
+            MemberRefusal::Rerouted => f.write_str(
+                "the cluster had a quorum when this apply began, and has none now that its members dial each other at the new addresses. It accepts no \
+                 writes. The servers' hosts files have those addresses. Open the peer ports there, or put the previous addresses and networks back. \
+                 Then apply again",
+            ),
             MemberRefusal::K3s(why) => why.fmt(f),
             MemberRefusal::ForeignData => f.write_str(
                 "the data directory is not empty, and its files are not this member's. Move the files out of the data directory, and apply again",
             ),
             MemberRefusal::Unmounted(point) => write!(
                 f,
-                "{}. Nothing was changed on this server or in the member list",
+                "{}. This step changed nothing on this server or in the member list",
                 crate::core::membership::unmounted::advice(point)
             ),
             MemberRefusal::Unrecognised => f.write_str(
                 "the data directory holds the data of a member, and the file `token` is gone or damaged. The IDs in the data differ from this member's \
-                 IDs in the Terraform state, and no quorum responds that could confirm whose data it is. Nothing was changed on this server. Check that \
+                 IDs in the Terraform state, and no quorum responds that could confirm whose data it is. This step changed nothing on this server. Check that \
                  the server has the right volume, bring the other members back, and apply again.\n\nIf you know that the data is this member's, write the \
                  cluster's `token` into that file, and apply. `terraform state show` of the etcd_cluster prints the token",
             ),
             MemberRefusal::RunsElsewhere => f.write_str(
-                "this server has the member's data, but a different machine still runs that member. Two processes with one ID can vote twice. Nothing \
-                 was changed on this server. Shut the previous machine down permanently, and apply again. If this server has a copy of that machine's \
+                "this server has the member's data, but a different machine still runs that member. Two processes with one ID can vote twice. This \
+                 step changed nothing on this server. Shut the previous machine down permanently, and apply again. If this server has a copy of that machine's \
                  volume, attach the original volume instead, which is newer",
             ),
             MemberRefusal::TokenGone => f.write_str(
@@ -186,7 +194,7 @@ impl fmt::Display for MemberRefusal {
             ),
             MemberRefusal::DataElsewhere(path) => write!(
                 f,
-                "the member's data is in {path}, but `data_dir` names a different directory. Nothing was changed on this server. Set `data_dir` to \
+                "the member's data is in {path}, but `data_dir` names a different directory. This step changed nothing on this server. Set `data_dir` to \
                  {path:?}, and apply"
             ),
             MemberRefusal::OtherCluster(token) => write!(
@@ -197,7 +205,7 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::PortTaken(port, process) => f.write_str(&crate::core::membership::founding::port_taken(*port, process)),
             MemberRefusal::NoCluster => write!(f,
                 "this server has neither member data nor a one-time bootstrap permit. No other member that responds has a leader, so there is no cluster to \
-                 join. Bootstrapping the cluster again could lose data. Bring the other members back, and apply again. {declare} If most members have \
+                 join. Bootstrapping the cluster again could lose data. If the old machines still exist, put their addresses back. Bring the other members back, and apply again. {declare} If most members have \
                  permanently lost their data, recover from a member that still has its data. See \"Recover from quorum loss\" in the guide \"Disaster \
                  recovery\"",
             ),
@@ -238,7 +246,7 @@ impl fmt::Display for MemberRefusal {
             ),
             MemberRefusal::Restart { voters, healthy } => write!(
                 f,
-                "restarting this member would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. Nothing was changed on \
+                "restarting this member would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. This step changed nothing on \
                  this server. Bring the other members back. If their servers are permanently lost, remove those servers from the configuration. {declare} \
                  Then apply again",
                 quorum(*voters)
@@ -247,7 +255,7 @@ impl fmt::Display for MemberRefusal {
                 write!(
                     f,
                     "the cluster has {voters} voting members for its {servers} servers, so a restart would cause a temporary quorum loss. The missing \
-                     members have to join first. Nothing was changed on this server. "
+                     members have to join first. This step changed nothing on this server. "
                 )?;
                 f.write_str(match blocks_join {
                     true => "They can't join while this apply changes `version` or an option that all servers share. First revert that change and \
@@ -267,7 +275,7 @@ impl fmt::Display for MemberRefusal {
                  settings afterwards",
             ),
             MemberRefusal::NoQuorum => f.write_str(
-                "this change restarts the member, but the cluster has no quorum: no member that responds has a leader. Nothing was changed on this server. \
+                "this change restarts the member, but the cluster has no quorum: no member that responds has a leader. This step changed nothing on this server. \
                  Bring a quorum back, and apply again.\n\nThe cluster may also be down because of a setting that this apply corrects. In that case, and if \
                  the list below says that this member has no leader, stop its service. Then apply again: a stopped member keeps its data, and starts with \
                  the new settings",
@@ -301,14 +309,14 @@ impl fmt::Display for MemberRefusal {
                 last + 1
             ),
             MemberRefusal::ForeignServiceStopped => f.write_str(
-                "the provider has not adopted this member yet, and the service that runs it is stopped. Nothing was changed on this server. Start that \
+                "the provider has not adopted this member yet, and the service that runs it is stopped. This step changed nothing on this server. Start that \
                  service (systemctl start), check that the member is healthy, and apply again.\n\nIf the member's data is lost, remove the member from the \
                  cluster (etcdctl member remove). Remove the member from the Terraform state too (terraform state rm). Disable that service, and apply: \
                  then a new member joins",
             ),
             MemberRefusal::NotImported => f.write_str(
                 "this member was not imported. The service from which the other members are adopted also runs on this server, and uses one of the \
-                 member's ports. Nothing was changed on this server. Import this member with adopted_from, like the other members",
+                 member's ports. This step changed nothing on this server. Import this member with adopted_from, like the other members",
             ),
             MemberRefusal::Skew { minor, other } => write!(
                 f,

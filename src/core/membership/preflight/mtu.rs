@@ -10,6 +10,9 @@ pub(super) const CHECK: Check = Check {
     judge: Judge::EachPair(judge),
 };
 
+/// The code of a path that drops large packets.
+pub const CODE: &str = "large-messages-lost";
+
 fn judge(pair: &Pair, verdict: &mut Verdict) {
     let Outcome::Open(trip) = &pair.outcome else { return };
     for (bulk, from, to) in [(trip.out, &pair.from, &pair.to), (trip.back, &pair.to, &pair.from)] {
@@ -34,7 +37,7 @@ impl From<Finding<'_>> for Note {
             Finding::Blocked(pair, from) => {
                 let what = format!("open, but larger messages from {from} don't arrive");
                 let remedy = format!("ICMP \"fragmentation needed\" to {from}, or a smaller MTU there");
-                Self::row("large-messages-lost", Row::of(pair, what, remedy))
+                Self::row(CODE, Row::of(pair, what, remedy))
             }
             Finding::Partial(from, to, bulk) => {
                 let (arrived, sent) = (bulk.arrived / 1024, bulk.sent / 1024);

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use tokio::time::Instant;
 
-use super::{DesiredState, Effect, Kind, Obstacle, Run, Up};
+use super::{AGAIN, DesiredState, Effect, Kind, Obstacle, Run, Up};
 use crate::core::membership::member::{
     Adoption, Cluster, Data, Inquiry, MemberRefusal, Memory, Observed, Operation, Service, Step, Versions,
     goes_on_out_of_turn, next_step,
 };
 use crate::core::membership::quorum;
-use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::limits::{Limits, PATIENCE};
 use crate::core::reconcile::session::Session;
 
 /// Performs the operations. It decides nothing.
@@ -135,10 +136,7 @@ impl<B: Backend> Kind<B> for Etcd {
                 run.memory.downgrade_set = true;
             }
             Operation::Rename => run.rename().await?,
-            Operation::Redial => {
-                backend.redial().await?;
-                run.memory.redialled = true;
-            }
+            Operation::Redial => run.redial().await?,
             Operation::AddLearner => {
                 if let Some(survey) = run.use_survey() {
                     backend.add_learner(&survey).await?;
@@ -222,6 +220,24 @@ impl<B: Backend> Run<'_, B> {
             ),
             None => None,
         };
+        Ok(())
+    }
+
+    /// Closing the old connections ends the quorum if the new paths don't work, as when the preflight is switched off.
+    async fn redial(&mut self) -> Result<(), Obstacle<B::Error>> {
+        let (backend, seen) = (self.backend, &self.session.seen);
+        if !seen.had_quorum_before_rerouting() && backend.survey(None).await?.is_some() {
+            seen.note_quorum_before_rerouting();
+        }
+        backend.redial().await?;
+        self.memory.redialled = true;
+        let until = Instant::now() + PATIENCE.min(self.limits.remaining());
+        while seen.had_quorum_before_rerouting() && backend.survey(None).await?.is_none() {
+            if Instant::now() >= until {
+                return Err(Obstacle::Refused(MemberRefusal::Rerouted, None));
+            }
+            self.limits.pause(AGAIN).await.map_err(|_| self.stopped())?;
+        }
         Ok(())
     }
 

@@ -41,7 +41,10 @@ impl<B: Backend> Establishing<'_, B> {
         // If in doubt, treat the cluster as founded.
         let votes = founded != Some(false) || done.founded;
         let vacating = self.vacate(votes, &places, &fleet).await?;
-        self.try_out(&fleet.staying, look, done).await?;
+        self.keep_old_machines(&fleet.staying).await?;
+        let empty = self.empty(&fleet.staying);
+        self.try_new_paths(look, &empty).await?;
+        self.try_out(&empty, look, done).await?;
         self.retire().await.map_err(Obstacle::NotRetired)?;
         if !self.backend.last_checks().await {
             return Err(Obstacle::Preflight);
@@ -201,22 +204,26 @@ impl<B: Backend> Establishing<'_, B> {
         }
     }
 
-    /// The preflight of the servers that have nothing of a member yet. One that runs is connected already.
-    async fn try_out(
-        &self,
-        staying: &Each,
-        look: &B::Look,
-        done: &mut Established<B::Snapshot>,
-    ) -> Result<(), Obstacle> {
+    /// The fresh servers that have nothing of a member yet.
+    fn empty(&self, staying: &Each) -> BTreeSet<String> {
         let is_clean = |name: &&String| {
             let seen = staying.get(*name).and_then(|seen| seen.as_ref().ok());
             seen.is_some_and(|seen| seen.holding.data.is_none() && !seen.runs)
         };
-        let fresh: BTreeSet<String> = self.change.fresh.iter().filter(is_clean).cloned().collect();
-        if fresh.is_empty() && self.change.moved.is_empty() {
+        self.change.fresh.iter().filter(is_clean).cloned().collect()
+    }
+
+    /// The preflight of the `empty` servers, and of new ports.
+    async fn try_out(
+        &self,
+        empty: &BTreeSet<String>,
+        look: &B::Look,
+        done: &mut Established<B::Snapshot>,
+    ) -> Result<(), Obstacle> {
+        if empty.is_empty() && self.change.moved.is_empty() {
             return Ok(());
         }
-        done.findings = self.backend.preflight(look, &fresh).await;
+        done.findings = self.backend.preflight(look, empty).await;
         done.verdict = judge(&done.findings);
         match done.verdict.refuses() {
             false => Ok(()),

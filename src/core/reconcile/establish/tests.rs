@@ -20,6 +20,7 @@ struct Scripted {
     not_brought: BTreeMap<String, String>,
     findings: Findings,
     answered: BTreeMap<String, Vec<Misplaced>>,
+    old_machines: Each,
     failing: BTreeMap<String, Cause>,
     calls: Mutex<Vec<String>>,
 }
@@ -130,6 +131,15 @@ impl Backend for Scripted {
         self.answered.clone()
     }
 
+    async fn observe_old_machines(&self, _: &BTreeSet<String>) -> Each {
+        self.note("observe old machines");
+        self.old_machines.clone()
+    }
+
+    async fn try_new_paths(&self, (): &(), _: &BTreeSet<String>) -> Vec<NewPath> {
+        Vec::new()
+    }
+
     async fn preflight(&self, (): &(), fresh: &BTreeSet<String>) -> Findings {
         self.note(format!(
             "preflight {}",
@@ -195,6 +205,8 @@ fn change(servers: &[&str], before: Option<&[&str]>) -> Change {
             .cloned()
             .collect(),
         moved: BTreeSet::new(),
+        reroutes: false,
+        relocated: BTreeSet::new(),
         renewed: BTreeSet::new(),
     }
 }
@@ -467,4 +479,37 @@ async fn no_address_is_forgotten_without_a_quorum() {
         Some(Obstacle::NotRetired(NotRetired::NoQuorum))
     ));
     assert!(!servers.wrote());
+}
+
+#[tokio::test]
+async fn empty_machines_are_refused_only_while_the_old_ones_hold_the_quorum() {
+    const ALL: [&str; 3] = ["a1", "b1", "c1"];
+    let machine = |name: &str, has_data: bool| {
+        let mut seen = Observed::default();
+        seen.holding.data = has_data.then(|| "data".to_owned());
+        seen.machine.member = has_data.then(|| name.to_owned());
+        (name.to_owned(), Ok(seen))
+    };
+    let is_refused = async |relocated: &[&str], intact: &[&str]| {
+        let mut servers = Scripted {
+            founded: Some(true),
+            old_machines: intact.iter().map(|name| machine(name, true)).collect(),
+            ..Scripted::default()
+        };
+        servers.fleet.staying = ALL.map(|name| machine(name, !relocated.contains(&name))).into();
+        let change = Change {
+            fresh: names(relocated),
+            relocated: names(relocated),
+            ..change(&ALL, Some(&ALL))
+        };
+        let obstacle = servers.establish(&change).await.obstacle;
+        assert_eq!(obstacle.is_none(), servers.wrote());
+        matches!(obstacle, Some(Obstacle::QuorumOnOldMachines(old)) if old == names(intact))
+    };
+    assert!(is_refused(&["a1", "b1"], &["a1", "b1"]).await);
+    assert!(is_refused(&["a1", "b1"], &["b1"]).await);
+    assert!(is_refused(&ALL, &ALL).await);
+    assert!(!is_refused(&["a1"], &["a1"]).await, "a replacement");
+    assert!(!is_refused(&["a1", "b1"], &[]).await, "a recovery follows");
+    assert!(!is_refused(&ALL, &["c1"]).await, "no quorum is left to keep");
 }

@@ -27,6 +27,8 @@ struct Facts {
     /// The refresh has reached all servers, and none has a member's data.
     no_data: bool,
     no_quorum: bool,
+    had_quorum: bool,
+    voters: Option<usize>,
 }
 
 impl Sightings {
@@ -113,6 +115,24 @@ impl Sightings {
     /// Whether a member's refresh in this run found that the cluster has no quorum.
     pub fn has_no_quorum(&self) -> bool {
         locked(&self.facts).no_quorum
+    }
+
+    pub fn note_quorum_before_rerouting(&self) {
+        locked(&self.facts).had_quorum = true;
+    }
+
+    /// Whether this run saw a quorum before it sent members to new addresses.
+    pub fn had_quorum_before_rerouting(&self) -> bool {
+        locked(&self.facts).had_quorum
+    }
+
+    pub fn note_voters(&self, voters: Option<usize>) {
+        locked(&self.facts).voters = voters;
+    }
+
+    /// How many members voted when a step of this run last failed, if a quorum answered.
+    pub fn voters(&self) -> Option<usize> {
+        locked(&self.facts).voters
     }
 
     pub fn note_no_data(&self, no_data: bool) {

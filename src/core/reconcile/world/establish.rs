@@ -42,11 +42,15 @@ pub(super) enum Establish {
     Delete(Previous),
 }
 
-/// The servers that swap their machines in a change.
+/// The mistakes in the addresses of a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Places {
     /// Two servers that got each other's addresses.
     pub swapped: Option<(Server, Server)>,
+    /// Servers whose peers can't reach their new addresses. The old ones still work.
+    pub closed: Servers,
+    /// Servers whose new addresses lead to empty machines. The old machines still run.
+    pub emptied: Servers,
 }
 
 impl Places {
@@ -233,6 +237,8 @@ impl<'a> Cluster<'a> {
                 .map(name)
                 .collect(),
             moved: names(moved),
+            reroutes: !places.closed.is_empty() || self.has_new_address(servers),
+            relocated: names(&places.emptied),
             renewed: self.renewed(servers),
         };
         let view = View {
@@ -251,6 +257,14 @@ impl<'a> Cluster<'a> {
             None => outcome(&done.left),
         };
         (made(&done), outcome)
+    }
+
+    /// Whether one of these servers has an outdated address of another one.
+    fn has_new_address(&self, servers: &Servers) -> bool {
+        let world = self.world.lock();
+        let now = world.addresses(servers);
+        let mut views = servers.iter().flat_map(|server| &world.machines[*server].view);
+        self.previous.is_some() && views.any(|(other, address)| now.get(other).is_some_and(|now| now != address))
     }
 
     /// The empty machines of a k3s cluster. They have got other private addresses, unless the user would have to start servers by hand for that.

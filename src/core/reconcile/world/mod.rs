@@ -37,7 +37,8 @@ use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestEr
 
 use etcd::Violation;
 use story::{
-    Act, End, Event, Fault, Mishap, Stage, Story, any_action, any_difference, any_hindrance, any_mishap, any_story,
+    Act, End, Event, Fault, Mishap, Stage, Story, any_action, any_difference, any_hindrance, any_mishap,
+    any_new_addresses, any_story,
 };
 
 fn stories() -> u32 {
@@ -196,6 +197,14 @@ fn no_change_spreads_damage_or_follows_an_older_state() {
 fn no_member_leaves_that_can_not_join_again() {
     let seen = play(&any_hindrance(), stories() / 10).seen;
     let tried = ["replaced in spite of a hindrance", "CAs rotated", "quota raised"].map(|what| seen.contains_key(what));
+    assert!(tried == [true; 3] || only_rules(), "{seen:?}");
+}
+
+#[test]
+fn no_new_address_costs_the_quorum() {
+    let seen = play(&any_new_addresses(), stories() / 20).seen;
+    let tried =
+        ["closed path refused", "empty machines refused", "moved by itself"].map(|what| seen.contains_key(what));
     assert!(tried == [true; 3] || only_rules(), "{seen:?}");
 }
 

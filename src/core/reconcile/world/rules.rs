@@ -255,6 +255,8 @@ impl World {
         match &done.obstacle {
             Some(Obstacle::Vacating(_)) => self.note("kept in the map"),
             Some(Obstacle::Misplaced(_)) => self.note("misplaced"),
+            Some(Obstacle::NewPathClosed(_)) => self.note("closed path refused"),
+            Some(Obstacle::QuorumOnOldMachines(_)) => self.note("empty machines refused"),
             Some(Obstacle::Preflight) => self.note("port taken"),
             _ => {}
         }

@@ -1,5 +1,6 @@
 //! Stories: sequences of a user's changes, with faults between them.
 
+mod addresses;
 mod advice;
 mod any;
 mod differences;
@@ -26,7 +27,7 @@ use super::shared::{Shared, at};
 use super::terraform::{Config, PlanRefused, Replace, Run, State};
 use crate::core::membership::quorum;
 
-pub(super) use any::{any_action, any_difference, any_hindrance, any_mishap, any_story};
+pub(super) use any::{any_action, any_difference, any_hindrance, any_mishap, any_new_addresses, any_story};
 pub(super) use events::Event;
 pub(super) use faults::Fault;
 use machines::{boot, reinstall, wipe};

@@ -61,7 +61,7 @@ fn a_program_that_others_can_change_is_refused() -> Result<()> {
         "a user other than root",
         &format!("{folder} 528287:0 755"),
         "chown root:root",
-        "Nothing was changed",
+        "This step changed nothing",
     ])?;
     lab.exec(
         "a1",

@@ -50,7 +50,12 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "The etcd on server {server} runs with these options, and `config` lacks them. To keep them, add them before you apply:\n{lines}"
                 );
-                Diagnostic::warning(code, "The adoption drops options of the member", detail).at(MEMBER.config())
+                Diagnostic::warning(
+                    code,
+                    format!("The adoption drops options of the member on {server}"),
+                    detail,
+                )
+                .at(MEMBER.config())
             }
             Warning::AdoptionOpensPorts { server, listeners } => {
                 let detail = format!(
@@ -58,7 +63,12 @@ impl From<Warning<'_>> for Diagnostic {
                      and change all data. Before you apply, have a firewall close the ports to all but the cluster's servers and clients.",
                     listed(&listeners)
                 );
-                Diagnostic::warning(code, "The adoption opens ports of the member", detail).at(MEMBER.server())
+                Diagnostic::warning(
+                    code,
+                    format!("The adoption opens ports of the member on {server}"),
+                    detail,
+                )
+                .at(MEMBER.server())
             }
             Warning::DataOfOtherInstallation {
                 server,
@@ -92,7 +102,7 @@ impl From<Warning<'_>> for Diagnostic {
                     format!("On server {server}, the member's data is within {folder}. {danger}. {way}{other_way}");
                 Diagnostic::warning(
                     code,
-                    "A member's data is in a directory of another installation",
+                    format!("The data on {server} is in a directory of another installation"),
                     detail,
                 )
                 .at(MEMBER.data_dir())
@@ -103,8 +113,12 @@ impl From<Warning<'_>> for Diagnostic {
                      another version, and after a removal the member can't start. Leave `binary` out for the official release, or set it to a copy \
                      that no package owns. Then apply."
                 );
-                Diagnostic::warning(code, "A package can replace or remove a member's binary", detail)
-                    .at(MEMBER.binary())
+                Diagnostic::warning(
+                    code,
+                    format!("A package can replace or remove the member's binary on {server}"),
+                    detail,
+                )
+                .at(MEMBER.binary())
             }
             Warning::AdoptionClosesListeners {
                 server,
@@ -117,7 +131,12 @@ impl From<Warning<'_>> for Diagnostic {
                     listed(&closed),
                     listed(&remaining)
                 );
-                Diagnostic::warning(code, "The adoption closes addresses for clients", detail).at(MEMBER.server())
+                Diagnostic::warning(
+                    code,
+                    format!("The adoption closes addresses for clients on {server}"),
+                    detail,
+                )
+                .at(MEMBER.server())
             }
             Warning::AdoptionFirstSteps {
                 server,
@@ -144,7 +163,12 @@ impl From<Warning<'_>> for Diagnostic {
                     "Before the member on server {server} is adopted:\n- {}",
                     steps.join("\n- ")
                 );
-                Diagnostic::warning(code, "Prepare the adoption before you apply", detail).at(MEMBER.server())
+                Diagnostic::warning(
+                    code,
+                    format!("Prepare the adoption on {server} before you apply"),
+                    detail,
+                )
+                .at(MEMBER.server())
             }
         }
     }

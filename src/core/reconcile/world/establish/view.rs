@@ -9,7 +9,8 @@ use super::{Cluster, Places, address, holding, names, went_down};
 use crate::core::membership::k3s::Seen;
 use crate::core::membership::k3s::own_data::recognised;
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::preflight::{self, Findings};
+use crate::core::membership::preflight::{self, Findings, Outcome, Pair};
+use crate::core::membership::rerouting::NewPath;
 use crate::core::membership::whereabouts::{self, Misplaced};
 use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
 use crate::core::reconcile::establish::{Backend, Change, Each, Observed, ObservedFleet, Permit};
@@ -64,6 +65,36 @@ impl Admin for View<'_> {
     }
 }
 
+impl View<'_> {
+    /// The addresses of the servers in `emptied` lead to empty machines.
+    async fn observe_each(&self, names: &BTreeSet<String>, emptied: &Servers) -> Each {
+        let observe = |server: Server, world: &mut World| {
+            if emptied.contains(&server) {
+                return Ok(Observed::default());
+            }
+            let machine = &world.machines[server];
+            let mut holding = holding(machine, self.ports);
+            if machine.port_taken && (!machine.runs() || self.change.moved.contains(&name(server))) {
+                holding.ports_taken.push((2380, "nginx".to_owned()));
+            }
+            Ok(Observed {
+                holding,
+                runs: machine.runs(),
+                machine: whereabouts::Machine {
+                    system: Some(format!("machine {server}")),
+                    member: machine.files.map(|_| name(server)),
+                    other_token: None,
+                    addresses: BTreeSet::from([address(server)]),
+                },
+                aside: Vec::new(),
+            })
+        };
+        let seen = self.cluster.on_each(names, self.places, observe).await.into_iter();
+        seen.map(|(name, seen)| (name, seen.map_err(|failure| failure.why)))
+            .collect()
+    }
+}
+
 /// `backend/k3s/cluster/own_data.rs`. Each cluster has an authority of its own.
 fn recognise(world: &World, token: u32, servers: &mut BTreeMap<String, Seen>) {
     let authorities: BTreeMap<String, String> = world
@@ -94,29 +125,7 @@ impl Backend for View<'_> {
     }
 
     async fn observe(&self, leave: &BTreeSet<String>) -> ObservedFleet {
-        let observe = |server: Server, world: &mut World| {
-            let machine = &world.machines[server];
-            let mut holding = holding(machine, self.ports);
-            if machine.port_taken && (!machine.runs() || self.change.moved.contains(&name(server))) {
-                holding.ports_taken.push((2380, "nginx".to_owned()));
-            }
-            Ok(Observed {
-                holding,
-                runs: machine.runs(),
-                machine: whereabouts::Machine {
-                    system: Some(format!("machine {server}")),
-                    member: machine.files.map(|_| name(server)),
-                    other_token: None,
-                    addresses: BTreeSet::from([address(server)]),
-                },
-                aside: Vec::new(),
-            })
-        };
-        let each = async |names: &BTreeSet<String>| -> Each {
-            let seen = self.cluster.on_each(names, self.places, observe).await.into_iter();
-            seen.map(|(name, seen)| (name, seen.map_err(|failure| failure.why)))
-                .collect()
-        };
+        let each = |names| self.observe_each(names, &self.places.emptied);
         let staying = names(self.servers);
         let (staying, leaving) = tokio::join!(each(&staying), each(leave));
         let mut k3s = self.cluster.world.lock().k3s_on_all(self.servers);
@@ -141,6 +150,36 @@ impl Backend for View<'_> {
 
     async fn answered_by_others(&self, _: &Self::Look, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
         BTreeMap::new()
+    }
+
+    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> Each {
+        self.observe_each(names, &Servers::new()).await
+    }
+
+    /// Only the paths to [`Places::closed`] are returned: after any other change of an address, the old path is dead.
+    async fn try_new_paths(&self, _: &ObservedFleet, _: &BTreeSet<String>) -> Vec<NewPath> {
+        self.cluster.world.moment().await;
+        let world = self.cluster.world.lock();
+        let pairs = self
+            .servers
+            .iter()
+            .flat_map(|from| self.places.closed.iter().map(move |to| (*from, *to)));
+        let working =
+            pairs.filter(|(from, to)| from != to && world.machines[*to].runs() && world.are_connected(*from, *to));
+        let path = |(from, to)| NewPath {
+            pair: Pair {
+                from: name(from),
+                to: name(to),
+                address: address(to).to_string(),
+                port: 2380,
+                may_be_apart: false,
+                linked: false,
+                expected_sources: Vec::new(),
+                outcome: Outcome::Closed("no answer".to_owned()),
+            },
+            awaits_listener: false,
+        };
+        working.map(path).collect()
     }
 
     async fn preflight(&self, look: &ObservedFleet, fresh: &BTreeSet<String>) -> Findings {
@@ -200,6 +239,9 @@ impl Backend for View<'_> {
             let previous = self.cluster.previous.map(|previous| &previous.servers);
             if let Err(violation) = world.may_write(self.change, look, permit.is_some(), previous) {
                 world.violated(violation);
+            }
+            if !self.places.closed.is_empty() || !self.places.emptied.is_empty() {
+                world.violated(format!("views are written with {:?}", self.places));
             }
         }
         let write = |server: Server, world: &mut World| {

@@ -107,7 +107,7 @@ fn of_member(refusal: &MemberRefusal) -> Quotes {
         )],
         Copied => vec![("copied or outdated data", Deed::MendData)],
         // These say to apply again.
-        JoinUnreachable | K3s(NotNow::InDoubt | NotNow::Founding(_)) => vec![],
+        JoinUnreachable | Rerouted | K3s(NotNow::InDoubt | NotNow::Founding(_)) => vec![],
         // Their causes have ended or are not simulated, so one that lasts is a circle.
         ForeignData | Unmounted(_) | RunsElsewhere | TokenGone | DataElsewhere(_) | OtherCluster(_) => vec![],
         PortTaken(..) | ClusterLost | Disagree(_) | AuthorityEnded | NotImported | WalDeleted | UnstartedVoter(_) => {

@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 
+use super::addresses::NewAddresses;
 use super::joins::Hindrance;
 use super::{Act, Event, Fault, Mishap, SERVERS, Story};
 
@@ -162,6 +163,23 @@ pub(crate) fn any_hindrance() -> impl Strategy<Value = Story> {
         let meets = Act {
             event: Some(Event::Hindrance(hindrance)),
             ..story.acts.swap_remove(0)
+        };
+        story.acts = vec![founds, meets];
+        story
+    })
+}
+
+/// A new cluster, some of whose servers get addresses that are closed, or are those of other machines.
+pub(crate) fn any_new_addresses() -> impl Strategy<Value = Story> {
+    let kind = prop::sample::select(&[NewAddresses::Closed, NewAddresses::OtherMachines][..]);
+    (any_story(), kind, any::<u16>()).prop_map(|(mut story, kind, servers)| {
+        let founds = Act {
+            parallelism: 10,
+            ..Act::default()
+        };
+        let meets = Act {
+            event: Some(Event::NewAddresses(kind, servers)),
+            ..Act::default()
         };
         story.acts = vec![founds, meets];
         story

@@ -28,6 +28,8 @@ pub(crate) enum Event {
     OlderState { rotates: bool },
     /// New members can't join as they are, and the user replaces one.
     Hindrance(joins::Hindrance),
+    /// The servers of these bits get new addresses that would cost the quorum.
+    NewAddresses(addresses::NewAddresses, u16),
     /// The WAL of every running member is deleted, and the user changes an option.
     WalDeleted,
     /// Two calls of `etcd_restart` run at the same time.
@@ -83,6 +85,7 @@ impl Stage {
                 self.mishap(history, (mishap, &bits(mask) & &self.config.servers), &act)
                     .await
             }
+            Event::NewAddresses(kind, mask) => self.give_new_addresses(kind, &bits(mask) & &self.config.servers).await,
             Event::WalDeleted => self.delete_wal(act.parallelism).await,
             Event::Restart | Event::Defragmentation => self.invoke(event, &act).await,
             Event::Reinstall(_) | Event::Damage(_) | Event::OlderState { .. } | Event::Hindrance(_) => Ok(()),

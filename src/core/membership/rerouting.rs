@@ -1,0 +1,33 @@
+//! Whether running members may be sent to other addresses of their peers.
+//!
+//! A pair whose old path is dead has nothing to lose, and the new address may be its repair. So only a path that works is protected.
+
+use std::collections::BTreeSet;
+
+use super::preflight::{Findings, Outcome, Pair, Verdict, judge};
+
+/// The test of one directed pair whose old path works.
+#[derive(Clone, Debug)]
+pub struct NewPath {
+    pub pair: Pair,
+    /// Whether the member that is dialed listens at the new address only after its restart.
+    pub awaits_listener: bool,
+}
+
+/// The preflight's verdict on the new paths that don't lead to their members. A path that could not be tested is not held against the change.
+pub fn verdict(paths: &[NewPath]) -> Verdict {
+    let pairs = paths.iter().map(|path| path.pair.clone());
+    let failed = pairs.filter(|pair| !matches!(pair.outcome, Outcome::Open(_) | Outcome::Untried(_)));
+    judge(&Findings {
+        pairs: failed.collect(),
+        ..Findings::default()
+    })
+}
+
+/// The servers whose members have to listen at their new addresses in an earlier apply. One such member is no problem: it restarts, and reaches all
+/// others. Of two, the first to restart would not reach the second, and no restart follows one that can't be verified.
+pub fn late_listeners(paths: &[NewPath]) -> BTreeSet<String> {
+    let late = paths.iter().filter(|path| path.awaits_listener);
+    let late: BTreeSet<String> = late.map(|path| path.pair.to.clone()).collect();
+    if late.len() > 1 { late } else { BTreeSet::new() }
+}

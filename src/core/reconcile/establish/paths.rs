@@ -1,0 +1,64 @@
+//! The checks of a running cluster whose servers keep their names and get other addresses.
+
+use std::collections::BTreeSet;
+
+use super::{Backend, Each, Establishing, Kind, Obstacle};
+use crate::core::membership::replacing::Relocation;
+use crate::core::membership::rerouting::{late_listeners, verdict};
+
+impl<B: Backend> Establishing<'_, B> {
+    /// Refuses to take the members that the quorum needs away from their machines.
+    pub(super) async fn keep_old_machines(&self, staying: &Each) -> Result<(), Obstacle> {
+        let Some(before) = self.change.before.as_ref().filter(|before| !before.recovers) else {
+            return Ok(());
+        };
+        let voters = || staying.iter().filter(|(name, _)| before.servers.contains(*name));
+        let with_data = |has_data: bool| {
+            let found =
+                voters().filter(move |(_, seen)| matches!(seen, Ok(seen) if seen.holding.data.is_some() == has_data));
+            found.map(|(name, _)| name.clone())
+        };
+        let relocation = Relocation {
+            voters: voters().count(),
+            with_data: with_data(true).count(),
+            unreached: voters().filter(|(_, seen)| seen.is_err()).count(),
+        };
+        let emptied: BTreeSet<String> = with_data(false)
+            .filter(|name| self.change.relocated.contains(name))
+            .collect();
+        if emptied.is_empty() || relocation.keeps_quorum() || self.change.kind == Kind::K3sWithoutEtcd {
+            return Ok(());
+        }
+        let old = self.backend.observe_old_machines(&emptied).await.into_iter();
+        let intact = old.filter_map(|(name, seen)| {
+            let mut seen = seen.ok()?;
+            seen.compare_token(&self.change.token);
+            (seen.holding.data.is_some() && seen.machine.member.as_ref() == Some(&name)).then_some(name)
+        });
+        let intact: BTreeSet<String> = intact.collect();
+        match relocation.abandons_quorum(intact.len()) {
+            true => Err(Obstacle::QuorumOnOldMachines(intact)),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses to replace paths that work by paths that don't. `empty` are the servers that have no member yet.
+    pub(super) async fn try_new_paths(&self, look: &B::Look, empty: &BTreeSet<String>) -> Result<(), Obstacle> {
+        if !self.change.reroutes || self.change.before.as_ref().is_none_or(|before| before.recovers) {
+            return Ok(());
+        }
+        if let Ok(Some(_)) = self.backend.survey(None).await {
+            self.session.seen.note_quorum_before_rerouting();
+        }
+        let paths = self.backend.try_new_paths(look, empty).await;
+        let (verdict, late) = (verdict(&paths), late_listeners(&paths));
+        if verdict.refuses() {
+            return Err(Obstacle::NewPathClosed(verdict));
+        }
+        // The rules of all k3s servers change at once, and no listener does.
+        match late.is_empty() || self.change.kind != Kind::Etcd {
+            true => Ok(()),
+            false => Err(Obstacle::ListenersFirst(late)),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Terraform prints only the first of several warnings with the same summary. So a summary has to tell its warning from all others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// These are given once for a cluster, or with the same text for all of its servers.
+const OF_THE_CLUSTER: &[&str] = &[
+    "CertificatesExpired",
+    "DatabaseNearlyFull",
+    "MembersStillRun",
+    "SecretsNotEncrypted",
+];
+
+struct Warning {
+    /// The name of its variant, from which its code follows.
+    variant: String,
+    is_about_one_server: bool,
+    summary: String,
+}
+
+fn files(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    entries
+        .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
+        .collect()
+}
+
+/// The summaries in the match arms of one file.
+fn warnings_in(source: &str) -> Vec<Warning> {
+    let code = source.split_whitespace().collect::<Vec<_>>().join(" ");
+    let code = code
+        .replace("( ", "(")
+        .replace("format!(", "")
+        .replace("Finding::", "Warning::");
+    let arms = code.split("Warning::").filter_map(|arm| arm.split_once(" => "));
+    let found = arms.filter_map(|(pattern, body)| {
+        let after = |start: &str| Some(body.split_once(start)?.1);
+        let summary = (body.strip_prefix("(\""))
+            .or_else(|| after("let summary = \""))
+            .or_else(|| after("warning(code, \""))?;
+        let mut words = pattern.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+        Some(Warning {
+            variant: words.next()?.to_owned(),
+            is_about_one_server: words.any(|field| field == "server"),
+            summary: summary.split('"').next()?.to_owned(),
+        })
+    });
+    found.collect()
+}
+
+fn warnings() -> Vec<Warning> {
+    let mut sources = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    sources.retain(|file| file.ends_with("warnings.rs"));
+    let each = sources.iter().map(|file| fs::read_to_string(file).unwrap());
+    let all: Vec<Warning> = each.flat_map(|source| warnings_in(&source)).collect();
+    assert!(all.len() > 135, "the test sees only {} summaries", all.len());
+    all
+}
+
+#[test]
+fn different_codes_have_different_summaries() {
+    let mut variants: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for warning in warnings() {
+        // Two placeholders may get the same value.
+        let text: String = warning.summary.split(['{', '}']).step_by(2).collect();
+        variants.entry(text).or_default().insert(warning.variant);
+    }
+    variants.retain(|_, variants| variants.len() > 1);
+    assert!(variants.is_empty(), "{variants:#?}");
+}
+
+#[test]
+fn a_warning_about_one_server_names_it() {
+    let mut unnamed = warnings();
+    unnamed.retain(|one| one.is_about_one_server && !one.summary.contains("{server}"));
+    let unnamed: BTreeSet<&str> = unnamed.iter().map(|one| one.variant.as_str()).collect();
+    assert_eq!(Vec::from_iter(unnamed), OF_THE_CLUSTER);
+}
