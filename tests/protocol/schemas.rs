@@ -96,6 +96,7 @@ async fn the_schema_has_all_that_a_release_had() {
         "machine-identities",
         "exact-values",
         "advertised-addresses",
+        "leader-networks",
     ] {
         let file = format!(
             "{}/tests/protocol/states/{release}/schema.json",

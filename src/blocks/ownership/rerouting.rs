@@ -89,7 +89,7 @@ fn listeners_first(late: &BTreeSet<String>, after: &Servers) -> String {
         .collect();
     format!(
         "The new paths work, but the members on {} listen only on their old private addresses, so their peers would lose them. Take these steps:\n\n{}\n\n\
-         See \"Leave a VPN\" in the guide \"Networks\".",
+         See \"Leave a VPN\" in the guide \"Networks and firewalls\".",
         listed(late),
         steps.join("\n")
     )

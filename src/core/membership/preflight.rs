@@ -23,8 +23,6 @@ pub use ports::CHECK as PORTS;
 pub use round_trips::{CHECK as ROUND_TRIPS, percent};
 pub use table::table;
 
-use crate::core::topology::{Endpoint, Topology};
-
 /// All checks. The list gives the switches of the attribute `preflight`, the scripts that servers run, and the verdict.
 pub const CHECKS: &[Check] = &[
     peer_ports::CHECK,
@@ -132,33 +130,6 @@ pub struct Pair {
     /// The addresses that it may come from, the likeliest first.
     pub expected_sources: Vec<IpAddr>,
     pub outcome: Outcome,
-}
-
-impl Pair {
-    /// The pair in which one server of `topology` dials another one at `place`.
-    pub fn new(topology: &Topology, (from, to): (&str, &str), place: &Endpoint, outcome: Outcome) -> Self {
-        let server = |name| topology.find(name).ok().map(|(_, server)| server);
-        let (mut may_be_apart, mut sources) = (false, Vec::new());
-        if let Some((one, other)) = server(from).zip(server(to)) {
-            if one.network == other.network {
-                may_be_apart = one.public_address != other.public_address;
-                sources.push(one.private_address);
-            }
-            sources.extend(&one.egress_addresses);
-            sources.extend(one.public_ip());
-            sources.push(one.private_address);
-        }
-        Self {
-            from: from.to_owned(),
-            to: to.to_owned(),
-            address: place.to_string(),
-            port: place.port,
-            may_be_apart,
-            linked: place.socket().is_some_and(|place| place.ip().is_loopback()),
-            expected_sources: sources.iter().map(IpAddr::to_canonical).collect(),
-            outcome,
-        }
-    }
 }
 
 /// The result of an attempt to connect.

@@ -2,11 +2,13 @@
 //! silent address there keeps every other channel of the connection from being opened.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use super::connections::Connections;
 use crate::config::model::server::ServerModel;
-use crate::core::topology::{Address, Dialled};
+use crate::core::membership::preflight::{Outcome, Pair};
+use crate::core::topology::{Address, Dialled, Endpoint, Topology};
 use crate::host::hosts_file::LOOK_UP;
 use crate::host::{Fragment, Output, Script};
 
@@ -20,6 +22,31 @@ pub struct Target {
     pub name: String,
     pub address: Address,
     pub port: u16,
+}
+
+/// The pair in which one server of `topology` dials another one at `place`.
+pub fn pair(topology: &Topology, (from, to): (&str, &str), place: &Endpoint, outcome: Outcome) -> Pair {
+    let server = |name| topology.find(name).ok().map(|(_, server)| server);
+    let (mut may_be_apart, mut sources) = (false, Vec::new());
+    if let Some((one, other)) = server(from).zip(server(to)) {
+        if one.network == other.network {
+            may_be_apart = one.public_address != other.public_address;
+            sources.push(one.private_address);
+        }
+        sources.extend(&one.egress_addresses);
+        sources.extend(one.public_ip());
+        sources.push(one.private_address);
+    }
+    Pair {
+        from: from.to_owned(),
+        to: to.to_owned(),
+        address: place.to_string(),
+        port: place.port,
+        may_be_apart,
+        linked: place.socket().is_some_and(|place| place.ip().is_loopback()),
+        expected_sources: sources.iter().map(IpAddr::to_canonical).collect(),
+        outcome,
+    }
 }
 
 /// Dials each peer once from this server. Empty if the server can't tell.

@@ -11,7 +11,7 @@ use super::connections::Connections;
 use super::dialling::{self, Target};
 use super::each::on_each;
 use crate::config::model::server::ServerModel;
-use crate::core::membership::preflight::{Outcome, Pair, Trip, network};
+use crate::core::membership::preflight::{Outcome, Trip, network};
 use crate::core::membership::rerouting::NewPath;
 use crate::core::topology::routes::Route;
 use crate::core::topology::{Dialled, Endpoint, Topology};
@@ -67,7 +67,7 @@ impl NewPaths<'_> {
 
     fn path(&self, route: &Route, outcome: Outcome, awaits_listener: bool) -> NewPath {
         NewPath {
-            pair: Pair::new(self.topology, (&route.from, &route.to), &route.new, outcome),
+            pair: dialling::pair(self.topology, (&route.from, &route.to), &route.new, outcome),
             awaits_listener,
         }
     }

@@ -56,7 +56,10 @@ fn the_plan_of_a_growth_shows_each_warning() -> Result<()> {
         .warned("layout-critical-network", &words)?;
     ensure!(!plan.warnings.contains("member-restarts"), "{plan}");
     eprintln!("the plan has {} lines", plan.output.stdout.lines().count());
-    ensure!(!plan.text().contains("loss_percent"), "the old measurements are printed: {plan}");
+    ensure!(
+        !plan.text().contains("loss_percent"),
+        "the old measurements are printed: {plan}"
+    );
     terraform.apply()?;
     let links = &terraform.attributes("etcd_cluster.main")?["measured"]["links"];
     ensure!(links.as_array().map(Vec::len) == Some(12), "{links}");

@@ -116,7 +116,10 @@ fn a_vpn_is_left_in_the_two_steps_that_the_refusal_names() -> Result<()> {
     let said = terraform
         .coded("apply", &[])?
         .refused(CLOSED, &["a1 a3 203.0.113.13:2380"])?;
-    ensure!(!said.text().contains("203.0.113.12:2380"), "only a3 is closed: {said}");
+    ensure!(
+        !said.output.stderr.contains("203.0.113.12:2380"),
+        "only a3 is closed: {said}"
+    );
     on(&lab, "a3", "nft delete table inet closed")?;
 
     let steps = ["add only the `public_address` of a1, a2, a3", "2. Make the remaining"];

@@ -160,6 +160,12 @@ fn a_kept_cluster_with_advertised_addresses_is_followed() -> Result<()> {
     is_followed("advertised-addresses")
 }
 
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kept_cluster_with_leader_networks_is_followed() -> Result<()> {
+    is_followed("leader-networks")
+}
+
 pub(super) fn kept_folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/protocol/states")

@@ -236,7 +236,7 @@ impl<'a> Preflight<'a> {
                 (None, false) => Outcome::Untried(format!("nothing listens on {to}")),
             };
             let listens = matches!(there.listening, Some(Ok(_)));
-            pairs.push(Pair::new(self.topology, (from, to), &place, outcome));
+            pairs.push(dialling::pair(self.topology, (from, to), &place, outcome));
             if listens || (there.listening.is_none() && there.runs) {
                 let target = Target {
                     name: to.clone(),

@@ -53,11 +53,9 @@ impl BringUp<'_> {
             .chain(previous.values().copied())
             .collect();
         // Where those listen whose port changes too is not known here. The script sees no connection to the near end of a link.
-        let awaited = self
-            .moved
-            .peers
-            .iter()
-            .filter(|(name, place)| !previous.contains_key(*name) && !place.address.ip().is_some_and(|ip| ip.is_loopback()));
+        let awaited = self.moved.peers.iter().filter(|(name, place)| {
+            !previous.contains_key(*name) && !place.address.ip().is_some_and(|ip| ip.is_loopback())
+        });
         let script = Script::new("dialing the peers that moved")
             .set("unit", self.layout.unit_name())
             .set("ports", list(&mut ports.iter().map(ToString::to_string)))

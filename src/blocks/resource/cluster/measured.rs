@@ -50,7 +50,9 @@ pub(super) fn refine(
             }
         }
         _ => {
-            let growing = topology.zip(fresh.as_ref()).and_then(|(topology, fresh)| of_growth(prior, topology, fresh));
+            let growing = topology
+                .zip(fresh.as_ref())
+                .and_then(|(topology, fresh)| of_growth(prior, topology, fresh));
             planned.set(CLUSTER.measured(), growing.unwrap_or(Value::Unknown));
             planned.set(CLUSTER.source_addresses(), Value::Unknown);
         }
@@ -74,7 +76,7 @@ pub(super) fn refine(
     }
 }
 
-/// `measured` of a plan that only adds servers: the old pairs keep their values, and each new pair is one unknown element. Terraform would print
+/// `measured` of a plan that only adds servers: the old pairs keep their places, and each new pair is one unknown element. Terraform would print
 /// every old value of a list that is unknown as a whole.
 fn of_growth(prior: &Value, topology: &Topology, fresh: &BTreeSet<String>) -> Option<Value> {
     let old = prior.known(CLUSTER.servers())?;
@@ -83,11 +85,10 @@ fn of_growth(prior: &Value, topology: &Topology, fresh: &BTreeSet<String>) -> Op
     if !is_growth || kept.is_empty() || kept != prior.known(CLUSTER.measured().links())? {
         return None;
     }
-    let links = all_pairs(topology).filter_map(|(from, to)| match fresh.contains(from) || fresh.contains(to) {
-        true => Some(Value::Unknown),
-        false => kept.iter().find(|pair| is_between(pair, from, to)).cloned(),
-    });
-    let links: Vec<Value> = links.collect();
+    let links: Vec<Value> = kept
+        .into_iter()
+        .chain(new_pairs(prior, topology).map(|_| Value::Unknown))
+        .collect();
     let mut measured = prior.get(CLUSTER.measured()).clone();
     measured.set(MEASURED.links(), links);
     measured.set(MEASURED.longest_round_trip_ms(), Value::Unknown);
@@ -95,11 +96,12 @@ fn of_growth(prior: &Value, topology: &Topology, fresh: &BTreeSet<String>) -> Op
     Some(measured)
 }
 
-/// The directed pairs, in the order of `measured.links`.
-fn all_pairs(topology: &Topology) -> impl Iterator<Item = (&str, &str)> {
+/// The directed pairs with a server that the state does not have.
+fn new_pairs<'t>(prior: &Value, topology: &'t Topology) -> impl Iterator<Item = (&'t str, &'t str)> {
+    let is_new = |name: &str| prior.get(CLUSTER.servers()).entry(name).is_null();
     let names = || topology.servers().keys().map(|name| name.as_str());
     let pairs = names().flat_map(move |from| names().map(move |to| (from, to)));
-    pairs.filter(|(from, to)| from != to)
+    pairs.filter(move |(from, to)| from != to && (is_new(from) || is_new(to)))
 }
 
 fn is_between(pair: &Value, from: &str, to: &str) -> bool {
@@ -285,25 +287,22 @@ pub(super) fn complete(
 ) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let mut all = pairs(prior, topology);
-    let mut found: Vec<Value> = findings.pairs.iter().filter_map(pair).collect();
-    if !state.get(CLUSTER.measured()).is_unknown() && !state.get(CLUSTER.measured()).is_wholly_known() {
+    let found: Vec<Value> = findings.pairs.iter().filter_map(pair).collect();
+    let measured = |(from, to)| found.iter().find(|pair| is_between(pair, from, to));
+    if state
+        .known(CLUSTER.measured().links())
+        .is_some_and(|links| links.iter().any(Value::is_unknown))
+    {
         // The plan of a growth has promised the old pairs as they are, and an element for each new one.
-        let is_new = |name: &str| prior.get(CLUSTER.servers()).entry(name).is_null();
-        let new = all_pairs(topology).filter(|(from, to)| is_new(from) || is_new(to));
-        let measured = |(from, to)| found.iter().find(|pair| is_between(pair, from, to)).cloned();
-        found = new.map(|ends| measured(ends).unwrap_or_else(|| unmeasured(topology, ends))).collect();
+        let new = new_pairs(prior, topology);
+        all.extend(new.map(|ends| measured(ends).cloned().unwrap_or_else(|| unmeasured(topology, ends))));
+    } else {
+        let ends =
+            |pair: &Value| [MEASURED_PAIR.from(), MEASURED_PAIR.to()].map(|end| pair.known(end).map(str::to_owned));
+        all.retain(|one| !found.iter().any(|other| ends(one) == ends(other)));
+        all.extend(found.iter().cloned());
+        all.sort_by_key(ends);
     }
-    let same = |one: &Value, other: &Value| {
-        [MEASURED_PAIR.from(), MEASURED_PAIR.to()]
-            .iter()
-            .all(|end| one.get(end) == other.get(end))
-    };
-    all.retain(|one| !found.iter().any(|other| same(one, other)));
-    all.extend(found);
-    all.sort_by_key(|pair| {
-        let text = |name: Field<String>| pair.known(name).unwrap_or_default().to_owned();
-        (text(MEASURED_PAIR.from()), text(MEASURED_PAIR.to()))
-    });
     let longest = longest(&all);
     if [CLUSTER.measured().any(), CLUSTER.source_addresses().any()]
         .iter()

@@ -311,7 +311,9 @@ async fn a_refusal_changes_nothing() {
     let refused = async |backend: &Scripted, change: &Change| {
         let done = backend.establish(change).await;
         assert!(!done.wrote && !backend.wrote(), "{:?}", backend.calls());
-        assert_eq!(backend.calls().last().map(String::as_str), Some("end preflight"));
+        // A survey for the error's text may follow.
+        let last = backend.calls().into_iter().rfind(|call| call != "survey");
+        assert_eq!(last.as_deref(), Some("end preflight"));
         done.obstacle.unwrap()
     };
     let on = |staying: Each| Scripted {

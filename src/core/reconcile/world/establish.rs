@@ -212,7 +212,9 @@ impl<'a> Cluster<'a> {
         };
         let before = self.previous;
         let is_new = |server: &&Server| {
-            before.is_none_or(|before| !before.servers.contains(*server)) || places.machine(**server) != **server
+            before.is_none_or(|before| !before.servers.contains(*server))
+                || places.machine(**server) != **server
+                || places.emptied.contains(*server)
         };
         let kind = match self.world.lock().k3s {
             true => Kind::K3s {

@@ -170,7 +170,7 @@ fn servers_of_a_known_network_change_no_timing_and_those_of_a_new_one_only_raise
     );
     let (plan, warnings) = planned(&state, &cluster(&[("a1", "A"), ("b1", "B"), ("b2", "B")]));
     assert_eq!(timing_of(&plan), [Some(210), Some(2200)]);
-    assert!(plan.get("measured").is_unknown() && warnings.is_empty());
+    assert!(!plan.get("measured").is_wholly_known() && warnings.is_empty());
     let three = cluster(&[("a1", "A"), ("b1", "B"), ("c1", "C")]);
     let (plan, warnings) = planned(&state, &three);
     assert!(TIMING.iter().all(|name| plan.get(name).is_unknown()));
