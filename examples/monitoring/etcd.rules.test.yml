@@ -174,3 +174,30 @@ tests:
         exp_samples:
           - { labels: '{alertname="EtcdCertificateExpires"}', value: 1 }
           - { labels: '{alertname="EtcdSnapshotOld"}', value: 1 }
+
+  # Hourly copies fail from the first hour on, and a disk fills. A small boot partition is always nearly full.
+  - interval: 1m
+    input_series:
+      - series: 'etcd_snapshot_scheduled{job="etcd-node", etcd_cluster="main", instance="a1", place="bucket"}'
+        values: "1x150"
+      - series: 'etcd_snapshot_attempts{job="etcd-node", etcd_cluster="main", instance="a1", place="bucket"}'
+        values: "0x59 1x59 2x30"
+      - series: 'node_filesystem_avail_bytes{job="etcd-node", instance="a1", mountpoint="/var/lib/etcd"}'
+        values: "135-1x135 0x15"
+      - series: 'node_filesystem_size_bytes{job="etcd-node", instance="a1", mountpoint="/var/lib/etcd"}'
+        values: "150x150"
+      - series: 'node_filesystem_readonly{job="etcd-node", instance="a1", mountpoint="/var/lib/etcd"}'
+        values: "0x150"
+      - series: 'node_filesystem_avail_bytes{job="etcd-node", instance="a1", mountpoint="/boot"}'
+        values: "1x150"
+      - series: 'node_filesystem_size_bytes{job="etcd-node", instance="a1", mountpoint="/boot"}'
+        values: "150x150"
+      - series: 'node_filesystem_readonly{job="etcd-node", instance="a1", mountpoint="/boot"}'
+        values: "0x150"
+    promql_expr_test:
+      - { eval_time: 110m, expr: 'ALERTS{alertname!="EtcdNoSnapshot"}' }
+      - eval_time: 135m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="EtcdDiskFills"}', value: 1 }
+          - { labels: '{alertname="EtcdSnapshotsMissed"}', value: 1 }

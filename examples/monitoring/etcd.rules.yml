@@ -68,6 +68,29 @@ groups:
           summary: "etcd on {{ $labels.instance }} knows no leader"
           description: "This member can't accept writes. If this alert fires for all members, the cluster has lost quorum."
 
+      # etcd's answers to writes while the alarm NOSPACE or CORRUPT is raised, or while it is overloaded.
+      - alert: EtcdRefusesWrites
+        expr: |
+          sum by (cluster, grpc_code) (rate(grpc_server_handled_total{
+            job="etcd", grpc_method=~"Put|Txn|DeleteRange|LeaseGrant", grpc_code=~"ResourceExhausted|DataLoss"
+          }[2m])) > 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The etcd cluster {{ $labels.cluster }} refuses writes ({{ $labels.grpc_code }})"
+          description: "Run `etcdctl-<cluster> alarm list` on a server, or `terraform plan`, which says what to do."
+
+      # The member may well know a leader, and serve reads.
+      - alert: EtcdWritesStuck
+        expr: rate(etcd_server_proposals_failed_total{job="etcd"}[2m]) > 0 and changes(etcd_server_proposals_applied_total{job="etcd"}[2m]) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Writes on {{ $labels.instance }} fail, and none is applied"
+          description: "See 'Reads pass, but writes time out' in the guide 'Troubleshooting'."
+
       # One direction of a pair. The cluster may look healthy for as long as all other connections hold.
       - alert: EtcdPeerLost
         expr: etcd:pair_connected == 0
@@ -115,6 +138,18 @@ groups:
           summary: "The database of etcd on {{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota"
           description: "At the quota the cluster refuses writes. Compact and defragment: see the guide 'When the database is full'."
 
+      # Any disk of a member's server, since `data_dir` may be anywhere.
+      - alert: EtcdDiskFills
+        expr: |
+          node_filesystem_avail_bytes{job="etcd-node", mountpoint!~"/(boot|dev|run|snap|sys)(/.*)?"} / node_filesystem_size_bytes < 0.15
+          and node_filesystem_readonly == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.mountpoint }} on {{ $labels.instance }} has {{ $value | humanizePercentage }} of its space left"
+          description: "etcd exits when the disk of its data is full. Free space there, for example by deleting data that was moved aside."
+
       - alert: EtcdNoQuorum
         expr: etcd:quorum_margin < 0
         for: 1m
@@ -145,7 +180,17 @@ groups:
           summary: "A certificate of etcd on {{ $labels.instance }} expires within 30 days"
           description: "Run `terraform apply`. If the CA expires too, the plan says how to rotate the CA."
 
-      # For daily snapshots. Lower the age if you take them more often.
+      # For any schedule. A run counts from its start, so allow for the time that a snapshot and its upload take.
+      - alert: EtcdSnapshotsMissed
+        expr: etcd_snapshot_attempts{job="etcd-node"} >= 2 and etcd_snapshot_scheduled
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has missed {{ $value }} snapshots in a row ({{ $labels.place }})"
+          description: "`etcd_cluster_status` has the reason."
+
+      # Also fires if no run begins at all. Raise the age if you take snapshots less often than daily.
       - alert: EtcdSnapshotOld
         expr: etcd:snapshot_age_seconds > 25 * 3600
         for: 10m

@@ -34,6 +34,7 @@ pub(crate) enum Code {
     KubeconfigMissing,
     ServerDiskNotMounted,
     ServerHasMounts,
+    DeleteTimedOut,
     ServerUnreached,
     SnapshotNoRoom,
 }

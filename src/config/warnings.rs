@@ -19,6 +19,16 @@ use crate::plugin::path::Path;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
+    /// `place` is the bucket, or a path in it.
+    BucketNotEncrypted {
+        place: &'a str,
+    },
+    PlaintextCopiesStay {
+        place: &'a str,
+    },
+    LifetimeInMinutes {
+        text: &'a str,
+    },
     NoQuorum {
         kind: Kind,
         name: &'a str,
@@ -170,6 +180,23 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            Warning::BucketNotEncrypted { place } => {
+                let detail = "The plan has no `age_recipients` for this bucket, so whoever can read it gets all keys and values of the cluster. Set \
+                    `age_recipients`, and check its spelling: Terraform drops an unknown name in a nested attribute. If the snapshots are meant to be \
+                    unencrypted, set `plaintext = true`.";
+                Diagnostic::warning(code, format!("Snapshots in {place} are not encrypted"), detail)
+            }
+            Warning::PlaintextCopiesStay { place } => {
+                let detail = "Only new snapshots are encrypted. The earlier ones stay readable until `keep` or `max_age` deletes them. Once an encrypted \
+                    snapshot is stored, delete the objects whose names end in `.db`, and their versions if the bucket keeps any.";
+                Diagnostic::warning(code, format!("Earlier snapshots in {place} stay unencrypted"), detail)
+            }
+            Warning::LifetimeInMinutes { text } => {
+                let detail = format!(
+                    "In `lifetime = {text:?}`, the `m` means minutes, not months. Write months as days, such as `365d`. If you mean minutes, write `min`."
+                );
+                Diagnostic::warning(code, "The certificate is valid only for minutes", detail)
+            }
             Warning::NoQuorum {
                 kind,
                 name,

@@ -24,6 +24,16 @@ use crate::host::Fragment;
 /// The shell functions `config_read KEY FILE`, `config_value KEY FILE`, `read_data_dir ETC` and `locate_data CLUSTER`.
 pub const CONFIG_VALUE: Fragment = Fragment::functions(include_str!("config/value.sh"), &[]);
 
+/// The option of etcd that limits the size of its database.
+pub const QUOTA_OPTION: &str = "quota-backend-bytes";
+
+/// The quota in bytes that a value of [`QUOTA_OPTION`] means. etcd takes 2 GiB for none and for 0.
+#[must_use]
+pub fn quota_of(option: Option<&str>) -> u64 {
+    let bytes = option.and_then(|text| text.parse().ok());
+    bytes.filter(|bytes| *bytes != 0).unwrap_or(2 << 30)
+}
+
 /// The certificates and the trusted authority for peer connections. Paths on the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerTls {

@@ -24,6 +24,8 @@ pub struct Order {
     pub bump_revision: Option<u64>,
     /// The minor version of etcd that it takes to read it.
     pub minor: Option<u64>,
+    /// Whether the member is the only one at first, as in a rollback.
+    pub alone: bool,
 }
 
 impl Order {
@@ -31,11 +33,12 @@ impl Order {
     pub fn render(&self) -> String {
         let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
         format!(
-            "token={}\nsnapshot={}\nbump={}\nminor={}",
+            "token={}\nsnapshot={}\nbump={}\nminor={}{}",
             self.token,
             self.snapshot,
             number(self.bump_revision),
-            number(self.minor)
+            number(self.minor),
+            if self.alone { "\nalone=yes" } else { "" }
         )
     }
 
@@ -48,6 +51,7 @@ impl Order {
             snapshot: line("snapshot")?,
             bump_revision: number("bump"),
             minor: number("minor"),
+            alone: line("alone").is_some(),
         })
     }
 }
@@ -68,6 +72,23 @@ pub fn tool(version: &Version) -> &'static str {
     }
 }
 
+/// Whether this version's tool can raise the revision.
+#[must_use]
+pub fn can_bump(version: &Version) -> bool {
+    !matches!(version.triple(), (3, 4, ..27) | (3, 5, ..10))
+}
+
+/// The shell function `tell_database_status`.
+pub const DATABASE_STATUS: Fragment = Fragment::functions(include_str!("restoring/database_status.sh"), &[PRIVILEGE]);
+
+/// The revision in the answer of `tell_database_status`.
+#[must_use]
+pub fn database_revision(output: &Output) -> Option<i64> {
+    let status: serde_json::Value = serde_json::from_str(output.value("status")?).ok()?;
+    // An etcd without keys is at revision 1, and the tool says 0.
+    Some(status["revision"].as_i64()?.max(1))
+}
+
 /// The shell function `restore_data`, which makes a member's data in the folder `restoring` of its data directory. The script documents its inputs.
 pub const RESTORE_DATA: Fragment = Fragment::functions(include_str!("restoring/restore_data.sh"), &[PRIVILEGE]);
 
@@ -83,6 +104,7 @@ mod tests {
                 snapshot: "/var/lib/etcd-restore/main/snapshot.db".into(),
                 bump_revision,
                 minor,
+                alone: minor.is_some(),
             };
             let text = order.render();
             let line = |key: &str| {

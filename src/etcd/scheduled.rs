@@ -185,12 +185,14 @@ pub fn script(layout: &Layout, what: &Scheduled) -> String {
     } else {
         String::new()
     };
-    let mut after = String::new();
+    let (mut first, mut after) = (String::new(), String::new());
     if what.bucket.is_some() {
         after += bucket::NOTE_NEWEST;
     }
     if what.metrics {
-        after += &format!("{}publish_time server \"$(date +%s)\"\n", textfile::SCRIPT);
+        first = format!("{}count_attempt server\n", textfile::SCRIPT);
+        first.extend(what.bucket.as_ref().map(|_| "count_attempt bucket\n"));
+        after += "publish_time server \"$(date +%s)\"\n";
     }
     format!(
         "#!/bin/sh
@@ -204,7 +206,7 @@ endpoint={}
 pki={pki}
 tools={tools}
 reader={}
-{DISK}{PRIVILEGE}{SERVICE_STATE}{}{}{}{after}",
+{DISK}{PRIVILEGE}{SERVICE_STATE}{}{}{first}{}{after}",
         layout.cluster(),
         layout.unit_name(),
         what.directory,

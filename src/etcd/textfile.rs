@@ -8,7 +8,7 @@ use crate::core::topology::ClusterName;
 
 /// Only root writes there, and all users read. `textfile.sh` has the path too.
 pub const FOLDER: &str = "/var/lib/etcd-metrics";
-/// The shell function `publish_time PLACE SECONDS`.
+/// The shell functions `publish_time PLACE SECONDS` and `count_attempt PLACE`.
 pub const SCRIPT: &str = include_str!("textfile.sh");
 
 /// All files of a cluster, as a pattern of the shell.

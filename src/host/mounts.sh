@@ -37,6 +37,14 @@ nothing_mounted_below() {
   done
   return 1
 }
+# has_disk_in FOLDER: whether anything is mounted below FOLDER, which then must not be renamed: the mount would move along, and return to its old place at
+# the next boot. Answers `disk-inside` with the mount point, which is in $decoded too.
+has_disk_in() {
+  inside=$(mounts below "$1") || exit 4
+  [ -n "$inside" ] || return 1
+  decode "${inside%%[[:space:]]*}"
+  tell disk-inside "$decoded"
+}
 # delete_trees FOLDER...: deletes these folders, or none of them if anything is mounted below one. One that is a mount point itself is emptied: what lies on
 # that disk is what was to be deleted, and the mount stays.
 delete_trees() {

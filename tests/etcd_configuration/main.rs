@@ -4,6 +4,7 @@
 //! their versions. Versions that aren't there are not tried.
 
 mod advised;
+mod alerts;
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;

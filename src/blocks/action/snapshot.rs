@@ -104,6 +104,7 @@ impl Action for Snapshot {
             SNAPSHOT.keep().attribute(),
             SNAPSHOT.max_age().attribute(),
             SNAPSHOT.age_recipients().attribute(),
+            SNAPSHOT.plaintext().attribute(),
             SNAPSHOT.member().as_input(),
         ]);
         Schema {
@@ -116,6 +117,10 @@ impl Action for Snapshot {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = invocation::validate(config);
         model::validate_place(config, &mut diagnostics);
+        diagnostics.extend(crate::blocks::snapshot::encryption::snapshot_warning(
+            &Value::Null,
+            config,
+        ));
         if let (Some(servers), Some(member)) = (
             config.known(COMMON.cluster().servers()),
             config.known(SNAPSHOT.member()),

@@ -4,6 +4,7 @@ use time::Duration;
 
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::config::schema::durations::{LIFETIME, RENEWAL};
+use crate::config::warnings::Warning;
 use crate::etcd::certificates::LEAF_LIFETIME;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -25,6 +26,13 @@ pub fn validate(config: &Value) -> Diagnostics {
         ));
     }
 
+    let is_bare = |text: &&str| {
+        text.strip_suffix('m')
+            .is_some_and(|number| number.trim().parse::<u32>().is_ok())
+    };
+    if let Some(text) = config.known(CERTIFICATE.lifetime()).filter(is_bare) {
+        diagnostics.push(Diagnostic::from(Warning::LifetimeInMinutes { text }).at(CERTIFICATE.lifetime()));
+    }
     if let (Ok(Some(before)), Ok(lifetime)) = (duration(config, CERTIFICATE.renew_before()), lifetime(config))
         && before >= lifetime
         && !config.get(CERTIFICATE.lifetime()).is_unknown()

@@ -1,6 +1,7 @@
 //! Takes snapshots, for the resource and for the action.
 
 pub mod diagnostics;
+pub mod encryption;
 pub mod model;
 pub mod planned;
 pub mod take;

@@ -77,6 +77,7 @@ impl K3sClusterModel {
             certificate_authorities: None,
             preflight: None,
             restore: None,
+            restored: None,
             adopted_from: None,
             advertise_to_clients: None,
         }

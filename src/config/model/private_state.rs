@@ -222,6 +222,9 @@ pub struct ClusterPrivateState {
     /// As [`Note::AllowsUnreachable`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allows_unreachable: bool,
+    /// A revision that a restore, a recovery or a rollback has raised the cluster to. A later rollback needs it if no member is left to ask.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raised_revision: Option<i64>,
 }
 
 impl ClusterPrivateState {
@@ -229,16 +232,16 @@ impl ClusterPrivateState {
         Self {
             version: VERSION,
             unwritten,
-            allows_unreachable: false,
+            ..Self::default()
         }
     }
 
     /// The bytes that a plan passes on. A delete gets them from its own plan, or from that of the create that replaces it.
     pub fn planned(private: &[u8], allows_unreachable: bool) -> Vec<u8> {
-        let unwritten = Self::read(private).unwritten;
         Self {
+            version: VERSION,
             allows_unreachable,
-            ..Self::of(unwritten)
+            ..Self::read(private)
         }
         .write()
     }
@@ -253,7 +256,7 @@ impl ClusterPrivateState {
 
     /// The bytes for Terraform: none if there is nothing to keep.
     pub fn write(&self) -> Vec<u8> {
-        if self.unwritten.is_empty() && !self.allows_unreachable {
+        if self.unwritten.is_empty() && !self.allows_unreachable && self.raised_revision.is_none() {
             return Vec::new();
         }
         serde_json::to_vec(self).unwrap_or_default()

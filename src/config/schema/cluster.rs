@@ -30,7 +30,7 @@ attributes! {
         pub token: Option<String> [or_computed, use_state],
         /// The domain of the members' host names, which only the cluster's own servers resolve. Default: `<name>.etcd.internal`.
         domain: String [or_computed, use_state, requires_replace],
-        /// What the members advertise to clients that follow the member list, such as Patroni or `etcdctl --cluster`: `names`, `private_addresses` or
+        /// What the members advertise to clients that follow the member list, such as Patroni, Vault or `etcdctl --cluster`: `names`, `private_addresses` or
         /// `public_addresses`. Public addresses need TLS, and a server without one advertises its private address. A change causes a rolling restart.
         /// Default: `names`, which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
         pub advertise_to_clients: Option<Advertised> [or_computed, check(advertise_to_clients)],
@@ -50,11 +50,11 @@ attributes! {
         pub preflight: Option<PreflightModel> [nested(preflight())],
         /// Restores the cluster from a snapshot, as a new cluster with its own token. Takes effect only when the cluster is created.
         pub restore: Option<RestoreModel>,
-        /// Recovers from permanent quorum loss, with the data of one surviving member. The result is a new cluster under the old name. Refused while the
-        /// cluster may still have a quorum. See "Recover from quorum loss" in the guide "Disaster recovery".
+        /// Makes a new cluster with the old name, CAs and endpoints, from the data of a `survivor` or from a `snapshot_file`. A survivor is refused while
+        /// the cluster may still have a quorum. See "Recover from quorum loss" and "Roll back to a snapshot" in the guide "Disaster recovery".
         recovery: RecoveryModel,
-        /// The snapshot that the cluster was restored from. Null for a cluster that was bootstrapped empty.
-        restored: Restored [computed, use_state],
+        /// The snapshot that the cluster was restored from, or last rolled back to. Null if there was none.
+        pub restored: Option<Restored> [computed, use_state],
         /// When the cluster was bootstrapped without data, in RFC 3339. Older snapshots belong to an earlier cluster, and no retention deletes them. The
         /// members of such a cluster compact their history and keep 8 hours, unless their `config` has a compaction option. Null for a cluster that was
         /// restored, created by other means, or bootstrapped by an earlier provider version.
@@ -162,14 +162,15 @@ attributes! {
         pub snapshot_file: String [required, check(checks::path)],
         /// The amount to add to the snapshot's revision. All earlier revisions are marked as compacted, so clients that watch the cluster notice the
         /// rollback. Kubernetes needs that. Use a number above the count of lost revisions, such as `1000000000`, and `1000000000000000` at most. Needs
-        /// etcd 3.6, or a later release of 3.5. Default: the revision is not raised.
+        /// etcd 3.6, or a later release of 3.5. `0` keeps the snapshot's revision. Default: `0`, with a warning.
         pub bump_revision: Option<u64> [check(bump_revision)],
     }
 
     /// The attribute `restored`.
+    #[derive(Clone, Debug, Deserialize)]
     pub struct Restored as RESTORED {
         /// The SHA-256 of the snapshot file, in hexadecimal.
-        sha256: String [computed],
+        pub sha256: Option<String> [computed],
         /// The revision of the newest change in the snapshot.
         revision: i64 [computed],
         /// The size of the snapshot in bytes.
@@ -179,12 +180,15 @@ attributes! {
     /// The attribute `recovery`.
     #[derive(Clone, Debug, Deserialize)]
     pub struct RecoveryModel as RECOVERY {
-        /// The surviving server, whose member's data the recovered cluster keeps. It must stay in `servers`.
-        pub survivor: String [required],
-        /// The servers that are permanently lost. They must no longer be in `servers`.
-        pub lost: BTreeSet<String> [required, of_type(Type::List(Box::new(Type::String)))],
-        /// Confirms the data loss with this sentence, which the error also shows: `Recover <cluster> from <survivor>, and lose the writes that only
-        /// <lost> had`.
+        /// The surviving server, whose member's data the recovered cluster keeps. It must stay in `servers`. Set this or `snapshot_file`.
+        pub survivor: Option<String>,
+        /// The snapshot to roll back to: a file on the machine that runs Terraform, or `s3://bucket/key`. It has to be known in the plan. A rollback ends
+        /// the cluster even if it is healthy, and runs only while the state has the token that `accept_data_loss` names.
+        pub snapshot_file: Option<String> [check(checks::path)],
+        /// The servers that are permanently lost. They must no longer be in `servers`. Default: none.
+        pub lost: Option<BTreeSet<String>> [of_type(Type::List(Box::new(Type::String)))],
+        /// Confirms the data loss with a sentence, which the error also shows: `Recover <cluster> from <survivor>, and lose the writes that only
+        /// <lost> had`, or `Roll back <cluster> to the snapshot, and lose all later writes of the cluster with the token <token>`.
         pub accept_data_loss: String [required],
     }
 
@@ -300,9 +304,9 @@ fn extra_names(value: &Value) -> Option<Diagnostic> {
 }
 
 fn bump_revision(value: &Value) -> Option<Diagnostic> {
-    let text = "`bump_revision` has to be a whole number from 1 to 1000000000000000, because etcd's revisions end at 2^63. Leave it out to keep the \
-        snapshot's revision.";
-    checks::whole_number(value, 1..=1_000_000_000_000_000, "Invalid bump_revision", text)
+    let text = "`bump_revision` has to be a whole number from 0 to 1000000000000000, because etcd's revisions end at 2^63. 0 keeps the snapshot's \
+        revision.";
+    checks::whole_number(value, 0..=1_000_000_000_000_000, "Invalid bump_revision", text)
 }
 
 /// The attributes that every block takes from a cluster, and further ones.

@@ -191,8 +191,11 @@ attributes! {
         /// The age beyond which this server's snapshots are deleted from the bucket, after a new snapshot is stored. A duration such as `30d`. Default: no
         /// limit.
         pub max_age: Option<String> [check(checks::max_age)],
-        /// Public keys for age encryption (`age1…`). The server encrypts each copy for these keys, and needs the `age` binary. Default: not encrypted.
+        /// Public keys for age encryption (`age1…`). The server encrypts each copy for these keys, and needs the `age` binary. Copies that are already
+        /// in the bucket stay as they are. Default: not encrypted, with a warning.
         pub age_recipients: Option<Vec<String>> [check(checks::age_recipients)],
+        /// Confirms that copies without `age_recipients` are meant to be unencrypted, which silences the warning. Default: false.
+        plaintext: bool,
         /// The CA that signed the S3 store's certificate, in PEM. Default: the CAs that the server trusts.
         pub ca_certificate: Option<String> [check(checks::contents)],
     } + {

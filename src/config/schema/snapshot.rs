@@ -29,8 +29,10 @@ attributes! {
         /// no limit.
         pub max_age: Option<String> [check(checks::max_age)],
         /// Public keys for age encryption (`age1…`), for snapshots in a bucket. The provider encrypts the snapshot for these keys before the upload.
-        /// Default: not encrypted.
+        /// Snapshots that are already in the bucket stay as they are. Default: not encrypted, with a warning.
         pub age_recipients: Option<Vec<String>> [check(checks::age_recipients)],
+        /// Confirms that snapshots in a bucket without `age_recipients` are meant to be unencrypted, which silences the warning. Default: false.
+        plaintext: bool,
         /// The server whose member the snapshot is taken from. A member that is named here is used even after quorum loss. Default: a healthy voting member
         /// that has caught up and is not the leader.
         member: String [or_computed, use_state],

@@ -1,4 +1,4 @@
-//! The sentence by which a user accepts that a recovery may lose writes.
+//! The sentences by which a user accepts that a recovery or a rollback loses writes.
 
 use std::collections::BTreeSet;
 
@@ -20,4 +20,15 @@ fn names_or(names: &BTreeSet<String>, none: &str) -> String {
         return none.to_owned();
     }
     names.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
+}
+
+/// The text that confirms a rollback. It names the cluster that is given up by its token, so it confirms no later rollback.
+pub fn rollback_acknowledgement(cluster: &str, token: &str) -> String {
+    format!("Roll back {cluster} to the snapshot, and lose all later writes of the cluster with the token {token}")
+}
+
+/// The token that `text` gives up, if it confirms a rollback of this cluster.
+pub fn token_given_up<'a>(text: &'a str, cluster: &str) -> Option<&'a str> {
+    let token = text.strip_prefix(&rollback_acknowledgement(cluster, ""));
+    token.filter(|token| !token.is_empty())
 }

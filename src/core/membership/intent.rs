@@ -12,6 +12,7 @@ pub enum Intent {
     /// Takes the members over from their previous service.
     Adopt,
     Recover,
+    RollBack,
     Destroy,
     /// All data is gone, so the run may replace the cluster. Terraform shows `-replace` only by planning again, without the state.
     NotYetKnown,
@@ -36,6 +37,8 @@ pub struct Asked {
     pub destroy: bool,
     /// A recovery that the state does not have yet.
     pub recovery: bool,
+    /// A recovery from a snapshot, whose consent names the token of the state.
+    pub rollback: bool,
     pub snapshot: bool,
 }
 
@@ -44,6 +47,7 @@ impl Intent {
     pub fn of(asked: Asked, cluster: Existence) -> Self {
         match cluster {
             _ if asked.destroy => Self::Destroy,
+            _ if asked.rollback => Self::RollBack,
             _ if asked.recovery => Self::Recover,
             Existence::Unfounded if asked.snapshot => Self::Restore,
             Existence::Unfounded => Self::Bootstrap,
@@ -66,6 +70,7 @@ mod tests {
             let asked = Asked {
                 destroy,
                 recovery,
+                rollback: false,
                 snapshot,
             };
             [Unfounded, Foreign, Founded, Lost].map(|cluster| Intent::of(asked, cluster))

@@ -58,6 +58,8 @@ pub struct Observed {
     pub ids: Option<Ids>,
     /// A mount point for its data at which nothing is mounted.
     pub unmounted: Option<String>,
+    /// A mount point inside the data of a member that does not run.
+    pub disk_inside: Option<String>,
     /// Whether no member was ever installed there: a token, and perhaps a permit, is all that an interrupted create of a cluster leaves.
     pub bare: bool,
     pub data: Data,
@@ -94,6 +96,7 @@ impl Observed {
             token_damaged: false,
             ids: None,
             unmounted: None,
+            disk_inside: None,
             bare: false,
             data: Data::Member,
             elsewhere: None,
@@ -191,9 +194,27 @@ pub struct Desired {
     /// The IDs that the state has of it, or else those that it has as a founder.
     pub ids: Option<Ids>,
     pub size: Size,
+    /// The server whose member begins the cluster alone from a snapshot, if that is another one.
+    pub first_member: Option<String>,
 }
 
 pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
+    let step = step_towards(observed, memory, desired);
+    // A first start renames what is left in the data directory.
+    let leads_to_rename = matches!(
+        step,
+        Step::SetAside
+            | Step::RemoveOld
+            | Step::Perform(Operation::AddLearner)
+            | Step::Install(Start::Found | Start::Join)
+    );
+    match &observed.disk_inside {
+        Some(point) if leads_to_rename => Step::Refuse(MemberRefusal::DiskInData(point.clone())),
+        _ => step,
+    }
+}
+
+fn step_towards(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
     let ours = observed.token.as_deref() == Some(desired.token.as_str());
     if let (false, false, Some(other)) = (ours, observed.bare, &observed.token) {
         return Step::Refuse(MemberRefusal::OtherCluster(other.clone()));

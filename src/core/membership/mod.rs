@@ -33,6 +33,7 @@
 pub mod consent;
 pub mod consistency;
 pub mod damage;
+pub mod disk_inside;
 pub mod founding;
 pub mod health;
 pub mod identity;
@@ -56,6 +57,7 @@ pub mod refounding;
 pub mod remedy;
 pub mod replacing;
 pub mod rerouting;
+pub mod rollback;
 pub mod snapshot;
 pub mod sockets;
 pub mod standing;

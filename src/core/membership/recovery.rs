@@ -6,10 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::quorum;
 use super::remedy::Remedy;
 use super::standing::{Cause, Sight, Standing};
 use super::voters::{self, Says};
+use super::{disk_inside, quorum};
+
+/// By how much a new cluster's revision is raised. It is marked as compacted, so that watches fail and clients list again, instead of missing writes.
+pub const BUMP: i64 = 1_000_000_000;
 
 /// The observed state of one of the cluster's servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +34,10 @@ pub struct Holding {
     pub is_unadopted: bool,
     /// `None` if its member does not answer.
     pub says: Option<Says>,
+    /// The revision that its member reports.
+    pub revision: Option<i64>,
+    /// A mount point inside its data.
+    pub disk_inside: Option<String>,
 }
 
 /// The recovery that the user asks for.
@@ -82,6 +89,24 @@ pub enum RecoveryRefusal {
         /// How they get their quorum back.
         remedy: Remedy,
     },
+    /// A disk is mounted at this place inside its data.
+    DiskInData(String),
+    /// The server has new addresses, and its member is still at the old ones. This and the following are for rollbacks.
+    OldMachineAnswers,
+    /// It has data of the new cluster, from the snapshot with this checksum.
+    OtherSnapshot(Option<String>),
+    VersionTooOld {
+        minor: u64,
+        needs: u64,
+    },
+    QuotaTooSmall {
+        quota: u64,
+        size: u64,
+    },
+    NoRoom {
+        free: u64,
+        needed: u64,
+    },
 }
 
 impl fmt::Display for RecoveryRefusal {
@@ -114,6 +139,32 @@ impl fmt::Display for RecoveryRefusal {
                  data, see \"Restore from a snapshot\" in the guide \"Disaster recovery\"",
             ),
             RecoveryRefusal::OtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}"),
+            RecoveryRefusal::DiskInData(point) => write!(f, "can't have its data renamed: {}", disk_inside::advice(point)),
+            RecoveryRefusal::OldMachineAnswers => f.write_str(
+                "has new addresses, but a machine at its old ones still has data of the cluster, and could keep it running. Shut that machine down, or \
+                 put the old addresses back. Then apply again",
+            ),
+            RecoveryRefusal::OtherSnapshot(Some(sha256)) => write!(
+                f,
+                "already has the data of an interrupted rollback to the snapshot with the SHA-256 {sha256}. Finish that rollback with its file, and then \
+                 roll back again. If the file is gone, remove `recovery`, and import the cluster into an empty state"
+            ),
+            RecoveryRefusal::OtherSnapshot(None) => f.write_str(
+                "already belongs to a newer cluster than the state has. Switch to the newest state, or remove `recovery` and import the cluster into an \
+                 empty state",
+            ),
+            RecoveryRefusal::VersionTooOld { minor, needs } => write!(
+                f,
+                "has etcd 3.{minor}, which can't read a snapshot of etcd 3.{needs}. Use a different snapshot, or first upgrade the cluster without `recovery`"
+            ),
+            RecoveryRefusal::QuotaTooSmall { quota, size } => write!(
+                f,
+                "has a quota of {quota} bytes, and the snapshot has {size}. First raise `quota-backend-bytes` in an apply without `recovery`"
+            ),
+            RecoveryRefusal::NoRoom { free, needed } => write!(
+                f,
+                "has {free} bytes free for its data, and needs {needed}, since the old data is kept. Free space on that disk, and apply again"
+            ),
             RecoveryRefusal::OtherCluster(None) => f.write_str("holds data of an unknown cluster"),
             RecoveryRefusal::SurvivorCannotStart(cause) => write!(
                 f,
@@ -139,44 +190,52 @@ impl fmt::Display for RecoveryRefusal {
     }
 }
 
+/// What a server holds, if a recovery or a rollback may stop its member. `None` for a lost server. `tokens` are the old and the new cluster's.
+pub(super) fn admit<'a>(
+    seen: &'a Seen,
+    is_lost: bool,
+    tokens: [&str; 2],
+) -> Result<Option<&'a Holding>, RecoveryRefusal> {
+    let holding = match seen {
+        Seen::Unreached(_) if is_lost => return Ok(None),
+        Seen::Unreached(why) => return Err(RecoveryRefusal::Unreached(why.clone())),
+        Seen::Stranger => return Err(RecoveryRefusal::UnknownVoterAnswers),
+        Seen::Reached(_) if is_lost => return Err(RecoveryRefusal::Answers),
+        Seen::Reached(holding) if holding.is_unadopted => return Err(RecoveryRefusal::AdoptionUnfinished),
+        Seen::Reached(holding) => holding,
+    };
+    match (holding.sight.standing(&tokens), &holding.disk_inside) {
+        (Standing::OtherCluster(token), _) => Err(RecoveryRefusal::OtherCluster(Some(token))),
+        _ if holding.sight.data && holding.sight.token.is_none() => Err(RecoveryRefusal::OtherCluster(None)),
+        (_, Some(point)) => Err(RecoveryRefusal::DiskInData(point.clone())),
+        _ => Ok(Some(holding)),
+    }
+}
+
 /// Decides. `servers` are those of the state, and the voters that the state lacks.
 pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
     let mut refused: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
     let (mut standings, mut said) = (BTreeMap::new(), BTreeMap::new());
     for (name, seen) in servers {
-        let (
-            Holding {
-                sight, recovered, says, ..
-            },
-            is_survivor,
-        ) = match seen {
-            Seen::Unreached(_) if wanted.lost.contains(name) => {
+        let Holding {
+            sight, recovered, says, ..
+        } = match admit(seen, wanted.lost.contains(name), [&wanted.before, &wanted.after]) {
+            Ok(Some(holding)) => holding,
+            Ok(None) => {
                 standings.insert(name.clone(), Standing::NotReached);
                 continue;
             }
-            Seen::Unreached(why) => {
-                refuse(name, RecoveryRefusal::Unreached(why.clone()));
+            Err(refusal) => {
+                refuse(name, refusal);
                 continue;
             }
-            Seen::Stranger => {
-                refuse(name, RecoveryRefusal::UnknownVoterAnswers);
-                continue;
-            }
-            Seen::Reached(_) if wanted.lost.contains(name) => {
-                refuse(name, RecoveryRefusal::Answers);
-                continue;
-            }
-            Seen::Reached(holding) if holding.is_unadopted => {
-                refuse(name, RecoveryRefusal::AdoptionUnfinished);
-                continue;
-            }
-            Seen::Reached(holding) => (holding, *name == wanted.survivor),
         };
-        let standing = sight.standing(&[&wanted.before, &wanted.after]);
+        let (standing, is_survivor) = (
+            sight.standing(&[&wanted.before, &wanted.after]),
+            *name == wanted.survivor,
+        );
         match &standing {
-            Standing::OtherCluster(token) => refuse(name, RecoveryRefusal::OtherCluster(Some(token.clone()))),
-            _ if sight.data && sight.token.is_none() => refuse(name, RecoveryRefusal::OtherCluster(None)),
             // A survivor that an earlier run has recovered is its own leader, and no vote of the old cluster.
             _ if *recovered => continue,
             Standing::Serves => refuse(name, RecoveryRefusal::Leader),

@@ -37,8 +37,8 @@ pub trait Backend: RemoveMember + Fleet {
     /// Whether another object of Terraform's has the member by now: this process has made one, or the cluster knows of one. A member's own server
     /// was asked before, if it was reached.
     async fn has_successor(&self, survey: Option<&Self::Survey>) -> Result<bool, Self::Error>;
-    /// Looks whether the member could be taken off its server afterwards.
-    async fn check_removable(&self) -> Result<(), Self::Error>;
+    /// Looks whether the member could be taken off its server afterwards. If `must_rename`, its data may not stay in place.
+    async fn check_removable(&self, must_rename: bool) -> Result<(), Self::Error>;
     /// Takes the member off its server, stops it there ([`Leaving::Rest`]), or notes there that no object has it ([`Leaving::LeaveRunning`]).
     async fn remove_from_server(&self, how: &Leaving) -> Result<Self::Outcome, Self::Error>;
 }
@@ -345,7 +345,8 @@ impl<B: Backend> Departure<'_, B> {
                         Compared::Same | Compared::Different(_) => {}
                     }
                 }
-                self.backend.check_removable().await.map_err(Obstacle::Step)?;
+                let removable = self.backend.check_removable(!self.may_go_together()).await;
+                removable.map_err(Obstacle::Step)?;
                 self.backend.move_leader(survey).await;
                 // The others were seen to reach this leader. They may not reach each other.
                 if list.leads() {

@@ -9,6 +9,7 @@ pub mod limits;
 pub mod list_change;
 pub mod ports;
 pub mod recover;
+pub mod roll_back;
 pub mod session;
 pub mod turn;
 pub mod upkeep;

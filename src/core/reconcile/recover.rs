@@ -32,7 +32,10 @@ pub enum Obstacle {
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
     /// These members may still run. The survivor's data was not touched.
     NotFenced(BTreeMap<String, Failure>),
-    /// A step failed on the survivor.
+    /// The snapshot of a rollback could not be restored. No member was stopped.
+    #[strum(serialize = "snapshot-not-restored")]
+    NotRestored(String),
+    /// A step failed on the survivor, or on the first server of a rollback.
     #[strum(serialize = "survivor-failed")]
     Survivor(String),
 }

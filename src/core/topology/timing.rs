@@ -7,6 +7,9 @@ pub const DEFAULT: Timing = Timing {
 };
 /// etcd refuses to start with a longer election timeout (`embed/config.go`).
 pub const LONGEST_ELECTION_MS: u32 = 50_000;
+/// A shorter election timeout is less than one slow write to a disk.
+pub const SHORTEST_ELECTION_MS: u32 = 50;
+
 /// etcd refuses to start with an election timeout of fewer heartbeats (`embed/config.go`).
 pub const HEARTBEATS_IN_ELECTION: u32 = 5;
 

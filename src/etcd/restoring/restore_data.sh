@@ -14,7 +14,7 @@ restore_data() {
   work=$data/restoring
   as_user "$user" 300 rm -rf "$work"
   if [ -n "$bump" ]; then
-    if ! as_user "$user" 20 env ETCDCTL_API=3 "$tool" snapshot restore --help 2>&1 | grep -q -e --bump-revision; then
+    if ! can_bump; then
       echo "$tool can't raise revisions: remove bump_revision, or use etcd 3.4.27, 3.5.10 or later" >&2
       exit 4
     fi
@@ -33,4 +33,20 @@ restore_data() {
 put_restored() {
   # shellcheck disable=SC2016 # for the other shell
   as_user "$user" 300 sh -c 'mv -T "$1/restoring/member" "$1/member" && rmdir "$1/restoring" && { sync -f "$1" 2>/dev/null || sync; }' sh "$data"
+}
+# can_bump: whether $tool can raise the revision.
+can_bump() { as_user "$user" 20 env ETCDCTL_API=3 "$tool" snapshot restore --help 2>&1 | grep -q -e --bump-revision; }
+# find_tool UNIT: sets `binary` to the unit's etcd, and `tool` to the program next to it that restores. Needs etcd/program.sh.
+find_tool() {
+  binary=$(unit_program "$1")
+  tool=${binary%/*}/etcdutl
+  if [ ! -x "$tool" ]; then case $(version_of "$binary") in 3.4.*) tool=${binary%/*}/etcdctl ;; esac; fi
+}
+# lend_snapshot FILE: lets the member's user read it, and nobody else but root.
+lend_snapshot() {
+  [ -f "$1" ] || return 0
+  chmod 0711 "$(dirname "${1%/*}")"
+  chgrp "$user" "${1%/*}" "$1"
+  chmod 0750 "${1%/*}"
+  chmod 0640 "$1"
 }

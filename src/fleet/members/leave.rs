@@ -70,7 +70,7 @@ pub(crate) trait Steps: Sync {
     async fn etcd_client<'s>(&'s self, host: Option<&Host>) -> Option<EtcdClient<'s>>;
     async fn occupant(&self, host: &Host) -> Result<Occupant, RunError>;
     /// Runs before any change.
-    async fn check_removable(&self, host: &Host) -> Result<(), StepError>;
+    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), StepError>;
     async fn disconnect_member(&self, survey: &Survey);
     async fn before_removal(&self, _host: &Host) {}
     /// Runs while the member list does not show the removal.
@@ -265,9 +265,9 @@ impl Backend for Performer<'_> {
         known.await.map_err(StepError::Owner)
     }
 
-    async fn check_removable(&self) -> Result<(), StepError> {
+    async fn check_removable(&self, must_rename: bool) -> Result<(), StepError> {
         let Some(host) = self.host() else { return Ok(()) };
-        self.steps.check_removable(host).await
+        self.steps.check_removable(host, must_rename).await
     }
 
     async fn remove_from_server(&self, how: &Leaving) -> Result<Departed, StepError> {

@@ -1,5 +1,7 @@
 //! The errors and messages of a member's leaving, for both etcd and k3s.
 
+use std::time::Duration;
+
 use super::etcd_client::EtcdClient;
 use super::hand_over::hand_over;
 use super::list_changes::Unlisted;
@@ -21,6 +23,9 @@ use crate::fleet::servers::mounted;
 use crate::host::{Output, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
+/// How long a step that ran into the deadline gets to give its own, more exact error.
+const OWN_ERROR: Duration = Duration::from_secs(15);
+
 #[derive(Debug)]
 pub enum StepError {
     /// The server can't be asked for.
@@ -31,6 +36,8 @@ pub enum StepError {
     Mounted(String),
     /// Nothing is mounted at this mount point, which is for the member's data.
     Unmounted(String),
+    /// A disk is mounted at this place inside the data.
+    DiskInData(String),
     /// The member list does not show the change.
     Unlisted(Unlisted),
     /// The cluster does not say to which object the member belongs.
@@ -120,10 +127,29 @@ pub fn failed(kind: Kind, server: &str, detail: String) -> Diagnostic {
     Diagnostic::error(summary, detail).at(MEMBER.server())
 }
 
+/// Ends a delete that takes longer than `within`. A script on a server whose disk hangs would otherwise get its own, longer limit. Every step of a
+/// delete may be cut off, and the next one continues.
+pub async fn in_time(
+    kind: Kind,
+    server: &str,
+    within: Duration,
+    delete: impl Future<Output = Diagnostics>,
+) -> Diagnostics {
+    tokio::time::timeout(within + OWN_ERROR, delete).await.unwrap_or_else(|_| {
+        let detail = format!(
+            "The delete did not finish within timeouts.delete ({}). A server accepts connections but does not complete a step, as when its disk \
+             hangs. The member may already be out of the cluster. Repair server {server} or power it off, and run the same Terraform command again: a \
+             server that is off does not block its removal. If the server is only slow, raise timeouts.delete.",
+            humantime::format_duration(within)
+        );
+        Diagnostics::from(failed(kind, server, detail)).coded(Code::DeleteTimedOut.into())
+    })
+}
+
 /// The code for the text of [`explain`].
 pub fn code(obstacle: &Obstacle<StepError>) -> &'static str {
     match obstacle {
-        Obstacle::Step(StepError::Mounted(_)) => Code::ServerHasMounts.into(),
+        Obstacle::Step(StepError::Mounted(_) | StepError::DiskInData(_)) => Code::ServerHasMounts.into(),
         Obstacle::Step(StepError::Unmounted(_)) => Code::ServerDiskNotMounted.into(),
         other => other.code(),
     }
@@ -144,6 +170,12 @@ pub fn explain(obstacle: &Obstacle<StepError>) -> String {
         Obstacle::Step(StepError::Turn(error)) => turn(error),
         Obstacle::Step(StepError::Connections(error)) => error.to_string(),
         Obstacle::Step(StepError::Mounted(detail)) => detail.clone(),
+        Obstacle::Step(StepError::DiskInData(point)) => {
+            format!(
+                "This step changed nothing: {}.",
+                crate::core::membership::disk_inside::advice(point)
+            )
+        }
         Obstacle::Step(StepError::Unmounted(point)) => {
             format!("This step changed nothing: {}.", unmounted::advice(point))
         }

@@ -3,7 +3,12 @@
 put_data_aside() {
   at=$(mounts at "$2") || exit 4
   kept=$2.removed-$4
-  if [ -z "$at" ]; then
+  if has_disk_in "$2"; then
+    # Only a destroy comes this far. The data stays in place, and no later user with the same ID gets it.
+    (enter "$2" "$3"; close_folders .; make_roots)
+    tell kept "$2"
+    return 0
+  elif [ -z "$at" ]; then
     (
       # Another user may decide what the folder above is. Then only USER's own folder is renamed.
       if [ -n "$(others_write "${2%/*}")" ]; then

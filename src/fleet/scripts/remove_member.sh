@@ -138,7 +138,7 @@ remove_member() {
   rmdir /usr/local/lib/etcd /opt/etcd-releases 2>/dev/null || true
   # The configuration says where the data is, so it goes only after the data has.
   sync_names "$data" "$binaries"
-  remove_files "$etc/etcd.yaml" "$etc/founding.yaml" "$etc/joining.yaml" "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/founded-empty" "$etc/object" "$etc/restart-pending" "$etc/resting" "$etc/restore" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml" "$etc/guard"
+  remove_files "$etc/etcd.yaml" "$etc/founding.yaml" "$etc/joining.yaml" "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/founded-empty" "$etc/object" "$etc/restart-pending" "$etc/resting" "$etc/restore" "$etc/rollback" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml" "$etc/guard"
   delete_trees "$etc/pki" "$restore_folder"
   # shellcheck disable=SC2086 # a pattern
   rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1" $metrics_files

@@ -11,6 +11,11 @@ pub fn read(output: &Output) -> Vec<String> {
     output.values("mounted").map(str::to_owned).collect()
 }
 
+/// The mount point that keeps data from being renamed.
+pub fn disk_inside(output: &Output) -> Option<String> {
+    output.value("disk-inside").map(str::to_owned)
+}
+
 /// The text for the user; nothing if there are none. `state` says what was done all the same.
 pub fn refusal(server: &str, mounted: &[String], state: &str) -> Option<String> {
     if mounted.is_empty() {

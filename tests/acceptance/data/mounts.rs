@@ -1,5 +1,6 @@
 //! Mounts in a member's data directory, and a data directory that is a disk of its own.
 
+mod inside;
 pub(crate) mod own_data;
 
 use anyhow::{Context, Result, ensure};

@@ -184,12 +184,13 @@ fn a_stranger_follows_the_guide_at_night() -> Result<()> {
     ctl(&lab, "a2", "put kept nonsense")?;
     let mut back = Section::of_page(GUIDE, "Roll back to a snapshot")?;
     reader.types(&back.next("shell")?)?;
-    reader.types(&back.next("shell")?)?;
+    let token = reader.terraform.attributes("etcd_cluster.main")?["token"].take();
+    let block = with_file(&back.next("terraform")?, &file)?.replace("3f9a", token.as_str().context("no token")?);
     reader.write_cluster(&(reader.servers(&new)? + &block))?;
     reader.types(&back.next("shell")?)?;
     back.ends()?;
     ensure!(reader.whole_with(&new, "kept", "one")? != third, "the old cluster");
-    let aside = lab.exec("a2", "ls -d /var/lib/etcd/*")?.ok()?;
+    let aside = lab.exec("a2", "ls -d /var/lib/etcd/main/member*")?.ok()?;
     ensure!(aside.lines().count() > 1, "what was wrong is gone: {aside}");
     Ok(())
 }

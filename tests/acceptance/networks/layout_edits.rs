@@ -133,8 +133,9 @@ fn a_vpn_is_left_in_the_two_steps_that_the_refusal_names() -> Result<()> {
         "a temporary listener is left: {listeners}"
     );
 
-    let writer = Writer::start(&lab, &TOGETHER)?;
     terraform.converge(&widened.render())?;
+    // It writes to the public addresses.
+    let writer = Writer::start(&lab, &TOGETHER)?;
     terraform.converge(&real.render())?;
     a2_dials(&lab, [public(1), public(3)])?;
     for host in TOGETHER {

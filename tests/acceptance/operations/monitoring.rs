@@ -156,7 +156,8 @@ fn start_prometheus(lab: &Lab, terraform: &Terraform<'_>) -> Result<Serving> {
             host,
             "systemd-run prometheus --enable-feature=agent --config.file=/root/agent.yml --storage.agent.path=/root/data
             systemd-run --unit node --uid nobody prometheus-node-exporter --collector.disable-defaults --collector.textfile \
-              --collector.textfile.directory=/var/lib/etcd-metrics",
+              --collector.textfile.directory=/var/lib/etcd-metrics \
+              --collector.filesystem --collector.filesystem.mount-points-exclude='^/(.?|[^s].*|s[^r].*)$$'",
         )?;
     }
     Ok(central)
@@ -198,7 +199,14 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
     let often = "systemd-run --unit often sh -c 'while true; do systemctl start etcd-snapshot@main; sleep 15; done'";
     fault(&["NoSnapshot a1 bucket", "NoSnapshot a1 server"], &|| run("a1", often))?;
     store.fault("denies")?;
-    fault(&["SnapshotOld a1 bucket"], &|| store.fault(""))?;
+    fault(&["SnapshotOld a1 bucket", "SnapshotsMissed a1 bucket"], &|| {
+        store.fault("")
+    })?;
+    run(
+        "b1",
+        "mkdir -p /srv/disk; mount -t tmpfs -o size=10m tmpfs /srv/disk; fallocate -l 9m /srv/disk/file",
+    )?;
+    fault(&["DiskFills b1"], &|| run("b1", "rm /srv/disk/file"))?;
     run("b1", "chmod 700 /var/lib/etcd-metrics")?;
     fault(&["NotWatched b1"], &|| run("b1", "chmod 755 /var/lib/etcd-metrics"))?;
     THREE
@@ -248,7 +256,12 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
         .concat(),
     )?;
     run("b1", "systemctl stop etcd-main")?;
-    let old = ["SnapshotOld a1 bucket", "SnapshotOld a1 server"];
+    let old = [
+        "SnapshotOld a1 bucket",
+        "SnapshotOld a1 server",
+        "SnapshotsMissed a1 bucket",
+        "SnapshotsMissed a1 server",
+    ];
     fire(
         &lab,
         &[

@@ -31,7 +31,7 @@ pub(crate) fn servers(lab: &Lab, hosts: &[&str]) -> Result<String> {
 }
 
 /// Import blocks for everything, by what `of` says of a block: its type, its name, and the place in HCL.
-pub(super) fn imports(lab: &Lab, member: &str, of: fn(&str, &str) -> String) -> Result<String> {
+pub(crate) fn imports(lab: &Lab, member: &str, of: fn(&str, &str) -> String) -> Result<String> {
     let mut text = format!("locals {{\n  servers = {}\n}}\n", servers(lab, &HOSTS)?);
     for host in HOSTS {
         let _ = writeln!(
@@ -49,7 +49,7 @@ pub(super) fn imports(lab: &Lab, member: &str, of: fn(&str, &str) -> String) -> 
     Ok(text)
 }
 
-pub(super) fn by_id(kind: &str, host: &str) -> String {
+pub(crate) fn by_id(kind: &str, host: &str) -> String {
     match kind {
         "server" => format!("id = jsonencode(merge({{ name = {host:?} }}, local.servers.{host}))"),
         "cluster" => "id = jsonencode({ name = \"main\", servers = local.servers })".to_owned(),

@@ -1,4 +1,4 @@
-# Stops the member of a cluster that lost its quorum, for good: nothing starts it with this data again. The data is renamed. Given:
+# Stops the member of a cluster that is given up, for good: nothing starts it with this data again. The data is renamed. Given:
 # cluster, stamp. Needs host/privilege.sh.
 etc=/etc/etcd/$cluster
 unit=etcd-$cluster.service
@@ -11,5 +11,4 @@ if has_unit "$unit"; then
 fi
 remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/restore"
 if [ -e "$data/member" ]; then as_user "$user" 60 mv -T "$data/member" "$data/member.before-$stamp"; fi
-(umask 077; mkdir -p "$etc")
 sync_names "$data/member"

@@ -1,4 +1,4 @@
-# Starts the survivor with the data that was made for it. Given: etc, unit, data.
+# Starts the first member of the new cluster with the data that was made for it. Given: etc, unit, data.
 remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/restore" "$etc/snapshot.yaml"
 service_enable "$unit" 2>/dev/null || true
 service_reset "$unit"

@@ -8,6 +8,7 @@ mod preflight;
 mod recovering;
 pub(crate) mod refreshing;
 pub(crate) mod restoring;
+pub(crate) mod rolling_back;
 pub(crate) mod servers;
 pub(crate) mod strangers;
 pub(crate) mod survivor;

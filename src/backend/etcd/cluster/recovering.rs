@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 use futures::future::join_all;
 
-use super::servers::observe;
+use super::servers::{MAKE_DIRECTORY, observe};
 use super::survivor::{self, QUESTION, Recovering};
 use crate::core::membership::recovery::{Holding, Seen, Wanted};
 use crate::core::membership::standing::Cause;
@@ -13,6 +13,7 @@ use crate::core::membership::unmounted;
 use crate::core::reconcile::clear::Failure;
 use crate::core::reconcile::recover::Backend;
 use crate::core::topology::{Dialled, ServerName};
+use crate::etcd::api::Status;
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::unit_name;
 use crate::etcd::restoring;
@@ -22,26 +23,24 @@ use crate::fleet::members::own_list::{self, Told};
 use crate::fleet::members::{foreign, sight};
 use crate::fleet::servers::dialling::{Target, dial_peers};
 use crate::fleet::servers::each::{on_each, root_file, stamp};
-use crate::host::{Fragment, Host, PRIVILEGE, RunError, Script};
+use crate::fleet::servers::mounted;
+use crate::host::{FileSpec, Fragment, MOUNTS, PRIVILEGE, Script};
 
 const FENCE: Fragment = Fragment::steps(include_str!("fence.sh"), &[PRIVILEGE, CONFIG_VALUE]);
+const DATA_FACTS: Fragment = Fragment::steps(include_str!("data_facts.sh"), &[CONFIG_VALUE, MADE_FOR, MOUNTS]);
 
 impl Recovering<'_> {
-    /// Whether each member knows a leader, and what it says of the membership.
-    async fn ask(&self) -> BTreeMap<String, (bool, Option<Told>)> {
+    /// Each member's status, and what it says of the membership.
+    async fn ask(&self) -> BTreeMap<String, (Option<Status>, Option<Told>)> {
         let Ok(etcd_client) = &borrow(self.connections, self.before, self.topology, QUESTION * 2).await else {
             return BTreeMap::new();
         };
         let servers: Vec<String> = self.before.servers.keys().cloned().collect();
         let answers = &etcd_client.ask_all(&servers, QUESTION).await;
         let asked = servers.iter().map(|name| async move {
-            let has_leader = answers
-                .iter()
-                .any(|(one, _, status)| one == name && status.has_leader());
-            (
-                name.clone(),
-                (has_leader, own_list::ask(etcd_client, name, answers).await),
-            )
+            let own = answers.iter().find(|(one, ..)| one == name);
+            let status = own.map(|(.., status)| status.clone());
+            (name.clone(), (status, own_list::ask(etcd_client, name, answers).await))
         });
         join_all(asked).await.into_iter().collect()
     }
@@ -80,14 +79,10 @@ impl Recovering<'_> {
         });
         seen.collect()
     }
-}
 
-#[async_trait]
-impl Backend for Recovering<'_> {
-    type Reader = survivor::Reader;
-
-    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, Seen> {
-        let (topology, after) = (self.topology, wanted.after.as_str());
+    /// Observes all servers. `after` is the new cluster's token. The `survivor`, or else any server that knows its peers, dials unknown voters.
+    pub(super) async fn observe_servers(&self, after: &str, survivor: Option<&String>) -> BTreeMap<String, Seen> {
+        let topology = self.topology;
         let unit = &unit_name(topology.cluster());
         let observed = on_each(
             self.connections,
@@ -101,10 +96,10 @@ impl Backend for Recovering<'_> {
                 let mut sight = sight::look(&host, self.before, unit).await?.sight;
                 sight.token = holding.token;
                 sight.data &= holding.data.is_some();
-                let recovered = match &holding.data {
-                    Some(data) => made_for(&host, unit, data, after).await?,
-                    None => false,
-                };
+                let script = Script::new("checking the member's data")
+                    .set("cluster", &self.before.name)
+                    .set("unit", unit);
+                let of_data = host.run_checked(&script.include(DATA_FACTS)).await?;
                 let old = match &self.before.adopted_from {
                     Some(service) => foreign::look(&host, &self.before.name, service, None).await?,
                     None => foreign::Sight::default(),
@@ -112,7 +107,9 @@ impl Backend for Recovering<'_> {
                 Ok((
                     Holding {
                         sight,
-                        recovered,
+                        recovered: holding.data.is_some() && restoring::made_for(&of_data) == Some(after),
+                        disk_inside: mounted::disk_inside(&of_data),
+                        revision: None,
                         is_unadopted: old.is_unfinished(),
                         says: None,
                     },
@@ -126,9 +123,13 @@ impl Backend for Recovering<'_> {
             .flat_map(|(_, told)| told)
             .flat_map(|told| told.peer_ports.clone())
             .collect();
-        let strangers = match observed.get(&wanted.survivor) {
-            Some(Ok((_, addresses))) => self.dial_strangers(&wanted.survivor, ports, addresses).await,
-            _ => BTreeMap::new(),
+        let dialer = observed.iter().find_map(|(name, seen)| {
+            let (_, addresses) = seen.as_ref().ok()?;
+            (survivor.map_or(!addresses.is_empty(), |survivor| survivor == name)).then_some((name, addresses))
+        });
+        let strangers = match dialer {
+            Some((name, addresses)) => self.dial_strangers(name, ports, addresses).await,
+            None => BTreeMap::new(),
         };
         let seen = observed.into_iter().map(|(name, outcome)| {
             let seen = match outcome {
@@ -136,8 +137,10 @@ impl Backend for Recovering<'_> {
                     // Its data is not lost unless the user says so, and it can't be set aside.
                     Some(Cause::Unmounted(point)) => Seen::Unreached(unmounted::advice(point)),
                     _ => {
-                        let (has_leader, told) = answers.remove(&name).unwrap_or_default();
-                        (holding.sight.has_leader, holding.says) = (has_leader, told.map(|told| told.says));
+                        let (status, told) = answers.remove(&name).unwrap_or_default();
+                        holding.sight.has_leader = status.as_ref().is_some_and(Status::has_leader);
+                        holding.revision = status.map(|status| status.revision);
+                        holding.says = told.map(|told| told.says);
                         Seen::Reached(holding)
                     }
                 },
@@ -148,17 +151,27 @@ impl Backend for Recovering<'_> {
         seen.chain(strangers).collect()
     }
 
-    async fn fence(&self, wanted: &Wanted, fenced: &BTreeSet<String>) -> BTreeMap<String, Failure> {
+    /// Stops the members of these servers for good, renames their data, and gives the servers the new `token`. A `record` is written first.
+    pub(super) async fn stop_members(
+        &self,
+        fenced: &BTreeSet<String>,
+        token: &str,
+        record: Option<&FileSpec>,
+    ) -> BTreeMap<String, Failure> {
         let mut servers = self.before.servers.clone();
         servers.retain(|name, _| fenced.contains(name));
-        let script = Script::new("stopping the member of the cluster that lost its quorum")
+        let directory = format!("/etc/etcd/{}", self.before.name);
+        let script = Script::new("stopping the member of the old cluster")
             .set("cluster", &self.before.name)
             .set("stamp", stamp())
+            .set("directory", &directory)
+            .include(PRIVILEGE)
+            .line(MAKE_DIRECTORY);
+        let script = record
+            .into_iter()
+            .fold(script, Script::write_file)
             .include(FENCE)
-            .write_file(&root_file(
-                format!("/etc/etcd/{}/token", self.before.name),
-                &wanted.after,
-            ));
+            .write_file(&root_file(format!("{directory}/token"), token));
         let script = &script;
         let done = on_each(self.connections, &servers, self.within, false, |_, host| async move {
             host.run_checked(script).await.map(drop)
@@ -168,6 +181,19 @@ impl Backend for Recovering<'_> {
             .into_iter()
             .filter_map(|(name, outcome)| Some((name, outcome.err()?.into())));
         failed.collect()
+    }
+}
+
+#[async_trait]
+impl Backend for Recovering<'_> {
+    type Reader = survivor::Reader;
+
+    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, Seen> {
+        self.observe_servers(&wanted.after, Some(&wanted.survivor)).await
+    }
+
+    async fn fence(&self, wanted: &Wanted, fenced: &BTreeSet<String>) -> BTreeMap<String, Failure> {
+        self.stop_members(fenced, &wanted.after, None).await
     }
 
     async fn read_log(&self, wanted: &Wanted) -> Result<Self::Reader, String> {
@@ -179,17 +205,6 @@ impl Backend for Recovering<'_> {
     }
 
     async fn until_it_leads(&self, wanted: &Wanted) -> Result<(), String> {
-        survivor::leads(self, &wanted.survivor).await
+        survivor::has_leader(self, &wanted.survivor).await
     }
-}
-
-/// Whether data was made for the cluster with this token.
-async fn made_for(host: &Host, unit: &str, data: &str, token: &str) -> Result<bool, RunError> {
-    let script = Script::new("checking which cluster the data belongs to")
-        .set("data", data)
-        .set("unit", unit)
-        .include(MADE_FOR)
-        .line("user=$(unit_user \"$unit\")")
-        .line("tell_made_for \"$data\"");
-    Ok(restoring::made_for(&host.run_checked(&script).await?) == Some(token))
 }

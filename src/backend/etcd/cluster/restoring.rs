@@ -33,7 +33,7 @@ impl Restoring {
                 .fetch(&restore.snapshot_file)
                 .await
                 .map_err(|error| error.to_string())?,
-            bump_revision: restore.bump_revision,
+            bump_revision: restore.bump_revision.filter(|bump| *bump > 0),
         }))
     }
 
@@ -48,6 +48,7 @@ impl Restoring {
             snapshot: remote(topology.cluster()),
             bump_revision: self.bump_revision,
             minor: self.snapshot.facts.needs_minor(),
+            alone: false,
         }
     }
 
@@ -69,33 +70,34 @@ impl Restoring {
                         .connect(model, within, false)
                         .await
                         .map_err(|error| error.to_string())?;
-                    self.bring_to(&host, name).await
+                    upload(&host, name, &self.snapshot).await
                 };
                 Some((server.clone(), brought.await.err()?))
             }
         });
         join_all(brought).await.into_iter().flatten().collect()
     }
-
-    async fn bring_to(&self, host: &Host, cluster: &ClusterName) -> Result<(), String> {
-        // The snapshot and the restored data may be on the same disk.
-        let needed = (self.snapshot.facts.size / 1024 + 1) * 2;
-        let prepare = Script::new("making room for the snapshot")
-            .set("folder", snapshot_folder(cluster))
-            .set("needed", needed.to_string())
-            .line(include_str!("make_room.sh"));
-        host.run_checked(&prepare).await.map_err(|error| error.to_string())?;
-        let upload = Upload {
-            from: self.snapshot.file.clone(),
-            to: remote(cluster),
-            mode: 0o600,
-            sha256: self.snapshot.facts.sha256.clone(),
-            look_first: true,
-        };
-        host.upload(&upload).await.map(drop).map_err(|error| error.to_string())
-    }
 }
 
-fn remote(cluster: &ClusterName) -> String {
+/// Brings a snapshot to [`remote`] on a server, unless it is there.
+pub(super) async fn upload(host: &Host, cluster: &ClusterName, snapshot: &Fetched) -> Result<(), String> {
+    // The snapshot and the restored data may be on the same disk.
+    let needed = (snapshot.facts.size / 1024 + 1) * 2;
+    let prepare = Script::new("making room for the snapshot")
+        .set("folder", snapshot_folder(cluster))
+        .set("needed", needed.to_string())
+        .line(include_str!("make_room.sh"));
+    host.run_checked(&prepare).await.map_err(|error| error.to_string())?;
+    let upload = Upload {
+        from: snapshot.file.clone(),
+        to: remote(cluster),
+        mode: 0o600,
+        sha256: snapshot.facts.sha256.clone(),
+        look_first: true,
+    };
+    host.upload(&upload).await.map(drop).map_err(|error| error.to_string())
+}
+
+pub(super) fn remote(cluster: &ClusterName) -> String {
     format!("{}/snapshot.db", snapshot_folder(cluster))
 }

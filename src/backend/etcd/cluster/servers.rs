@@ -36,6 +36,9 @@ const OBSERVE: Fragment = Fragment::steps(
         ports::SCRIPT,
     ],
 );
+/// Creates `$directory`, the cluster's in `/etc/etcd`.
+pub(super) const MAKE_DIRECTORY: &str =
+    "umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"";
 const NOT_FOUNDED: Fragment = Fragment::steps(include_str!("not_founded.sh"), &[CONFIG_VALUE, HAS_LOG]);
 const CLEAR: Fragment = Fragment::steps(
     include_str!("clear.sh"),
@@ -219,24 +222,29 @@ pub(super) async fn prepare(
         script
             .set("directory", &directory)
             .set("data", format!("/var/lib/etcd/{cluster}"))
-            .line("umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"")
+            .line(MAKE_DIRECTORY)
     });
     if let Some(Permit { snapshot: order, .. }) = permit {
-        // Write the token first: a permit must never exist without it.
-        script = script
-            .include(NOT_FOUNDED)
-            .write_file(&root_file(format!("{directory}/token"), token))
-            // A configuration of an earlier founding may name other servers. The member's create writes the one for this permit.
-            .line("remove_files \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"");
-        if let Some(order) = order {
-            // Before the permit: a member that is to start with a snapshot's data must never found without.
-            script = script.write_file(&root_file(format!("{directory}/restore"), &order.render()));
-        }
-        // The peer URLs make the cluster's ID: with others this permit is void.
-        let permit = format!("{token}\n{}", topology.name_form());
-        script = script.write_file(&root_file(format!("{directory}/founding-permit"), &permit));
+        script = with_permit(script.include(NOT_FOUNDED), topology, token, order);
     }
     host.run_checked(&script).await.map(drop)
+}
+
+/// Appends the steps that leave the permit to bootstrap, from a snapshot if there is an `order`. The script has `directory`.
+pub(super) fn with_permit(script: Script, topology: &Topology, token: &str, order: Option<&Order>) -> Script {
+    let directory = format!("/etc/etcd/{}", topology.cluster());
+    // Write the token first: a permit must never exist without it.
+    let mut script = script
+        .write_file(&root_file(format!("{directory}/token"), token))
+        // A configuration of an earlier founding may name other servers. The member's create writes the one for this permit.
+        .line("remove_files \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"");
+    if let Some(order) = order {
+        // Before the permit: a member that is to start with a snapshot's data must never found without.
+        script = script.write_file(&root_file(format!("{directory}/restore"), &order.render()));
+    }
+    // The peer URLs make the cluster's ID: with others this permit is void.
+    let permit = format!("{token}\n{}", topology.name_form());
+    script.write_file(&root_file(format!("{directory}/founding-permit"), &permit))
 }
 
 /// For the script that clears a server.

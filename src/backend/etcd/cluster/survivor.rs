@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::recovery::{Log, Wanted};
+use crate::core::membership::recovery::{BUMP, Log, Wanted};
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiTarget, Pages};
 use crate::etcd::config::CONFIG_VALUE;
@@ -24,9 +24,6 @@ use crate::host::{Fragment, Host, Output, PRIVILEGE, Script};
 const REMAKE: Duration = Duration::from_secs(1800);
 /// How long it may take until it leads itself.
 const LEADS: Duration = Duration::from_secs(60);
-/// The survivor may be behind the lost members. Its revision is raised far past theirs and marked as compacted, so that watches fail and clients
-/// list again, instead of missing writes.
-const BUMP: u64 = 1_000_000_000;
 /// From one look to the next.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -57,14 +54,11 @@ pub(crate) struct Reader {
 }
 
 pub(super) async fn read_log(recovering: &Recovering<'_>, wanted: &Wanted) -> Result<Reader, String> {
-    let (cluster, name) = (recovering.before, &wanted.survivor);
-    let model = cluster.server(name).map_err(|error| error.to_string())?;
-    let host = recovering
-        .connections
-        .connect(model, recovering.within, false)
-        .await
-        .map_err(|error| error.to_string())?;
-    let script = survivors("replaying the survivor's raft log", cluster, wanted).include(CATCH_UP);
+    let name = &wanted.survivor;
+    let host = recovering.connect(name).await?;
+    let script = recovering
+        .on_data("replaying the survivor's raft log", &wanted.after)
+        .include(CATCH_UP);
     let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
     caught_up(recovering, &host, name, &output).await?;
     let process = output.value("process").unwrap_or_default().to_owned();
@@ -76,41 +70,56 @@ pub(super) async fn remake(
     wanted: &Wanted,
     Reader { host, process }: Reader,
 ) -> Result<(), String> {
-    let (cluster, name) = (recovering.before, &wanted.survivor);
-    let (server, _) = recovering.topology.find(name).map_err(|error| error.to_string())?;
-    let url = recovering
-        .topology
-        .peer_url(server)
-        .map_err(|error| error.to_string())?;
-    let token = root_file(format!("/etc/etcd/{}/token", cluster.name), &wanted.after);
-    let script = survivors(
+    let token = root_file(format!("/etc/etcd/{}/token", recovering.before.name), &wanted.after);
+    let script = recovering.on_data(
         "turning the survivor's data into a single-member cluster",
-        cluster,
-        wanted,
-    )
-    .set("stamp", stamp())
-    .set("process", process)
-    .set("name", name)
-    .set("initial_cluster", format!("{name}={url}"))
-    .set("peer_url", url)
-    .set("bump", BUMP.to_string())
-    .include(REMAKE_SCRIPT)
-    .write_file(&token)
-    .line(include_str!("go_on.sh"));
-    let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
-    if output.value("not-bumped").is_some() {
-        recovering.not_bumped.get_or_init(|| ());
-    }
+        &wanted.after,
+    );
+    // The survivor may be behind the lost members, so its revision is raised far past theirs.
+    let script = recovering
+        .alone(script, &wanted.survivor, BUMP.unsigned_abs())?
+        .set("stamp", stamp())
+        .set("process", process)
+        .include(REMAKE_SCRIPT)
+        .write_file(&token)
+        .line(include_str!("go_on.sh"));
+    recovering.note_bump(&host.run_checked(&script).await.map_err(|error| error.to_string())?);
     Ok(())
 }
 
-fn survivors(title: &str, cluster: &ClusterModel, wanted: &Wanted) -> Script {
-    Script::new(title)
-        .allow(REMAKE)
-        .set("cluster", &cluster.name)
-        .set("token", &wanted.after)
-        .include(program::SCRIPT)
-        .include(SURVIVOR)
+impl Recovering<'_> {
+    pub(super) async fn connect(&self, server: &str) -> Result<Host, String> {
+        let model = self.before.server(server).map_err(|error| error.to_string())?;
+        let host = self.connections.connect(model, self.within, false).await;
+        host.map_err(|error| error.to_string())
+    }
+
+    /// Begins a script that makes a member's data for the cluster with this token.
+    pub(super) fn on_data(&self, title: &str, token: &str) -> Script {
+        Script::new(title)
+            .allow(REMAKE)
+            .set("cluster", &self.before.name)
+            .set("token", token)
+            .include(program::SCRIPT)
+            .include(SURVIVOR)
+    }
+
+    /// Sets what `restore_data` needs for a cluster of this server's member alone.
+    pub(super) fn alone(&self, script: Script, name: &str, bump: u64) -> Result<Script, String> {
+        let (server, _) = self.topology.find(name).map_err(|error| error.to_string())?;
+        let url = self.topology.peer_url(server).map_err(|error| error.to_string())?;
+        Ok(script
+            .set("name", name)
+            .set("initial_cluster", format!("{name}={url}"))
+            .set("peer_url", url)
+            .set("bump", bump.to_string()))
+    }
+
+    pub(super) fn note_bump(&self, output: &Output) {
+        if output.value("not-bumped").is_some() {
+            self.not_bumped.get_or_init(|| ());
+        }
+    }
 }
 
 /// Waits until the member has everything in its database that its log says is committed.
@@ -165,8 +174,8 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
     Ok(())
 }
 
-/// Waits until the survivor leads the cluster that it is.
-pub(super) async fn leads(recovering: &Recovering<'_>, name: &str) -> Result<(), String> {
+/// Waits until the first member of the new cluster has a leader.
+pub(super) async fn has_leader(recovering: &Recovering<'_>, name: &str) -> Result<(), String> {
     let deadline = Instant::now() + LEADS.max(recovering.within);
     let etcd_client = borrow(
         recovering.connections,
@@ -186,7 +195,7 @@ pub(super) async fn leads(recovering: &Recovering<'_>, name: &str) -> Result<(),
         };
         let answer: Result<_, EtcdClientError> = asked.await;
         let last = match answer {
-            Ok(status) if status.is_leader() => return Ok(()),
+            Ok(status) if status.has_leader() => return Ok(()),
             Ok(_) => "the member is not the leader yet".to_owned(),
             Err(error) => error.to_string(),
         };

@@ -30,6 +30,10 @@ moves=
 if [ "$from" != "$data" ] && [ ! -e "$data/member" ]; then moves=yes; fi
 # Steps that could fail come before anything is stopped.
 if [ -n "$moves" ]; then
+  if has_disk_in "$from/member"; then
+    echo "$from/member can't be renamed to $data/member: a file system is mounted at $decoded. Set data_dir to $from, or move those files off their disk and unmount it" >&2
+    exit 4
+  fi
   place=${data%/*}
   case $place/ in
     "$from"/*) ;;

@@ -16,6 +16,16 @@ impl BringUp<'_> {
             peer_url_differs: self.moved.peer_url,
             ids: self.expected_ids(),
             size: self.size,
+            first_member: self.first_member(),
         }
+    }
+
+    /// The server on which a rollback has the cluster begin, as long as this member has not been part of that cluster.
+    pub(super) fn first_member(&self) -> Option<String> {
+        let mut founders = self.member.founders();
+        let waits = founders.len() == 1 && !self.member.is_founder() && !self.had_quorum;
+        founders
+            .pop_first()
+            .filter(|_| waits && self.member.cluster.restored.is_some())
     }
 }

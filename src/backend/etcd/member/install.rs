@@ -462,7 +462,13 @@ impl BringUp<'_> {
         }
         let executable = binary::executable(self.member, self.version, seen)?;
         let folder = executable.as_str().rsplit_once('/').map_or("", |(folder, _)| folder);
-        let bump = order.bump_revision.map(|bump| bump.to_string());
+        // A rollback does not ask for the bump by name, and its plan has warned.
+        let bumps = !order.alone || restoring::can_bump(self.version);
+        let bump = order.bump_revision.filter(|_| bumps).map(|bump| bump.to_string());
+        let initial_cluster = match order.alone {
+            true => format!("{}={}", self.member.server, self.own_peer_url()?),
+            false => self.topology.name_form(),
+        };
         Ok(script
             .set("cluster", &self.member.cluster.name)
             .set("tool", format!("{folder}/{}", restoring::tool(self.version)))
@@ -470,7 +476,7 @@ impl BringUp<'_> {
             .set("bump", bump.unwrap_or_default())
             .set("name", &self.member.server)
             .set("peer_url", self.own_peer_url()?)
-            .set("initial_cluster", self.topology.name_form())
+            .set("initial_cluster", initial_cluster)
             .set("token", &order.token)
             .include(RESTORE))
     }

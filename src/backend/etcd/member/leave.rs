@@ -73,20 +73,25 @@ impl Steps for Leave<'_> {
         })
     }
 
-    async fn check_removable(&self, host: &Host) -> Result<(), StepError> {
+    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), StepError> {
         let script = self.removing().line("nothing_mounted_in \"$cluster\" \"$mode\" || :");
         let script = script
             .set("data", self.layout.data_dir().as_str())
             .include(HAS_LOG)
             .include(missing_mount::SCRIPT)
-            .line("has_log \"$data\" || tell_missing_mount \"$data/member\"");
+            .line("has_log \"$data\" || tell_missing_mount \"$data/member\"")
+            .line("has_disk_in \"$data\" || :");
         let output = host.run_checked(&script).await?;
         if let Some(point) = missing_mount::read(&output) {
             return Err(StepError::Unmounted(point));
         }
         let mounted = mounted::read(&output);
         let state = "This step changed nothing. The member is still in its cluster.";
-        mounted::refusal(&self.member.server, &mounted, state).map_or(Ok(()), |detail| Err(StepError::Mounted(detail)))
+        if let Some(detail) = mounted::refusal(&self.member.server, &mounted, state) {
+            return Err(StepError::Mounted(detail));
+        }
+        let disk = mounted::disk_inside(&output).filter(|_| must_rename);
+        disk.map_or(Ok(()), |point| Err(StepError::DiskInData(point)))
     }
 
     async fn disconnect_member(&self, survey: &Survey) {

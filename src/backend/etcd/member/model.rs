@@ -8,6 +8,7 @@ use crate::config::schema::durations::MEMBER_RENEWAL;
 pub(crate) use crate::config::schema::member::{BinaryModel, MemberModel};
 use crate::config::schema::member::{Listen, MetricsModel, ScheduledModel};
 use crate::core::topology::{Server, Topology};
+use crate::etcd::config::{QUOTA_OPTION, quota_of};
 use crate::etcd::layout::Layout;
 use crate::etcd::scheduled;
 use crate::etcd::scheduled::bucket::{self as copying, authority_file, secret_file};
@@ -17,15 +18,6 @@ use crate::fleet::members::survey::{Survey, survey_as};
 
 /// The option of etcd that the attribute `metrics` sets.
 pub(crate) const METRICS_OPTION: &str = "listen-metrics-urls";
-
-/// The option of etcd that limits the size of its database.
-pub(crate) const QUOTA_OPTION: &str = "quota-backend-bytes";
-
-/// The quota in bytes that a value of [`QUOTA_OPTION`] means. etcd takes 2 GiB for none and for 0.
-pub(crate) fn quota_of(option: Option<&str>) -> u64 {
-    let bytes = option.and_then(|text| text.parse().ok());
-    bytes.filter(|bytes| *bytes != 0).unwrap_or(2 << 30)
-}
 
 impl MemberModel {
     /// In bytes.

@@ -21,9 +21,11 @@ use crate::fleet::members::certificates;
 use crate::fleet::members::etcd_client::Lent;
 use crate::fleet::members::leaving::was_left_running;
 use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, TOKEN};
+use crate::fleet::servers::mounted;
 use crate::fleet::servers::ports;
 use crate::host::{
-    Fragment, Host, Output, PACKAGED, PLACES, PRIVILEGE, RunError, Script, ServiceState, missing_mount, tmpfiles,
+    Fragment, Host, MOUNTS, Output, PACKAGED, PLACES, PRIVILEGE, RunError, Script, ServiceState, missing_mount, said,
+    tmpfiles,
 };
 
 /// After several restarts, a process may end once more until it is so many seconds old.
@@ -32,6 +34,7 @@ const OBSERVE: Fragment = Fragment::steps(
     include_str!("observe.sh"),
     &[
         missing_mount::SCRIPT,
+        MOUNTS,
         tmpfiles::SCRIPT,
         PACKAGED,
         PLACES,
@@ -67,6 +70,8 @@ pub(crate) struct Seen {
     pub ids: Option<Ids>,
     /// A mount point for its data at which nothing is mounted.
     pub unmounted: Option<String>,
+    /// A mount point inside the data of a member that does not run.
+    pub disk_inside: Option<String>,
     /// The object of Terraform's that it belongs to.
     pub object: Option<Incarnation>,
     pub data: Data,
@@ -333,6 +338,8 @@ pub(crate) enum Setting {
 pub(crate) struct SeenScheduled {
     pub timer_fault: Option<Kind>,
     pub directory: bool,
+    /// A mount point for the directory, at which nothing is mounted.
+    pub unmounted: Option<String>,
     /// An obstacle on this server: its setting, and the reason.
     pub wrong: Option<(Setting, String)>,
 }
@@ -347,6 +354,7 @@ impl SeenScheduled {
         Self {
             timer_fault: timer_fault(ServiceState::of_timer(output)),
             directory: output.value("snapshots") == Some("there"),
+            unmounted: (output.value("snapshots.unmounted").filter(|point| !point.is_empty())).map(said::one_line),
             wrong,
         }
     }
@@ -412,6 +420,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
             })
         }),
         unmounted: missing_mount::read(output),
+        disk_inside: mounted::disk_inside(output),
         object: output.value("object").and_then(Incarnation::parse),
         data: match output.value("data") {
             Some("member") => Data::Member,

@@ -70,6 +70,7 @@ if { [ "$main" = 0 ] || [ -n "$read_log" ]; } && [ $content = member ]; then
   tell_log_head "$data" as_user_of "$data/member" 20
 fi
 if [ "$main" = 0 ] || [ -n "$obstacles" ]; then tell_missing_mount "$data/member"; fi
+if [ "$main" = 0 ] && [ -e "$data/member" ]; then has_disk_in "$data" || true; fi
 report_ports "$ports" "$main"
 if [ -n "$hex_port" ] && [ "$main" != 0 ] && ! grep -qs "^ *[0-9]*: [0-9A-F]*:$hex_port [0-9A-F:]* 01 " /proc/net/tcp /proc/net/tcp6; then
   tell undialled yes
@@ -122,6 +123,7 @@ if [ -n "$obstacles$binary" ]; then
   fi
 fi
 if [ -n "$snapshot_directory" ] && [ -d "$snapshot_directory" ]; then tell snapshots there; fi
+if [ -n "$snapshot_directory" ]; then tell snapshots.unmounted "$(missing_mount "$snapshot_directory")"; fi
 if [ -n "$schedule" ]; then
   if [ "$(unit_schedule "$timer")" != "$schedule" ]; then
     why=$(schedule_fault "$schedule")

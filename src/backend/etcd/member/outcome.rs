@@ -39,6 +39,8 @@ pub(crate) struct Up {
     /// The last observation of the service for silent connections.
     pub reconnect: ObservedReconnect,
     pub lacks_etcdctl: bool,
+    /// The mount point for its snapshots, if nothing is mounted there.
+    pub snapshots_unmounted: Option<String>,
 }
 
 impl BringUp<'_> {

@@ -12,11 +12,10 @@ use crate::etcd::metrics::active_peers;
 use crate::etcd::restoring;
 use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::servers::each::root_file;
-use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, Script};
+use crate::host::{Host, MOUNTS, Script};
 
 /// How long the member's previous machine may take to answer. It is usually gone.
 const PREVIOUS: Duration = Duration::from_secs(10);
-const REVISION: Fragment = Fragment::steps(include_str!("revision.sh"), &[PRIVILEGE]);
 
 /// Data that a server had without the cluster's token, and that was accepted by its IDs.
 #[derive(Clone, Copy)]
@@ -101,7 +100,8 @@ impl BringUp<'_> {
             let folder = program.as_str().rsplit_once('/').map_or("", |(folder, _)| folder);
             script = script
                 .set("tool", format!("{folder}/{}", restoring::tool(self.version)))
-                .include(REVISION);
+                .include(restoring::DATABASE_STATUS)
+                .line("tell_database_status");
         }
         if has_quorum {
             script = script.write_file(&root_file(layout.founded().to_string(), token));
@@ -112,14 +112,7 @@ impl BringUp<'_> {
         Ok(ids.map(|ids| Accepted {
             ids,
             unconfirmed,
-            revision: output.value("status").and_then(revision),
+            revision: restoring::database_revision(&output),
         }))
     }
-}
-
-/// The revision in what `snapshot status` prints as JSON.
-fn revision(status: &str) -> Option<i64> {
-    let status: serde_json::Value = serde_json::from_str(status).ok()?;
-    // An etcd without keys is at revision 1, and the tool says 0.
-    Some(status["revision"].as_i64()?.max(1))
 }

@@ -167,6 +167,7 @@ impl BringUp<'_> {
             accepted,
             reconnect: seen.reconnect,
             lacks_etcdctl: seen.lacks_etcdctl,
+            snapshots_unmounted: seen.scheduled.unmounted,
         }
     }
 }
@@ -265,6 +266,7 @@ impl Backend for Reached<'_, '_> {
             permit_fits: match &seen.permit_peers {
                 // The machine was set back to a time before the founding.
                 _ if self.member.had_quorum => false,
+                _ if seen.restore.as_ref().is_some_and(|order| order.alone) => true,
                 Some(peers) => *peers == self.member.topology.name_form(),
                 // An earlier version of the provider issued it.
                 None => self.member.member.has_its_founders(),
@@ -273,6 +275,7 @@ impl Backend for Reached<'_, '_> {
             token_damaged,
             ids: seen.ids,
             unmounted: seen.unmounted.clone(),
+            disk_inside: seen.disk_inside.clone(),
             bare: seen.is_nothing(),
             data: seen.data,
             restored: seen.restored.as_deref() == Some(self.member.member.cluster.token()),

@@ -1,13 +1,7 @@
 # Puts the snapshot's data in place, unless the member has data. Given: cluster, data, user, snapshot, and what restore_data needs.
 alone_on "restoring-$cluster" 600
 if ! has_log "$data"; then
-  # The member's user reads it, and nobody else but root.
-  if [ -f "$snapshot" ]; then
-    chmod 0711 "$(dirname "${snapshot%/*}")"
-    chgrp "$user" "${snapshot%/*}" "$snapshot"
-    chmod 0750 "${snapshot%/*}"
-    chmod 0640 "$snapshot"
-  fi
+  lend_snapshot "$snapshot"
   restore_data "$snapshot"
   if [ -e "$data/member" ]; then as_user "$user" 60 mv -T "$data/member" "$data/member.incomplete.$(date +%s).$$"; fi
   put_restored

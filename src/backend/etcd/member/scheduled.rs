@@ -25,7 +25,8 @@ pub(super) struct Wanted {
     files: Vec<WantedFile>,
     /// A file whose contents only the configuration has, which a refresh does not see.
     unread: Option<String>,
-    directory: String,
+    /// `None` while its disk is not mounted: a directory made now would be on the disk below, and hidden by the mount.
+    directory: Option<String>,
 }
 
 /// The desired files, if the member has scheduled snapshots.
@@ -103,7 +104,7 @@ pub(super) fn wanted(
         unread: s3
             .filter(|s3| s3.access_key.is_some() && s3.secret_key.is_none())
             .map(|_| secret_file(layout)),
-        directory: what.directory.to_string(),
+        directory: seen.scheduled.unmounted.is_none().then(|| what.directory.to_string()),
     }))
 }
 
@@ -179,8 +180,8 @@ pub(super) fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen)
     {
         found.note(path, Kind::Missing);
     }
-    if !seen.scheduled.directory {
-        found.note(&wanted.directory, Kind::Missing);
+    if let Some(directory) = wanted.directory.as_ref().filter(|_| !seen.scheduled.directory) {
+        found.note(directory, Kind::Missing);
     }
     if let Some(kind) = seen.scheduled.timer_fault {
         found.note(TIMER, kind);
@@ -206,14 +207,11 @@ pub(super) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
         .fold(script, |script, path| {
             script.set("left", path).line("remove_files \"$left\"")
         })
-        .set("snapshot_directory", &wanted.directory)
-        .set("timer", scheduled::timer_name(cluster))
-        .include(PRIVILEGE)
-        .line("only_roots \"$snapshot_directory\"")
-        .line("(umask 022; mkdir -p \"$(dirname \"$snapshot_directory\")\")")
-        .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")
-        .line("sync_names \"$snapshot_directory\"")
-        .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
+        .set("timer", scheduled::timer_name(cluster));
+    let script = wanted
+        .directory
+        .iter()
+        .fold(script, |script, directory| make_directory(script, directory))
         // Enabling makes systemd reload its units. A timer uses a new schedule at once only if it is restarted.
         .line("service_enable \"$timer\" 2>/dev/null")
         .line("services_reload")
@@ -229,6 +227,17 @@ pub(super) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
             .line("service_begin start \"$copier\""),
         false => script,
     }
+}
+
+fn make_directory(script: Script, directory: &str) -> Script {
+    script
+        .set("snapshot_directory", directory)
+        .include(PRIVILEGE)
+        .line("only_roots \"$snapshot_directory\"")
+        .line("(umask 022; mkdir -p \"$(dirname \"$snapshot_directory\")\")")
+        .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")
+        .line("sync_names \"$snapshot_directory\"")
+        .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
 }
 
 #[cfg(test)]

@@ -43,7 +43,8 @@ impl BringUp<'_> {
             let down = Vec::new();
             return BringUpError::Refused { server, refusal, down };
         }
-        let lost = refusal == MemberRefusal::NoCluster && self.is_all_data_gone().await;
+        let lost =
+            refusal == MemberRefusal::NoCluster && self.first_member().is_none() && self.is_all_data_gone().await;
         let refusal = if lost { MemberRefusal::ClusterLost } else { refusal };
         if let Some(first) = self.session().once.note_refusal(&server) {
             let code: &'static str = refusal.into();

@@ -9,6 +9,7 @@ use crate::backend::k3s::peers::{Object, delete_object};
 use crate::backend::k3s::{REMOVE, etcd_client, observe};
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
+use crate::config::model::k3s::DATA;
 use crate::core::membership::k3s::Data;
 use crate::core::membership::leaving::Leaving;
 use crate::core::topology::{Topology, Translation};
@@ -18,7 +19,8 @@ use crate::fleet::members::leaving::{Departed, StepError};
 use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::stamp;
-use crate::host::{Host, RunError, Script};
+use crate::fleet::servers::mounted;
+use crate::host::{Host, MOUNTS, RunError, Script};
 
 pub(crate) struct Leave<'a> {
     pub connections: &'a Connections,
@@ -68,11 +70,22 @@ impl Steps for Leave<'_> {
     }
 
     /// Mounts below k3s' folders are no obstacle yet: its pods have volumes there while it runs.
-    async fn check_removable(&self, host: &Host) -> Result<(), StepError> {
+    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), StepError> {
         // The member of a broken server has to leave all the same.
         let seen = observe::observe(host, &self.server.cluster).await.ok();
-        let unmounted = seen.and_then(|seen| seen.holding.unmounted);
-        unmounted.map_or(Ok(()), |point| Err(StepError::Unmounted(point)))
+        if let Some(point) = seen.and_then(|seen| seen.holding.unmounted) {
+            return Err(StepError::Unmounted(point));
+        }
+        let script = Script::new("looking for mounts in the data")
+            .set("db", format!("{DATA}/server/db"))
+            .include(MOUNTS)
+            .line("has_disk_in \"$db\" || :");
+        let disk = match must_rename {
+            true => host.run_checked(&script).await.ok(),
+            false => None,
+        };
+        let disk = disk.as_ref().and_then(mounted::disk_inside);
+        disk.map_or(Ok(()), |point| Err(StepError::DiskInData(point)))
     }
 
     async fn disconnect_member(&self, survey: &Survey) {

@@ -249,6 +249,7 @@ impl Backend for Reached<'_, '_> {
         let has_another_agent_token =
             seen.agent_token.as_ref().map(Secret::expose) != self.up.agent_token.map(Secret::expose);
         Observed {
+            disk_inside: None,
             bare: seen.is_nothing(),
             data: if seen.removed {
                 Data::Removed

@@ -5,7 +5,7 @@ use std::future::ready;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use super::{ClusterResource, measured, older, plan, recovering, renaming, restoring};
+use super::{ClusterResource, measured, older, plan, recovering, renaming, restoring, rolling_back};
 use crate::blocks::ownership::founded::{as_known, is_lost};
 use crate::blocks::ownership::older_state::note_servers;
 use crate::blocks::ownership::{cluster_fate, refounding, replacing, size};
@@ -13,7 +13,9 @@ use crate::blocks::snapshot::planned::note_restore;
 use crate::config::model::authority_checks;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
-use crate::core::membership::intent::Intent::{self, Adopt, Bootstrap, Change, Destroy, NotYetKnown, Recover, Restore};
+use crate::core::membership::intent::Intent::{
+    self, Adopt, Bootstrap, Change, Destroy, NotYetKnown, Recover, Restore, RollBack,
+};
 use crate::core::membership::intent::{Asked, Existence};
 use crate::core::reconcile::session;
 use crate::fleet::servers::blind;
@@ -22,8 +24,19 @@ use crate::plugin::block::{PlanRequest, PlanResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-const ALL: &[Intent] = &[Bootstrap, Restore, Change, Adopt, Recover, NotYetKnown, Destroy];
-const FOUNDED: &[Intent] = &[Change, Adopt, Recover, NotYetKnown];
+const ALL: &[Intent] = &[
+    Bootstrap,
+    Restore,
+    Change,
+    Adopt,
+    Recover,
+    RollBack,
+    NotYetKnown,
+    Destroy,
+];
+const FOUNDED: &[Intent] = &[Change, Adopt, Recover, RollBack, NotYetKnown];
+/// A rollback needs none of the members' data.
+const KEEPS_DATA: &[Intent] = &[Change, Adopt, Recover, NotYetKnown];
 const NEW: &[Intent] = &[Bootstrap, Restore];
 
 /// A plan whose values are final.
@@ -43,10 +56,20 @@ impl ClusterResource {
         let intent = self.intent(prior, &request.planned, founded);
 
         let (mut planned, mut of_values) = plan::refine(prior, request.planned, config, founded);
-        let (snapshot, starts_over) =
+        let (mut snapshot, starts_over) =
             restoring::refine(&self.connections, intent, known, &mut planned, &mut of_values).await;
         let (recovery, of_recovery) = recovering::refine(prior, &mut planned, config);
         of_values.append(of_recovery);
+        if intent != Destroy {
+            match rolling_back::refine(&self.connections.stores(), prior, &mut planned).await {
+                Ok(Some((restore, warnings))) => {
+                    snapshot = Some(restore);
+                    of_values.append(warnings);
+                }
+                Ok(None) => {}
+                Err(why_not) => of_values.push(why_not),
+            }
+        }
         if recovery.is_none() {
             plan::leave_founding_open(prior, &mut planned, founded);
         }
@@ -75,9 +98,11 @@ impl ClusterResource {
     }
 
     fn intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> Intent {
+        let recovery = recovering::of(prior, planned);
         let asked = Asked {
             destroy: command::is_told_to_destroy(),
-            recovery: recovering::of(prior, planned).is_some(),
+            recovery: recovery.is_some(),
+            rollback: recovery.is_some_and(|recovery| recovery.rolls_back()),
             snapshot: !planned.get(CLUSTER.restore()).is_null(),
         };
         let is_untouched = |token| {
@@ -113,7 +138,7 @@ impl ClusterResource {
         let checks: [(&[Intent], BoxFuture<'_, Diagnostics>); 11] = [
             (ALL,              ready(of_values).boxed()),
             (FOUNDED,          async { plan::refuse_refounding(prior, planned, intent == NotYetKnown) }.boxed()),
-            (FOUNDED,          self.check_replaced_machines(prior, planned).boxed()),
+            (KEEPS_DATA,       self.check_replaced_machines(prior, planned).boxed()),
             (&[Change],        async { size::check_plan(prior, planned).into_iter().collect() }.boxed()),
             (NEW,              async { self.refuse_token_of_lost(prior, planned) }.boxed()),
             (ALL,              async { self.check_authority_keys(planned) }.boxed()),
@@ -140,8 +165,8 @@ impl ClusterResource {
         note_restore(&self.connections, planned, snapshot);
         measured::remember(&self.connections, planned);
         if let Some(recovery) = recovery {
-            let session = self.connections.session(recovery.before());
-            session.plans.note_lost(recovery.lost());
+            let session = self.connections.session(&recovery.before);
+            session.plans.note_lost(&recovery.lost);
             session.plans.keep_cluster();
         } else if let Some(token) = prior.known(CLUSTER.token()) {
             let session = self.connections.session(token);

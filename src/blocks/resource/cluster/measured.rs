@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::config::model::preflight::{PreflightModel, fresh};
 use crate::config::schema::cluster::{CLUSTER, MEASURED, MEASURED_PAIR};
@@ -12,7 +13,7 @@ use crate::core::membership::preflight::{Findings, Outcome, percent};
 use crate::core::topology::{Server, Timing, Topology, timing};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::declare::object;
-use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Number, Value};
 
@@ -71,9 +72,56 @@ pub(super) fn refine(
             planned.set(name, Value::Unknown);
         }
     }
+    let longest = longest(prior.known(CLUSTER.measured().links()).unwrap_or_default());
     if !measures {
-        set_timing(planned, before.unwrap_or(timing::DEFAULT), config);
+        set_timing(planned, unset_timing(prior, config, longest), config);
     }
+    let lowered = config.known(CLUSTER.election_timeout()).filter(|chosen| {
+        *chosen < i64::from(timing::SHORTEST_ELECTION_MS)
+            && before.is_some_and(|before| *chosen < i64::from(before.election_ms))
+    });
+    match lowered {
+        Some(chosen) => diagnostics.push(ClusterRefusal::ElectionTimeoutTooShort { chosen }.into()),
+        None => diagnostics.extend(short_timeout_warning(config, longest)),
+    }
+}
+
+/// The timing for what the configuration leaves open. It stays as it is, unless it may follow from a short timeout that is no longer configured.
+fn unset_timing(prior: &Value, config: &Value, longest: Option<f64>) -> Timing {
+    let rule = Timing::for_round_trip(longest.unwrap_or(0.0));
+    let Some(before) = before(prior) else {
+        return timing::DEFAULT;
+    };
+    // An adopted cluster has its own timing.
+    let least = match prior.get(CLUSTER.adopted_from()).is_null() {
+        true => timing::DEFAULT.election_ms,
+        false => timing::SHORTEST_ELECTION_MS,
+    };
+    let timeout_changes = match config.known(CLUSTER.election_timeout()) {
+        Some(chosen) => chosen != i64::from(before.election_ms),
+        None => before.election_ms < least,
+    };
+    if timeout_changes {
+        before.or_longer(rule)
+    } else {
+        before
+    }
+}
+
+/// `longest` is the longest round trip in ms, if any was measured.
+fn short_timeout_warning(config: &Value, longest: Option<f64>) -> Option<Diagnostic> {
+    let chosen = config.known(CLUSTER.election_timeout())?;
+    let least = (10.0 * longest.unwrap_or(0.0)).max(timing::SHORTEST_ELECTION_MS.into());
+    let advised = Timing::for_round_trip(longest.unwrap_or(0.0)).election_ms;
+    let is_short = f64::from(u32::try_from(chosen).ok()?) < least && chosen < i64::from(advised);
+    is_short.then(|| {
+        Warning::ElectionTimeoutShort {
+            longest,
+            chosen,
+            advised,
+        }
+        .into()
+    })
 }
 
 /// `measured` of a plan that only adds servers: the old pairs keep their places, and each new pair is one unknown element. Terraform would print
@@ -315,21 +363,8 @@ pub(super) fn complete(
     if TIMING.iter().any(|name| state.get(name).is_unknown()) {
         set_timing(state, before.map_or(rule, |before| before.or_longer(rule)), config);
     }
-    let chosen = config.known(CLUSTER.election_timeout());
-    if let (Some(chosen), Some(longest)) = (chosen, longest)
-        && chosen < i64::from(rule.election_ms)
-        && longest * 10.0 > 1000.0
-        && !findings.pairs.is_empty()
-    {
-        let advised = rule.election_ms;
-        diagnostics.push(
-            Warning::ElectionTimeoutShort {
-                longest,
-                chosen,
-                advised,
-            }
-            .into(),
-        );
+    if !findings.pairs.is_empty() {
+        diagnostics.extend(short_timeout_warning(config, longest));
     }
     diagnostics
 }

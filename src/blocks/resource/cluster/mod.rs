@@ -20,6 +20,7 @@ pub(crate) mod refusals;
 pub mod renaming;
 mod restoring;
 mod revoked;
+mod rolling_back;
 mod rotation;
 mod schema;
 #[cfg(test)]
@@ -51,6 +52,7 @@ use crate::config::model::random::random_text;
 use crate::config::model::{cluster as model, unfinished};
 use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::schema::timeouts;
+use crate::core::membership::recovery::BUMP;
 use crate::core::reconcile::clear::{Left, clear_all, remaining};
 use crate::core::reconcile::establish::establish;
 use crate::core::topology::{ClusterName, Topology};
@@ -66,6 +68,7 @@ use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{FormError, Value, from_value};
 use founded::before;
+use recovering::Source;
 
 const CREATE: Duration = Duration::from_secs(60);
 
@@ -79,24 +82,32 @@ impl ClusterResource {
         Self { connections }
     }
 
-    async fn recover(&self, prior: &Value, recovery: &recovering::Planned, within: Duration) -> Diagnostics {
-        let mut diagnostics = Diagnostics::new();
-        let topology = model::topology(prior, &Path::root(), &mut diagnostics);
+    /// Makes the new cluster of a recovery or a rollback. Returns the revision that it has at least, and puts its first server into `state`.
+    async fn recover(
+        &self,
+        before: &Before,
+        recovery: &recovering::Planned,
+        (target, state): (rolling_back::Target<'_>, &mut Value),
+        within: Duration,
+    ) -> (i64, Diagnostics) {
         // The authorities are there still, and the members let in whom they let in before.
-        let before = from_value::<ClusterModel>(&prior.unknown_as_null());
-        match (before, topology) {
-            (Ok(before), Some(topology)) => {
-                let recovering = Recovering {
-                    connections: &self.connections,
-                    before: &before,
-                    topology: &topology,
-                    within,
-                    not_bumped: std::sync::OnceLock::new(),
-                };
-                recovering::run(&recovering, recovery).await
-            }
-            (Err(error), _) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
-            (_, None) => diagnostics,
+        let old = Recovering {
+            connections: &self.connections,
+            before: &before.cluster,
+            topology: &before.topology,
+            within,
+            not_bumped: std::sync::OnceLock::new(),
+        };
+        let at_least = target.known_revision.saturating_add(BUMP);
+        match &recovery.source {
+            Source::Survivor(survivor) => (at_least, recovering::run(&old, recovery, survivor).await),
+            Source::Snapshot(file) => match rolling_back::run(&old, recovery, file, &target).await {
+                (Some(record), diagnostics) => {
+                    state.set(CLUSTER.founders(), vec![Value::from(record.first.as_str())]);
+                    (record.new_revision(), diagnostics)
+                }
+                (None, diagnostics) => (at_least, diagnostics),
+            },
         }
     }
 
@@ -163,7 +174,8 @@ impl ClusterResource {
                 return refused(diagnostics);
             }
         };
-        if let Some(recovery) = &recovery {
+        let mut raised_revision = before.as_ref().and(ClusterPrivateState::read(&private).raised_revision);
+        if let (Some(recovery), Some(before)) = (&recovery, &before) {
             // There is no way back from a recovery. So servers that come with it are tried out first.
             if !fresh.is_empty() {
                 let verdict = trial.try_out().await;
@@ -172,7 +184,16 @@ impl ClusterResource {
                 }
             }
             if !diagnostics.has_errors() {
-                diagnostics.append(self.recover(&prior, recovery, within).await);
+                let target = rolling_back::Target {
+                    cluster: &cluster,
+                    topology: &topology,
+                    known_revision: raised_revision
+                        .or_else(|| restoring::revision(&prior))
+                        .unwrap_or_default(),
+                };
+                let (revision, of_recovery) = self.recover(before, recovery, (target, &mut state), within).await;
+                raised_revision = Some(revision);
+                diagnostics.append(of_recovery);
             }
             if diagnostics.has_errors() {
                 return refused(diagnostics);
@@ -217,7 +238,7 @@ impl ClusterResource {
             state.set(CLUSTER.founding(), if founded { FOUNDED } else { PREPARED });
         }
         // The user has declared the lost servers gone, and needs no command to clear them.
-        let is_lost = |name: &String| recovery.as_ref().is_some_and(|recovery| recovery.lost().contains(name));
+        let is_lost = |name: &String| recovery.as_ref().is_some_and(|recovery| recovery.lost.contains(name));
         let left = established.left.iter();
         let left = left.filter(|(name, left)| !(is_lost(name) && matches!(left, Left::Behind(_))));
         diagnostics.append(diagnostics::left(&cluster.name, left));
@@ -234,9 +255,13 @@ impl ClusterResource {
                 &remaining(&established.left),
             );
         }
+        let mut private = ClusterPrivateState::of(established.unwritten.into_keys().collect());
+        // `restore` may be removed from the configuration, and its `bump_revision` with it.
+        private.raised_revision =
+            raised_revision.or_else(|| restoring::revision(if prior.is_null() { &state } else { &prior }));
         ApplyResponse {
             state,
-            private: ClusterPrivateState::of(established.unwritten.into_keys().collect()).write(),
+            private: private.write(),
             diagnostics,
         }
     }

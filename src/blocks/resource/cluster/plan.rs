@@ -101,6 +101,10 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
             }
         }
     }
+    let tls = planned.get(CLUSTER.tls());
+    if tls != prior.get(CLUSTER.tls()) && tls.as_map().is_some_and(|all| all.values().all(Value::is_null)) {
+        diagnostics.push(Warning::TlsSetsNothing.into());
+    }
     if planned.known(CLUSTER.tls().enabled()) == Some(false) {
         diagnostics.push(Warning::WithoutTls.into());
         diagnostics.extend(super::plain_ports::warning(prior, &planned));
@@ -141,6 +145,7 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
         // Terraform destroys before it creates, so the last old member would be gone before the first new one comes.
         if let (Some(before), Some(after)) = (&before, &after)
             && !before.iter().any(|name| after.contains(name))
+            && !recovering::of(prior, planned).is_some_and(|recovery| recovery.rolls_back())
         {
             let renames = renames(prior, planned);
             diagnostics.push(ClusterRefusal::ClusterAllServersChanged { before, renames }.into());

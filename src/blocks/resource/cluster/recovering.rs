@@ -1,4 +1,4 @@
-//! Recovers a cluster without a quorum from one member's data, as a new cluster with its own token. No old member can rejoin it, and no data is
+//! Recovers a cluster without a quorum from one member's data, or rolls one back to a snapshot. The result is a new cluster with its own token. No old member can rejoin it, and no data is
 //! deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use super::warnings::Warning;
 use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::config::model::founding::FOUNDED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
-use crate::core::membership::consent::{acknowledgement, is_acknowledged};
+use crate::core::membership::consent::{acknowledgement, is_acknowledged, token_given_up};
 use crate::core::membership::quorum;
 use crate::core::membership::recovery::{RecoveryRefusal, Wanted};
 use crate::core::reconcile::recover::{Obstacle, recover};
@@ -47,71 +47,108 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     }
     let model = model_of(config)?;
     let cluster = config.known(CLUSTER.name())?;
-    let survivor = model.survivor.as_str();
+    let (survivor, lost) = (model.survivor.as_deref(), model.lost.unwrap_or_default());
+    if survivor.is_some() == model.snapshot_file.is_some() {
+        return Some(ClusterRefusal::RecoveryNeedsOneSource.into());
+    }
     if let Some(servers) = config.known(CLUSTER.servers()) {
-        if !servers.contains_key(survivor) {
+        if let Some(survivor) = survivor.filter(|survivor| !servers.contains_key(*survivor)) {
             return Some(ClusterRefusal::RecoverySurvivorMissing { survivor }.into());
         }
-        if let Some(name) = model.lost.iter().find(|name| servers.contains_key(*name)) {
+        if let Some(name) = lost.iter().find(|name| servers.contains_key(*name)) {
             return Some(ClusterRefusal::RecoveryLostServerStays { name }.into());
         }
     }
-    let phrase = &acknowledgement(cluster, &model.survivor, &model.lost);
-    let accepted = is_acknowledged(&model.accept_data_loss, cluster, survivor, &model.lost);
+    // The consent to a rollback names the token, which only a plan has.
+    let survivor = survivor?;
+    let phrase = &acknowledgement(cluster, survivor, &lost);
+    let accepted = is_acknowledged(&model.accept_data_loss, cluster, survivor, &lost);
     (!accepted).then(|| ClusterRefusal::RecoveryLossNotAccepted { survivor, phrase }.into())
 }
 
+/// Where the new cluster gets its data.
+#[derive(PartialEq, Eq)]
+pub(super) enum Source {
+    Survivor(String),
+    /// This file.
+    Snapshot(String),
+}
+
+/// A recovery or a rollback that is still to be done.
 pub(super) struct Planned {
-    wanted: Wanted,
+    /// The token of the cluster that is given up.
+    pub before: String,
+    /// The token of the new one.
+    pub after: String,
+    /// The servers that are gone for good.
+    pub lost: BTreeSet<String>,
+    pub source: Source,
 }
 
 impl Planned {
-    /// The servers that are gone for good.
-    pub(super) fn lost(&self) -> &BTreeSet<String> {
-        &self.wanted.lost
+    pub(super) fn rolls_back(&self) -> bool {
+        matches!(self.source, Source::Snapshot(_))
     }
 
-    /// The token of the cluster that lost its quorum.
-    pub(super) fn before(&self) -> &str {
-        &self.wanted.before
+    fn noun(&self) -> &'static str {
+        if self.rolls_back() { "rollback" } else { "recovery" }
     }
 }
 
 /// Says that the cluster is recovered, and what is left to do. `is_whole`: the cluster's update went through afterwards.
 pub(super) fn is_made(cluster: &str, recovery: &Planned, is_whole: bool) -> Diagnostic {
-    let survivor = &recovery.wanted.survivor;
-    match is_whole {
-        true => Warning::ClusterRecovered { cluster, survivor }.into(),
-        false => Warning::Recovered { cluster, survivor }.into(),
+    match (&recovery.source, is_whole) {
+        (Source::Survivor(survivor), true) => Warning::ClusterRecovered { cluster, survivor }.into(),
+        (Source::Snapshot(file), true) => Warning::ClusterRolledBack { cluster, file }.into(),
+        (Source::Survivor(survivor), false) => {
+            let source = format!("the data on {survivor}");
+            Warning::Recovered { cluster, source }.into()
+        }
+        (Source::Snapshot(file), false) => {
+            let source = format!("the snapshot {file}");
+            Warning::Recovered { cluster, source }.into()
+        }
     }
 }
 
-/// The recovery to plan or apply, if any. A recovery that is already in the state is done.
+/// The recovery to plan or apply, if any. A survivor's is done if the state has it, and a rollback if the state has another token than its consent.
 pub(super) fn of(prior: &Value, planned: &Value) -> Option<Planned> {
-    let model = model_of(planned)?;
-    // Another wording of `accept_data_loss` confirms the same recovery.
-    let is_done = |done: RecoveryModel| done.survivor == model.survivor && done.lost == model.lost;
-    if prior.is_null() || model_of(prior).is_some_and(is_done) {
-        return None;
-    }
-    let before = prior.known(CLUSTER.token())?.to_owned();
+    let (model, before) = (model_of(planned)?, prior.known(CLUSTER.token())?);
+    let lost = model.lost.unwrap_or_default();
+    let source = match (model.survivor, model.snapshot_file) {
+        (Some(survivor), _) => {
+            // Another wording of `accept_data_loss` confirms the same recovery.
+            let is_done = |done: RecoveryModel| {
+                done.survivor.as_ref() == Some(&survivor) && done.lost.unwrap_or_default() == lost
+            };
+            (!model_of(prior).is_some_and(is_done)).then_some(Source::Survivor(survivor))?
+        }
+        (None, file) => {
+            let given_up = token_given_up(&model.accept_data_loss, prior.known(CLUSTER.name())?);
+            Source::Snapshot(file.filter(|_| given_up == Some(before))?)
+        }
+    };
     let after = match planned.known(CLUSTER.token()) {
         // The user's own, or that of the plan.
         Some(token) if token != before => token.to_owned(),
-        _ => next_token(&before, &model),
+        _ => next_token(before, &source),
     };
-    let wanted = Wanted {
-        before,
+    Some(Planned {
+        before: before.to_owned(),
         after,
-        survivor: model.survivor,
-        lost: model.lost,
-    };
-    Some(Planned { wanted })
+        lost,
+        source,
+    })
 }
 
-/// The same for the same survivor: a recovery that was cut off is found again by it, if another server was lost meanwhile too.
-fn next_token(before: &str, model: &RecoveryModel) -> String {
-    let digest = Sha256::digest(format!("{before}\n{}", model.survivor));
+/// The same for the same survivor, and for any snapshot: an interrupted run is found again by it, even if another server was lost meanwhile.
+fn next_token(before: &str, source: &Source) -> String {
+    let source = match source {
+        Source::Survivor(survivor) => survivor,
+        // No server has such a name.
+        Source::Snapshot(_) => "a snapshot",
+    };
+    let digest = Sha256::digest(format!("{before}\n{source}"));
     data_encoding::HEXLOWER.encode(&digest[..16])
 }
 
@@ -130,81 +167,115 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
             .map(|servers| servers.keys().cloned().collect::<BTreeSet<String>>())
     };
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
-        let wanted = &recovery.wanted;
-        // A server that is not lost may be a new machine under an old name. Nothing here knows what became of the old one.
-        let all = before.union(&wanted.lost).count();
-        let needed = quorum(all);
-        if all > needed {
-            let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
-            let lost = (wanted.lost.len() >= needed).then(|| wanted.lost.iter().map(String::as_str).collect());
-            diagnostics.push(Warning::RecoveryLeavesQuorum { cluster, lost }.into());
+        if let Source::Survivor(name) = &recovery.source {
+            // A server that is not lost may be a new machine under an old name. Nothing here knows what became of the old one.
+            let all = before.union(&recovery.lost).count();
+            let needed = quorum(all);
+            if all > needed {
+                let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
+                let lost = (recovery.lost.len() >= needed).then(|| recovery.lost.iter().map(String::as_str).collect());
+                diagnostics.push(Warning::RecoveryLeavesQuorum { cluster, lost }.into());
+            }
+            if !before.contains(name) {
+                diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name }.into());
+            }
         }
-        if !before.contains(&wanted.survivor) {
-            let name = wanted.survivor.as_str();
-            diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name }.into());
-        }
-        if let Some(name) = before.difference(&after).find(|name| !wanted.lost.contains(*name)) {
+        if let Some(name) = before.difference(&after).find(|name| !recovery.lost.contains(*name)) {
             diagnostics.push(ClusterRefusal::RecoveryLeavingServerUnnamed { name }.into());
         }
     }
     let own = config.known(CLUSTER.token());
-    if own.is_some_and(|token| token == recovery.wanted.before) {
+    if own.is_some_and(|token| token == recovery.before) {
         diagnostics.push(ClusterRefusal::RecoverySameToken.into());
     } else {
-        planned.set(CLUSTER.token(), recovery.wanted.after.as_str());
+        planned.set(CLUSTER.token(), recovery.after.as_str());
     }
-    let founders = vec![Value::from(recovery.wanted.survivor.as_str())];
-    planned.set(CLUSTER.founders(), Value::List(founders));
+    let founders = match &recovery.source {
+        Source::Survivor(survivor) => Value::List(vec![survivor.as_str().into()]),
+        // The apply chooses the first server.
+        Source::Snapshot(_) => Value::Unknown,
+    };
+    planned.set(CLUSTER.founders(), founders);
     // The state may be from before its members came. Whether the survivor has data to go on from its server says.
     planned.set(CLUSTER.founding(), FOUNDED);
     (Some(recovery), diagnostics)
 }
 
 /// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
-pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned) -> Diagnostics {
-    let Err(obstacle) = recover(recovering, &planned.wanted).await else {
-        let warning = recovering
-            .not_bumped
-            .get()
-            .map(|()| super::warnings::Warning::RevisionNotBumped.into());
+pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned, survivor: &str) -> Diagnostics {
+    let wanted = Wanted {
+        before: planned.before.clone(),
+        after: planned.after.clone(),
+        survivor: survivor.to_owned(),
+        lost: planned.lost.clone(),
+    };
+    diagnostics(recovering, planned, recover(recovering, &wanted).await.err().as_ref())
+}
+
+/// The errors of a recovery or a rollback, or the warnings of one that met no obstacle.
+pub(super) fn diagnostics(recovering: &Recovering<'_>, planned: &Planned, obstacle: Option<&Obstacle>) -> Diagnostics {
+    let Some(obstacle) = obstacle else {
+        let warning = recovering.not_bumped.get().map(|()| Warning::RevisionNotBumped.into());
         return warning.into_iter().collect();
     };
-    let errors: Diagnostics = match &obstacle {
-        Obstacle::Refused(reasons) => refusals(&recovering.before.name, reasons),
+    let cluster = &recovering.before.name;
+    let errors: Diagnostics = match obstacle {
+        Obstacle::Refused(reasons) => refusals(cluster, planned, reasons),
         Obstacle::NotFenced(failed) => failed
             .iter()
-            .map(|(name, failure)| not_ready(name, &failure.why))
+            .map(|(name, failure)| not_stopped(planned, name, &failure.why))
             .collect(),
-        Obstacle::Survivor(why) => failed(recovering, &planned.wanted, why),
+        Obstacle::NotRestored(why) => {
+            let text = format!(
+                "{why}. No member was stopped, and the cluster keeps its data. Correct the cause and run `terraform apply` again."
+            );
+            let error = Diagnostic::error(format!("The rollback of cluster {cluster} was not started"), text);
+            error.at(CLUSTER.recovery().snapshot_file()).into()
+        }
+        Obstacle::Survivor(why) => failed(cluster, planned, why).into(),
     };
     errors.coded(obstacle.into())
 }
 
-/// The error for a step that failed on the survivor.
-fn failed(recovering: &Recovering<'_>, wanted: &Wanted, why: &str) -> Diagnostics {
-    let (cluster, name) = (&recovering.before.name, &wanted.survivor);
+/// The error for a step that failed on the first server of the new cluster.
+fn failed(cluster: &str, planned: &Planned, why: &str) -> Diagnostic {
+    let (summary, state, attribute) = match &planned.source {
+        Source::Survivor(name) => (
+            format!("The recovery of cluster {cluster} from server {name} did not finish"),
+            "The survivor's data was not deleted",
+            CLUSTER.recovery().survivor(),
+        ),
+        Source::Snapshot(_) => (
+            format!("The rollback of cluster {cluster} did not finish"),
+            "All old members are stopped, and their data is renamed",
+            CLUSTER.recovery().snapshot_file(),
+        ),
+    };
+    let noun = planned.noun();
     let text = format!(
-        "{why}. The survivor's data was not deleted. Correct the cause and run `terraform apply` again: the recovery continues from this step."
+        "{why}. {state}. Correct the cause and run `terraform apply` again: the {noun} continues from this step."
     );
-    let summary = format!("The recovery of cluster {cluster} from server {name} did not finish");
-    Diagnostic::error(summary, text)
-        .at(CLUSTER.recovery().survivor())
-        .into()
+    Diagnostic::error(summary, text).at(attribute)
 }
 
-fn not_ready(name: &str, why: &str) -> Diagnostic {
+fn not_stopped(planned: &Planned, name: &str, why: &str) -> Diagnostic {
+    let (which, state) = match planned.rolls_back() {
+        true => (
+            "all",
+            "The other members may be stopped already, with their data renamed",
+        ),
+        false => ("all other", "The survivor's data was not changed"),
+    };
+    let noun = planned.noun();
     let text = format!(
-        "A recovery stops all other members of the old cluster. The member on {name} could not be stopped: {why}. The survivor's data was not \
-         changed. Correct the cause and run `terraform apply` again."
+        "A {noun} stops {which} members of the old cluster. The member on {name} could not be stopped: {why}. {state}. Correct the cause and run \
+         `terraform apply` again."
     );
-    Diagnostic::error(
-        format!("Cannot stop the member on server {name} for the recovery"),
-        text,
-    )
-    .at(CLUSTER.servers().entry(name))
+    Diagnostic::error(format!("Cannot stop the member on server {name} for the {noun}"), text)
+        .at(CLUSTER.servers().entry(name))
 }
 
-fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> Diagnostics {
+fn refusals(cluster: &str, planned: &Planned, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> Diagnostics {
     let refused = reasons.iter().map(|(server, reasons)| {
         let mut text = String::new();
         for reason in reasons {
@@ -218,11 +289,15 @@ fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> 
             Some(RecoveryRefusal::Answers | RecoveryRefusal::Unreached(_) | RecoveryRefusal::UnknownServer) => {
                 RECOVERY.lost().any()
             }
+            _ if planned.rolls_back() => RECOVERY.snapshot_file().any(),
             _ => RECOVERY.survivor().any(),
         };
-        Diagnostic::error(format!("The recovery of cluster {cluster} was not started"), text)
-            .at(at().join(attribute))
-            .coded(reasons.first().map(Into::into))
+        Diagnostic::error(
+            format!("The {} of cluster {cluster} was not started", planned.noun()),
+            text,
+        )
+        .at(at().join(attribute))
+        .coded(reasons.first().map(Into::into))
     });
     refused.collect()
 }
@@ -326,10 +401,7 @@ mod tests {
         assert_eq!(first, planned());
         assert_ne!(first.get("token"), prior.get("token"));
         assert_eq!(first.get("founders"), &Value::List(vec!["a".into()]));
-        assert_eq!(
-            of(&prior, &first).unwrap().wanted.after,
-            first.get("token").as_str().unwrap()
-        );
+        assert_eq!(of(&prior, &first).unwrap().after, first.get("token").as_str().unwrap());
         assert!(of(&first, &first).is_none(), "it has been made");
         let mut removed = first.clone();
         removed.set("recovery", Value::Null);
@@ -353,6 +425,23 @@ mod tests {
                 "{token}"
             );
         }
+    }
+
+    #[test]
+    fn a_rollback_runs_only_while_the_state_has_the_token_of_its_consent() {
+        let mut planned = block("a", &[], "", &["a"]);
+        let consent = "Roll back main to the snapshot, and lose all later writes of the cluster with the token t";
+        let recovery = Value::object([("snapshot_file", "a.db".into()), ("accept_data_loss", consent.into())]);
+        planned.set("recovery", recovery);
+        let prior = planned.clone();
+        assert_eq!(validate(&planned), None);
+        let (recovery, _) = refine(&prior, &mut planned, &Value::Null);
+        assert!(recovery.is_some_and(|recovery| recovery.rolls_back() && recovery.after != "t"));
+        let mut imported = planned.clone();
+        imported.set("recovery", Value::Null);
+        assert!(of(&planned, &planned).is_none() && of(&imported, &planned).is_none());
+        planned.set(CLUSTER.recovery().survivor(), "a");
+        assert_eq!(validate(&planned).unwrap().code, Some("recovery-needs-one-source"));
     }
 
     #[test]

@@ -19,6 +19,9 @@ pub(crate) enum ClusterRefusal<'a> {
     },
     ClusterRestoreChanged,
     ClusterTokenReused,
+    ElectionTimeoutTooShort {
+        chosen: i64,
+    },
     /// `is_found`: the import found that kind, and the configuration does not set it.
     AdvertisedPublicWithoutTls {
         is_found: bool,
@@ -54,6 +57,11 @@ pub(crate) enum ClusterRefusal<'a> {
         name: &'a str,
     },
     RecoverySameToken,
+    RecoveryNeedsOneSource,
+    RollbackLossNotAccepted {
+        phrase: &'a str,
+    },
+    RollbackUnknown,
 }
 
 impl From<ClusterRefusal<'_>> for Diagnostic {
@@ -102,6 +110,13 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("Members without TLS can't advertise public addresses", detail)
                     .at(CLUSTER.advertise_to_clients())
+            }
+            ClusterRefusal::ElectionTimeoutTooShort { chosen } => {
+                let detail = format!(
+                    "election_timeout is in milliseconds. With {chosen} ms, the members would keep no leader, and the cluster would lose its quorum. This \
+                     step changed nothing. For {chosen} seconds, write {chosen}000."
+                );
+                Diagnostic::error("The election timeout is too short", detail).at(CLUSTER.election_timeout())
             }
             ClusterRefusal::ClusterTokenReused => {
                 let detail = "The plan replaces a cluster whose data is lost, but the configuration still sets the same `token`. With the `token` of \
@@ -165,6 +180,22 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 );
                 unrecoverable(detail).at(CLUSTER.recovery().accept_data_loss())
             }
+            ClusterRefusal::RecoveryNeedsOneSource => unrecoverable(
+                "Set either `survivor`, to recover from a member's data, or `snapshot_file`, to roll back to a snapshot.",
+            )
+            .at(CLUSTER.recovery()),
+            ClusterRefusal::RollbackLossNotAccepted { phrase } => {
+                let detail = format!(
+                    "A rollback stops all members, even healthy ones, and creates a new cluster from the snapshot. All writes since the snapshot are \
+                     lost. To confirm this, write: accept_data_loss = {phrase:?}"
+                );
+                unrecoverable(detail).at(CLUSTER.recovery().accept_data_loss())
+            }
+            ClusterRefusal::RollbackUnknown => unrecoverable(
+                "A rollback has to show its snapshot in the plan, but a value of `recovery`, or the provider's `s3` or `age_identity`, is known only \
+                 after the apply. Write the values out, or first apply what they depend on.",
+            )
+            .at(CLUSTER.recovery().snapshot_file()),
             ClusterRefusal::RecoveryNoCluster => {
                 let detail = "The plan creates this cluster, so there is nothing to recover. Remove `recovery`. To restore a cluster from a \
                     snapshot, use `restore`.";

@@ -56,6 +56,9 @@ async fn of_new(
         unknown_if(restore.is_null() || restore.is_unknown()),
     );
     planned.set(CLUSTER.restored(), unknown_if(!restore.is_null()));
+    if intent == Intent::Restore && !restore.is_unknown() && planned.get(CLUSTER.restore().bump_revision()).is_null() {
+        diagnostics.push(Warning::RestoreNotBumped.into());
+    }
     let model = from_value::<RestoreModel>(&restore).ok()?;
     if intent != Intent::Restore || !restore.is_wholly_known() || !stores.can_fetch(&model.snapshot_file) {
         return None;
@@ -69,6 +72,7 @@ async fn of_new(
     Some(Restore {
         size: facts.size,
         needs_minor: facts.needs_minor(),
+        rolls_back: false,
     })
 }
 
@@ -102,6 +106,7 @@ fn of_existing(
             size.map(|size| Restore {
                 size,
                 needs_minor: None,
+                rolls_back: false,
             }),
             false,
         );
@@ -114,6 +119,16 @@ fn of_existing(
         diagnostics.push(ClusterRefusal::ClusterRestoreChanged.into());
     }
     (None, has_no_data)
+}
+
+/// The revision at which a restored cluster began, as far as its state tells.
+pub(super) fn revision(state: &Value) -> Option<i64> {
+    let bump = state.get(CLUSTER.restore().bump_revision()).as_i64();
+    Some(
+        state
+            .known(CLUSTER.restored().revision())?
+            .saturating_add(bump.unwrap_or_default()),
+    )
 }
 
 /// Records the time of a founding without a snapshot.

@@ -12,6 +12,7 @@ use crate::plugin::diagnostics::Diagnostic;
 pub(crate) enum Warning<'a> {
     RevisionNotBumped,
     WithoutTls,
+    TlsSetsNothing,
     LeaderNetworkUnknown {
         network: &'a str,
     },
@@ -25,7 +26,7 @@ pub(crate) enum Warning<'a> {
         new: Option<String>,
     },
     ElectionTimeoutShort {
-        longest: f64,
+        longest: Option<f64>,
         chosen: i64,
         advised: u32,
     },
@@ -42,8 +43,25 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "failed-after-recovery")]
     Recovered {
         cluster: &'a str,
-        survivor: &'a str,
+        source: String,
     },
+    /// `time` is a phrase, such as "was taken at …".
+    RollbackPlanned {
+        cluster: &'a str,
+        file: &'a str,
+        time: String,
+        revision: i64,
+    },
+    /// The consent has the token `named`, and the state has `token`.
+    RollbackInert {
+        named: &'a str,
+        token: &'a str,
+    },
+    ClusterRolledBack {
+        cluster: &'a str,
+        file: &'a str,
+    },
+    RestoreNotBumped,
     ClusterRecovered {
         cluster: &'a str,
         survivor: &'a str,
@@ -108,10 +126,15 @@ impl From<Warning<'_>> for Diagnostic {
         let code: &'static str = (&warning).into();
         match warning {
             Warning::RevisionNotBumped => {
-                let detail = "The etcd version on the survivor has no `--bump-revision`. If the survivor was behind the lost members, the cluster \
+                let detail = "This etcd version has no `--bump-revision`. If the recovered data is behind the old cluster's, the cluster \
                     now reuses revision numbers, and a watch misses those writes without an error. Restart every client that watches, such as \
                     Kubernetes' API servers and controllers.";
                 Diagnostic::warning(code, "The revision may have gone back in the recovery", detail)
+            }
+            Warning::TlsSetsNothing => {
+                let detail = "`tls` becomes an object in which nothing is set, so it revokes and rotates nothing. Terraform drops an unknown name in a \
+                    nested attribute: check the spelling, as in `revoked` and `ca_rotation`. If you meant the defaults, no action is needed.";
+                Diagnostic::warning(code, "`tls` has no setting", detail).at(CLUSTER.tls())
             }
             Warning::WithoutTls => {
                 let detail = "Anyone who can reach the members' ports can read and change all data of the cluster. If a network of your own protects \
@@ -162,9 +185,12 @@ impl From<Warning<'_>> for Diagnostic {
                 chosen,
                 advised,
             } => {
+                let measured =
+                    longest.map(|ms| format!(", and the longest round trip between two servers is {ms:.0} ms"));
                 let detail = format!(
-                    "The longest round trip between two servers is {longest:.0} ms, and election_timeout is {chosen} ms, so members may start \
-                     needless elections. Raise election_timeout: {advised} ms is ten round trips, which etcd's authors recommend."
+                    "election_timeout is {chosen} milliseconds{}, so members may start needless elections, or keep no leader. Raise it to {advised}. \
+                     etcd's authors recommend at least ten round trips.",
+                    measured.unwrap_or_default()
                 );
                 Diagnostic::warning(code, "The election timeout is short for this network", detail)
                     .at(CLUSTER.election_timeout())
@@ -185,9 +211,9 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!("{}\n\n{codes}", lines.join("\n\n"));
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            Warning::Recovered { cluster, survivor } => {
+            Warning::Recovered { cluster, source } => {
                 let detail = format!(
-                    "The cluster was recovered from the data on {survivor}. The errors of this apply come from later steps. Keep `recovery` in the \
+                    "The cluster was recovered from {source}. The errors of this apply come from later steps. Keep `recovery` in the \
                      configuration, correct the errors, and apply again. Keep the old machines off."
                 );
                 Diagnostic::warning(
@@ -196,6 +222,40 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
                 .at(CLUSTER.recovery())
+            }
+            Warning::RollbackPlanned {
+                cluster,
+                file,
+                time,
+                revision,
+            } => {
+                let detail = format!(
+                    "The snapshot {file} {time}, and has the revision {revision}. The apply stops all members, renames their data, and starts a new \
+                     cluster from that snapshot, with the same CAs and endpoints. All later writes are lost. If you don't want that, remove `recovery`."
+                );
+                Diagnostic::warning(code, format!("Cluster {cluster} will be rolled back"), detail)
+                    .at(CLUSTER.recovery())
+            }
+            Warning::RollbackInert { named, token } => {
+                let detail = format!(
+                    "`accept_data_loss` gives up the cluster with the token {named}, and this cluster has the token {token}. The snapshot is not \
+                     read. If the rollback is done, remove `recovery`. To roll this cluster back, put its token into the sentence."
+                );
+                Diagnostic::warning(code, "`recovery` has no effect", detail).at(CLUSTER.recovery().accept_data_loss())
+            }
+            Warning::ClusterRolledBack { cluster, file } => {
+                let detail = format!(
+                    "The old members are stopped, and their data is in `member.before-<time>` in the data directories. The members of this apply \
+                     continue from {file}. What is left to do:\n\n  1. Keep lost or replaced machines off, or delete them.\n  2. Restart the clients \
+                     that watch keys. Some, such as Traefik, keep old values without an error.\n  3. Remove `recovery`, and apply."
+                );
+                Diagnostic::warning(code, format!("Cluster {cluster} is rolled back"), detail).at(CLUSTER.recovery())
+            }
+            Warning::RestoreNotBumped => {
+                let detail = "`restore` has no `bump_revision`, so the cluster reuses the revisions since the snapshot. A client that watched the old \
+                    cluster, such as Kubernetes, then misses writes without an error. Set `bump_revision = 1000000000`, and check its spelling. If no \
+                    such client exists, set `bump_revision = 0`.";
+                Diagnostic::warning(code, "The restore does not raise the revision", detail).at(CLUSTER.restore())
             }
             Warning::ClusterRecovered { cluster, survivor } => {
                 let detail = format!(

@@ -471,7 +471,9 @@ impl Resource for K3sServerResource {
                 within,
             };
             let of_departed = |departed| diagnostics::of_departed(&decoded.server, departed);
-            diagnostics.append(delete.run(&steps, of_departed).await);
+            let run = Box::pin(delete.run(&steps, of_departed));
+            diagnostics
+                .append(crate::fleet::members::leaving::in_time(Kind::K3s, &decoded.server.server, within, run).await);
         }
         let mut object = private.object.clone();
         if private.has(Note::Created)

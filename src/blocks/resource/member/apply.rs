@@ -168,7 +168,12 @@ impl<'a> Change<'a> {
         diagnostics.append(of_remarks(&member.server, &up.verified.remarks));
         // Otherwise the refresh or the plan of this run has warned.
         if self.request.prior.is_null() || drift::has_reconnect(&self.request.prior) {
-            diagnostics.append(side_services::warnings(&self.decoded, &up.reconnect, up.lacks_etcdctl));
+            diagnostics.append(side_services::warnings(
+                &self.decoded,
+                &up.reconnect,
+                up.lacks_etcdctl,
+                up.snapshots_unmounted.as_deref(),
+            ));
         }
         diagnostics.append(not_dialled(member, &up.left));
         diagnostics.append(own_data::unconfirmed(&member.server, up.accepted));

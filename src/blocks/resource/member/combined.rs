@@ -7,9 +7,11 @@ use super::{ANSWER, Decoded, READ, decoded};
 use crate::backend::etcd::member::versions::says;
 use crate::backend::etcd::member::wanted::COMPACTION;
 use crate::blocks::ownership::ordering::{leaves_too_few, refuse_join, refuse_swap};
+use crate::blocks::snapshot::planned::restore_of;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::member::{Says, joins_without_restart};
+use crate::etcd::restoring::can_bump;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::servers::connections::Connections;
@@ -21,6 +23,7 @@ pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Va
     let found = [
         of_order(connections, prior, planned).await,
         of_restore(connections, prior, planned),
+        of_rollback(connections, planned),
     ];
     found.into_iter().flatten().collect()
 }
@@ -84,11 +87,16 @@ async fn ask_staying(connections: &Connections, prior: &Value, planned: &Value) 
 fn of_restore(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let (cluster, options) = (planned.get(MEMBER.cluster()), planned.get(MEMBER.config()));
     let is_restored = planned.get(MEMBER.cluster().founded_empty_at()).is_null()
-        && planned.get(MEMBER.cluster().token()).is_unknown();
-    let is_restored = is_restored || crate::blocks::snapshot::planned::restore_of(connections, cluster).is_some();
+        && (planned.get(MEMBER.cluster().token()).is_unknown() || restore_of(connections, cluster).is_some());
     let is_set = options.is_unknown() || COMPACTION.iter().any(|(option, _)| !options.entry(option).is_null());
     let name = planned.known(MEMBER.cluster().name())?;
     let is_first = || connections.session(name).once.claim_message("no compaction");
     (prior.is_null() && is_restored && !is_set && is_first())
         .then(|| Warning::RestoredWithoutCompaction { cluster: name }.into())
+}
+
+fn of_rollback(connections: &Connections, planned: &Value) -> Option<Diagnostic> {
+    let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
+    let rolls_back = restore_of(connections, planned.get(MEMBER.cluster()))?.rolls_back;
+    (rolls_back && !can_bump(&version)).then(|| Warning::RollbackNotBumped { version }.into())
 }

@@ -50,9 +50,10 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &BringUpError)
         BringUpError::Wanted(WantedError::Config(_)) | BringUpError::Configuration { .. } => MEMBER.config().to_path(),
         BringUpError::Wanted(_) => MEMBER.cluster().certificate_authorities().to_path(),
         BringUpError::Refused { refusal, .. } => match refusal {
-            MemberRefusal::ForeignData | MemberRefusal::DataElsewhere(_) | MemberRefusal::Unmounted(_) => {
-                MEMBER.data_dir().to_path()
-            }
+            MemberRefusal::ForeignData
+            | MemberRefusal::DataElsewhere(_)
+            | MemberRefusal::Unmounted(_)
+            | MemberRefusal::DiskInData(_) => MEMBER.data_dir().to_path(),
             MemberRefusal::Skew { .. } | MemberRefusal::JoinsApart { .. } | MemberRefusal::Version { .. } => {
                 MEMBER.version().to_path()
             }

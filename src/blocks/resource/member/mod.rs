@@ -181,6 +181,7 @@ impl Resource for MemberResource {
         diagnostics.extend(ciphers::check(&planned));
         diagnostics.append(plan::wrong_keys(&planned, &request.config));
         snapshots::refine(&request.config, &mut planned);
+        diagnostics.extend(snapshots::encryption_warning(&request.prior, &planned));
         if PrivateState::read(&request.private).has(Note::Unverified) {
             // The last apply was stopped before it had seen the member at work: this one shall.
             planned.set(MEMBER.service(), Value::Unknown);
@@ -250,7 +251,11 @@ impl Resource for MemberResource {
                 Diagnostic::from(MemberBlockRefusal::LeavingNotAdopted { name, service }).into()
             }
             Ok(decoded) if private.has(Note::Lost) => self.forget(&decoded).await,
-            Ok(decoded) => self.leave(decoded, (&private, plan), within).await,
+            Ok(decoded) => {
+                let server = decoded.member.server.clone();
+                let leave = Box::pin(self.leave(decoded, (&private, plan), within));
+                crate::fleet::members::leaving::in_time(crate::config::kind::Kind::Etcd, &server, within, leave).await
+            }
             Err(diagnostics) => diagnostics,
         };
         // The mark of a replacement belongs to the plan, and must not be stored.
@@ -265,7 +270,8 @@ impl Resource for MemberResource {
             && let Ok(decoded) = decoded(&request.prior)
         {
             // The plan for one that is tainted does not get its private state.
-            private = PrivateState::of(self.belongs_to(&decoded).await);
+            let owner = tokio::time::timeout(READ, self.belongs_to(&decoded)).await;
+            private = PrivateState::of(owner.ok().flatten());
         }
         ApplyResponse::deleted(request.prior, private.write(), diagnostics)
     }

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use super::complaints::Complaints;
 use super::refusals::MemberBlockRefusal;
 use super::{ANSWER, Decoded, MemberResource, READ, decoded};
-use crate::backend::etcd::member::model::{QUOTA_OPTION, quota_of};
 use crate::blocks::snapshot::planned;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::api::{Alarm, Status};
+use crate::etcd::config::{QUOTA_OPTION, quota_of};
 use crate::etcd::version::Version;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -25,10 +25,11 @@ pub(super) fn quota(block: &Value) -> Option<u64> {
 impl MemberResource {
     /// Refuses a quota that the data does not fit into, and a version that can't read the snapshot to restore.
     pub(super) async fn plan_room(&self, prior: &Value, planned: &Value, config: &Value) -> Diagnostics {
-        let refusals = match prior.is_null() {
-            true => self.for_snapshot(planned),
-            false => self.lowered(prior, planned, config).await.into_iter().collect(),
-        };
+        let refusals =
+            match prior.is_null() || prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
+                true => self.for_snapshot(planned),
+                false => self.lowered(prior, planned, config).await.into_iter().collect(),
+            };
         refusals.into_iter().map(Diagnostic::from).collect()
     }
 

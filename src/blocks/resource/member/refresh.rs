@@ -117,7 +117,12 @@ impl MemberResource {
             .collect();
         let reset = seen.reset_at_boot.clone();
         let installation = seen.installation.clone();
-        let of_side_services = side_services::warnings(&decoded, &seen.reconnect, seen.lacks_etcdctl);
+        let of_side_services = side_services::warnings(
+            &decoded,
+            &seen.reconnect,
+            seen.lacks_etcdctl,
+            seen.scheduled.unmounted.as_deref(),
+        );
         let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen, asked).await;
         diagnostics.extend(without_wal);
         diagnostics.extend(locked_out);

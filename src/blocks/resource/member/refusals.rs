@@ -142,7 +142,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::VersionOlderThanSnapshot { version, needs } => {
                 let detail = format!(
-                    "The snapshot in `restore` was taken with etcd 3.{needs}, and etcd {version} can't read it. This step changed nothing. Set `version` \
+                    "The snapshot to restore was taken with etcd 3.{needs}, and etcd {version} can't read it. This step changed nothing. Set `version` \
                      to a release of 3.{needs}, or use a different snapshot."
                 );
                 Diagnostic::error("The snapshot is from a newer version of etcd", detail).at(MEMBER.version())
@@ -153,7 +153,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 of_snapshot,
             } => {
                 let (what, other_way) = match of_snapshot {
-                    true => ("snapshot in `restore`", ""),
+                    true => ("snapshot to restore", ""),
                     false => (
                         "member's database",
                         " To shrink the database first, follow the guide \"When the database is full\".",

@@ -13,8 +13,13 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-/// The warnings of a refresh or an apply.
-pub(super) fn warnings(decoded: &Decoded, observed: &ObservedReconnect, lacks_etcdctl: bool) -> Diagnostics {
+/// The warnings of a refresh or an apply. `unmounted` is the mount point for snapshots, if nothing is mounted there.
+pub(super) fn warnings(
+    decoded: &Decoded,
+    observed: &ObservedReconnect,
+    lacks_etcdctl: bool,
+    unmounted: Option<&str>,
+) -> Diagnostics {
     let (member, server) = (&decoded.member, decoded.member.server.as_str());
     let service = reconnect::desired(member, &decoded.topology, &decoded.layout, &decoded.version);
     // With `tcp_retries2` the user has followed the warning's advice.
@@ -30,7 +35,11 @@ pub(super) fn warnings(decoded: &Decoded, observed: &ObservedReconnect, lacks_et
         etcdctl: lacks_etcdctl,
     };
     let of_timer = leader_timer_warning(server, missing).filter(|_| !member.cluster.leader_networks().is_empty());
-    not_closed.map(Diagnostic::from).into_iter().chain(of_timer).collect()
+    let of_snapshots = unmounted.map(|point| Warning::SnapshotDiskNotMounted { server, point }.into());
+    [not_closed.map(Diagnostic::from), of_timer, of_snapshots]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Warns in the plan that gives a member the leader timer. From then on its refresh warns.

@@ -1,5 +1,6 @@
 //! The attribute `snapshots`: validation and plan.
 
+use crate::blocks::snapshot::encryption;
 use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, SCHEDULED};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
@@ -42,6 +43,22 @@ pub(crate) fn refine(config: &Value, planned: &mut Value) {
     if let Some(cluster) = cluster.filter(|_| config.get(directory).is_null()) {
         planned.set(directory, scheduled::default_directory(&cluster));
     }
+}
+
+/// Warns if the copies in the bucket are not encrypted.
+pub(crate) fn encryption_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let s3 = MEMBER.snapshots().s3();
+    let name = planned.get(s3.bucket());
+    let place = name
+        .as_str()
+        .map_or_else(|| "the bucket".to_owned(), |name| format!("the bucket {name}"));
+    let prior = if prior.get(s3.bucket()) == name {
+        prior.get(s3)
+    } else {
+        &Value::Null
+    };
+    let planned = Some(planned.get(s3)).filter(|s3| s3.as_map().is_some())?;
+    Some(encryption::warning(&place, prior, planned)?.at(s3))
 }
 
 /// Adds the key of the bucket, which only the configuration has.

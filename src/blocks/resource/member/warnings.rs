@@ -41,6 +41,13 @@ pub(crate) enum Warning<'a> {
         name: &'a str,
         missing: Vec<&'a str>,
     },
+    SnapshotDiskNotMounted {
+        server: &'a str,
+        point: &'a str,
+    },
+    RollbackNotBumped {
+        version: Version,
+    },
     RestoredWithoutCompaction {
         cluster: &'a str,
     },
@@ -214,6 +221,26 @@ impl From<Warning<'_>> for Diagnostic {
                     missing.join(", ")
                 );
                 Diagnostic::warning(code, format!("Server {name} can't download etcd yet"), detail).at(MEMBER.version())
+            }
+            Warning::SnapshotDiskNotMounted { server, point } => {
+                let detail = format!(
+                    "Nothing is mounted at {point}, where /etc/fstab or a mount unit expects the disk of `snapshots.directory`. The provider creates \
+                     nothing below it, and scheduled snapshots fail. etcd is not affected. Attach the disk, run `mount {point}` on the server as root, \
+                     and apply."
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("The disk for snapshots on server {server} is not mounted"),
+                    detail,
+                )
+                .at(MEMBER.snapshots().directory())
+            }
+            Warning::RollbackNotBumped { version } => {
+                let detail = format!(
+                    "etcd {version} has no `--bump-revision`, so the cluster will reuse the revisions since the snapshot, and a watch misses those \
+                     writes without an error. After the apply, restart every client that watches. Or first upgrade to etcd 3.4.27, 3.5.10 or later."
+                );
+                Diagnostic::warning(code, "The rollback can't raise the revision", detail).at(MEMBER.version())
             }
             Warning::RestoredWithoutCompaction { cluster } => {
                 let detail = "This cluster gets its data from a snapshot, so it will not compact its history: the provider turns compaction on by \

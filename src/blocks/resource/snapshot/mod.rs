@@ -216,11 +216,12 @@ impl Resource for SnapshotResource {
             planned.set(SNAPSHOT.file(), path.as_str());
             planned.set(SNAPSHOT.id(), path);
         }
+        let warning = crate::blocks::snapshot::encryption::snapshot_warning(&request.prior, &planned);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
             private: request.private,
-            diagnostics: Diagnostics::new(),
+            diagnostics: warning.into_iter().collect(),
         }
     }
 

@@ -20,6 +20,8 @@ pub enum MemberRefusal {
     /// Nothing is mounted at this mount point, which is for its data.
     #[strum(serialize = "disk-not-mounted")]
     Unmounted(String),
+    /// A disk is mounted at this place inside data that would be renamed.
+    DiskInData(String),
     /// There is data without a token. Its IDs are not the expected ones, and no quorum can say whose they are.
     #[strum(serialize = "data-unrecognised")]
     Unrecognised,
@@ -169,6 +171,11 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::K3s(why) => why.fmt(f),
             MemberRefusal::ForeignData => f.write_str(
                 "the data directory is not empty, and its files are not this member's. Move the files out of the data directory, and apply again",
+            ),
+            MemberRefusal::DiskInData(point) => write!(
+                f,
+                "{}. This step changed nothing on this server or in the member list",
+                crate::core::membership::disk_inside::advice(point)
             ),
             MemberRefusal::Unmounted(point) => write!(
                 f,

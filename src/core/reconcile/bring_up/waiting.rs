@@ -79,6 +79,15 @@ impl<B: Backend> Run<'_, B> {
             self.check_no_restart_failed()?;
         }
         let now = Instant::now();
+        // A download and a restore take their time.
+        let at_work = &self.session.departures.coming() - &self.session.setbacks.failed();
+        let first_member = self.desired.member.first_member.as_ref();
+        if refusal == MemberRefusal::NoCluster
+            && first_member.is_some_and(|first| at_work.contains(first))
+            && now + AGAIN < self.limits.deadline
+        {
+            self.patience = None;
+        }
         let over = self.patience.as_ref().is_some_and(|patience| now >= patience.until);
         if !refusal.may_pass() || over || self.waits_in_vain().await {
             let damage = self.memory.copied.take().filter(|_| refusal == MemberRefusal::Copied);

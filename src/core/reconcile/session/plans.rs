@@ -46,6 +46,8 @@ pub struct Restore {
     pub size: u64,
     /// The oldest minor version that reads it, if the snapshot says.
     pub needs_minor: Option<u64>,
+    /// Whether it replaces the data of an existing cluster.
+    pub rolls_back: bool,
 }
 
 impl Plans {

@@ -123,6 +123,7 @@ impl BringUp {
             peer_url_differs: self.peer_url_differs,
             ids: None,
             size: self.size,
+            first_member: None,
         }
     }
 }
@@ -225,11 +226,12 @@ impl Backend for Member<'_> {
     fn observed(&self, machine: &Machine) -> Observed {
         Observed {
             permit: machine.permit.map(|token| token.to_string()),
-            permit_fits: machine.permit_peers == self.plan.ports,
+            permit_fits: machine.alone || machine.permit_peers == self.plan.ports,
             token: machine.token.map(|token| token.to_string()),
             token_damaged: machine.has_damaged_token(),
             ids: self.log_head(machine).map(|log| log.ids()),
             unmounted: machine.missing_mount(),
+            disk_inside: None,
             bare: machine.files.is_none() && machine.log.is_none() && machine.process == Runs::Stopped,
             data: match machine.log {
                 Some(_) if machine.wal_deleted => Data::Deleted,
@@ -237,7 +239,7 @@ impl Backend for Member<'_> {
                 Some(_) => Data::Member,
                 None => Data::Empty,
             },
-            restored: machine.restores && machine.log.is_some(),
+            restored: (machine.restores || machine.alone) && machine.log.is_some(),
             service: match machine.process {
                 _ if machine.foreign => Service::Stopped,
                 Runs::Running(_) => Service::Running,

@@ -273,7 +273,7 @@ impl Backend for Leave<'_> {
         Ok(other)
     }
 
-    async fn check_removable(&self) -> Result<(), Why> {
+    async fn check_removable(&self, _: bool) -> Result<(), Why> {
         Ok(())
     }
 

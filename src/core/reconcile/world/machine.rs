@@ -6,6 +6,7 @@ use super::history::{Id, List};
 use crate::core::membership::damage::Damage;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::Ids;
+use crate::core::membership::rollback::Record;
 use crate::core::membership::standing::{Cause, Sight, Standing};
 
 /// A server, by its number.
@@ -80,6 +81,8 @@ pub(super) enum Process {
 pub(super) struct Machine {
     /// Whether it runs and can be reached over SSH.
     pub up: bool,
+    /// The user has given it up, and keeps it off.
+    pub lost: bool,
     /// Its etcd reaches the servers in the same place.
     pub place: u8,
     /// A script on it is cut off half-way by the machine's going down.
@@ -91,6 +94,10 @@ pub(super) struct Machine {
     /// The snapshot to found from lies there, and it is told to found from it.
     pub snapshot: bool,
     pub restores: bool,
+    /// Its permit is for a cluster of its member alone, from the snapshot of a rollback.
+    pub alone: bool,
+    /// What a rollback has recorded there.
+    pub rollback: Option<Record>,
     /// The files in `/etc/etcd/<cluster>`.
     pub token: Option<u32>,
     /// The file of the token was emptied. It counts as long as there is no token.
@@ -151,12 +158,15 @@ impl Machine {
     pub(super) fn new() -> Self {
         Self {
             up: true,
+            lost: false,
             place: 0,
             cut: false,
             full: false,
             port_taken: false,
             snapshot: false,
             restores: false,
+            alone: false,
+            rollback: None,
             token: None,
             token_damaged: false,
             object: None,
@@ -296,7 +306,7 @@ impl Machine {
         self.founding.clear();
         self.founded = false;
         self.peers.clear();
-        self.permit = None;
+        (self.permit, self.alone, self.rollback) = (None, false, None);
         self.joining = None;
         self.enabled = false;
         self.restart_pending = false;

@@ -2,7 +2,7 @@
 //! [`super::bring_up`], [`super::leave`], [`super::recover`], [`super::upkeep`]), for etcd and for k3s. A violation of what must always hold ends the story.
 //!
 //! * [`machine`], [`history`], [`etcd`]: servers, what the members agree on, and etcd's own doing.
-//! * [`establish`], [`bring_up`], [`leave`], [`recover`], [`upkeep`]: perform the steps of the loops.
+//! * [`establish`], [`bring_up`], [`leave`], [`recover`], [`roll_back`], [`upkeep`]: perform the steps of the loops.
 //! * [`cases`]: stories that were written by hand.
 //! * [`turn`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
@@ -21,6 +21,7 @@ mod history;
 mod leave;
 mod machine;
 mod recover;
+mod roll_back;
 mod rules;
 mod shared;
 mod story;
@@ -38,7 +39,7 @@ use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestEr
 use etcd::Violation;
 use story::{
     Act, End, Event, Fault, Mishap, Stage, Story, any_action, any_difference, any_hindrance, any_mishap,
-    any_new_addresses, any_story,
+    any_new_addresses, any_rollback, any_story,
 };
 
 fn stories() -> u32 {
@@ -205,6 +206,14 @@ fn no_new_address_costs_the_quorum() {
     let seen = play(&any_new_addresses(), stories() / 20).seen;
     let tried =
         ["closed path refused", "empty machines refused", "moved by itself"].map(|what| seen.contains_key(what));
+    assert!(tried == [true; 3] || only_rules(), "{seen:?}");
+}
+
+#[test]
+fn no_rollback_leaves_two_clusters() {
+    let seen = play(&any_rollback(), stories() / 10).seen;
+    let tried =
+        ["rolled back", "rolled back onto new servers", "rollback continued"].map(|what| seen.contains_key(what));
     assert!(tried == [true; 3] || only_rules(), "{seen:?}");
 }
 

@@ -51,8 +51,30 @@ impl Recovering<'_> {
         self.servers.difference(&self.lost).copied().filter(has_data).collect()
     }
 
+    pub(super) async fn observe_servers(&self) -> BTreeMap<String, Seen> {
+        self.world.moment().await;
+        let world = self.world.lock();
+        let seen = |server: Server| match &world.machines[server] {
+            machine if !self.servers.contains(&server) && machine.runs() => Seen::Stranger,
+            machine if self.servers.contains(&server) && machine.up => Seen::Reached(Holding {
+                is_unadopted: machine.foreign || machine.adopting,
+                sight: machine.sight(),
+                says: world.says(server),
+                revision: None,
+                disk_inside: None,
+                recovered: machine.log.is_some_and(|log| log.history != self.history),
+            }),
+            _ => Seen::Unreached("down".to_owned()),
+        };
+        let said: Vec<Says> = self.servers.iter().filter_map(|server| world.says(*server)).collect();
+        (&self.servers | &servers(said.iter().filter_map(Says::voters).flatten()))
+            .iter()
+            .map(|server| (name(*server), seen(*server)))
+            .collect()
+    }
+
     /// A script. The server may go down before it has any effect, or before it answers.
-    async fn on(&self, server: Server, run: impl FnOnce(&mut World)) -> Result<(), String> {
+    pub(super) async fn on(&self, server: Server, run: impl FnOnce(&mut World)) -> Result<(), String> {
         self.world.moment().await;
         let mut world = self.world.lock();
         if !world.machines[server].up {
@@ -70,23 +92,7 @@ impl Backend for Recovering<'_> {
     type Reader = ();
 
     async fn observe(&self, _: &Wanted) -> BTreeMap<String, Seen> {
-        self.world.moment().await;
-        let world = self.world.lock();
-        let seen = |server: Server| match &world.machines[server] {
-            machine if !self.servers.contains(&server) && machine.runs() => Seen::Stranger,
-            machine if self.servers.contains(&server) && machine.up => Seen::Reached(Holding {
-                is_unadopted: machine.foreign || machine.adopting,
-                sight: machine.sight(),
-                says: world.says(server),
-                recovered: machine.log.is_some_and(|log| log.history != self.history),
-            }),
-            _ => Seen::Unreached("down".to_owned()),
-        };
-        let said: Vec<Says> = self.servers.iter().filter_map(|server| world.says(*server)).collect();
-        (&self.servers | &servers(said.iter().filter_map(Says::voters).flatten()))
-            .iter()
-            .map(|server| (name(*server), seen(*server)))
-            .collect()
+        self.observe_servers().await
     }
 
     async fn fence(&self, _: &Wanted, names: &BTreeSet<String>) -> BTreeMap<String, Failure> {

@@ -10,6 +10,7 @@ mod faults;
 mod joins;
 mod machines;
 mod remedies;
+mod rollback;
 mod volumes;
 
 use std::cell::{Cell, RefCell};
@@ -27,7 +28,9 @@ use super::shared::{Shared, at};
 use super::terraform::{Config, PlanRefused, Replace, Run, State};
 use crate::core::membership::quorum;
 
-pub(super) use any::{any_action, any_difference, any_hindrance, any_mishap, any_new_addresses, any_story};
+pub(super) use any::{
+    any_action, any_difference, any_hindrance, any_mishap, any_new_addresses, any_rollback, any_story,
+};
 pub(super) use events::Event;
 pub(super) use faults::Fault;
 use machines::{boot, reinstall, wipe};

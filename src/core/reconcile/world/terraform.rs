@@ -295,7 +295,7 @@ impl Run {
             }));
             return Ok(fresh);
         };
-        if self.founded != Some(false) && before.servers.is_disjoint(&config.servers) {
+        if self.founded != Some(false) && !before.recovers && before.servers.is_disjoint(&config.servers) {
             return Err(PlanRefused::AllServersReplaced);
         }
         let moved = before.ports != fresh.ports || before.addresses != fresh.addresses;

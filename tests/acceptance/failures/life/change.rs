@@ -207,7 +207,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// The steps of "Roll back to a snapshot" in the guide on disaster recovery.
+    /// The steps of "Restore from a snapshot" in the guide on disaster recovery, on the old servers.
     fn begin_restore(&mut self) -> Result<()> {
         let snapshot = self.snapshot.as_ref().context("no snapshot")?;
         self.history.end()?;

@@ -22,7 +22,7 @@ impl World {
             if let Some(listed) = self.machines[server].joining.take() {
                 self.machines[server].permit = None;
                 self.machines[server].log = self.join(server, &listed, files);
-            } else if self.machines[server].founding.is_empty() {
+            } else if self.machines[server].founding.is_empty() || self.machines[server].alone {
                 // A permit without the configuration for it waits for that.
                 self.machines[server].end(Process::Failed);
                 return Ok(());
@@ -78,9 +78,35 @@ impl World {
     /// `restore.sh`: the data is made of the snapshot before the first start, beside the unused permit.
     pub(crate) fn restore(&mut self, server: Server) -> Result<(), Violation> {
         let machine = &self.machines[server];
-        if let (true, None, Some(token), Some(files)) = (machine.restores, machine.log, machine.permit, machine.files) {
-            self.machines[server].log = self.found(server, token, files)?;
+        match (machine.log, machine.permit, machine.files) {
+            (None, Some(token), Some(files)) if machine.alone => self.restore_alone(server, token, files)?,
+            (None, Some(token), Some(files)) if machine.restores => {
+                self.machines[server].log = self.found(server, token, files)?;
+            }
+            _ => {}
         }
+        Ok(())
+    }
+
+    /// The data of a rollback's first member.
+    pub(crate) fn restore_alone(&mut self, server: Server, token: u32, files: Wanted) -> Result<(), Violation> {
+        let votes = |machine: &Machine| machine.log.is_some() && !machine.lost;
+        if let Some(other) = self.machines.iter().position(votes) {
+            return Err(format!(
+                "s{server} begins a cluster, and s{other} can still vote in another one"
+            ));
+        }
+        self.histories.iter_mut().for_each(|of| of.over = true);
+        self.machines[server].log = Some(Log {
+            damaged: false,
+            files: Files::Readable,
+            history: self.histories.len(),
+            id: founding_id(server),
+            length: 1,
+            minor: files.minor,
+            old_entries: false,
+        });
+        self.histories.push(History::new(token, &[(server, files.port)].into()));
         Ok(())
     }
 

@@ -105,6 +105,8 @@ fn of_member(refusal: &MemberRefusal) -> Quotes {
             "If that restart is refused too, remove the new servers",
             Deed::PostponeJoins(closed.clone()),
         )],
+        // No simulated server has such a disk.
+        DiskInData(_) => vec![],
         Copied => vec![("copied or outdated data", Deed::MendData)],
         // These say to apply again.
         JoinUnreachable | Rerouted | K3s(NotNow::InDoubt | NotNow::Founding(_)) => vec![],

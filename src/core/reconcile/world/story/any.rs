@@ -186,6 +186,24 @@ pub(crate) fn any_new_addresses() -> impl Strategy<Value = Story> {
     })
 }
 
+/// A new etcd cluster that is rolled back, after the loss of no, some or all servers. The rollback meets faults.
+pub(crate) fn any_rollback() -> impl Strategy<Value = Story> {
+    let lost = prop_oneof![3 => some_servers(), 1 => Just(u16::MAX)];
+    (of_etcd(), lost, prop::option::of(0usize..40)).prop_map(|(mut story, lost, killed)| {
+        let founds = Act {
+            parallelism: 10,
+            ..Act::default()
+        };
+        let meets = Act {
+            event: Some(Event::Rollback(lost)),
+            killed,
+            ..story.acts.swap_remove(0)
+        };
+        story.acts = vec![founds, meets];
+        story
+    })
+}
+
 /// k3s has fixed ports and its own versions, and is not adopted, restored or recovered by the provider.
 fn as_k3s(mut story: Story) -> Story {
     (story.k3s, story.restored) = (true, false);

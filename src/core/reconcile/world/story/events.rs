@@ -18,6 +18,8 @@ pub(crate) enum Event {
     Adoption,
     /// The servers of these bits are gone for good, and the user asks for a recovery.
     Disaster(u16),
+    /// The user rolls back to a snapshot. The servers of these bits are gone for good. If that is all, new ones come.
+    Rollback(u16),
     /// Between two runs the servers of these bits get a new system, without their data volumes. It may come at any stage of the cluster.
     Reinstall(u16),
     /// The servers of these bits keep their data, and something else happens to them.
@@ -81,6 +83,7 @@ impl Stage {
         match event {
             Event::Adoption => self.adopt(history, &act).await,
             Event::Disaster(lost) => self.recover(history, &bits(lost) & &self.config.servers, &act).await,
+            Event::Rollback(lost) => self.roll_back(history, &bits(lost) & &self.config.servers, &act).await,
             Event::Mishap(mishap, mask) => {
                 self.mishap(history, (mishap, &bits(mask) & &self.config.servers), &act)
                     .await
@@ -239,14 +242,14 @@ impl Stage {
     }
 
     /// Servers with files of the old cluster are refused, so the user installs them again.
-    fn forget_other_machines(&self, servers: &Servers) {
+    pub(super) fn forget_other_machines(&self, servers: &Servers) {
         for server in (0..SERVERS).filter(|server| !servers.contains(server)) {
             self.world().machines[server] = Machine::new();
         }
     }
 
     /// No delete with a state from before a recovery may touch the recovered cluster.
-    async fn destroy_with(&mut self, older: State) -> Result<(), Violation> {
+    pub(super) async fn destroy_with(&mut self, older: State) -> Result<(), Violation> {
         let newer = std::mem::replace(&mut self.state, older);
         if let Ok(run) = self.plan(&Replace::default(), 10, true) {
             self.run(run).await?;

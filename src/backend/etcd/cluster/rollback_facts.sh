@@ -1,0 +1,15 @@
+# What a rollback needs to know of this server. Changes nothing. Given: cluster, name.
+etc=/etc/etcd/$cluster
+unit=etcd-$cluster.service
+locate_data "$cluster"
+if [ -f "$etc/rollback" ]; then tell_pairs record. <"$etc/rollback"; fi
+place=$data
+while [ ! -d "$place/" ]; do place=${place%/*}; done
+tell free "$(df -Pk "$place/" | awk 'NR == 2 { print $4 }')"
+if has_unit "$unit" && [ -d "$data" ] && [ "$(config_value name "$etc/etcd.yaml")" = "$name" ]; then
+  user=$(unit_user "$unit")
+  find_tool "$unit"
+  if [ -s "$binary" ] && [ -x "$binary" ]; then tell version "$(version_of "$binary")"; fi
+  tell quota "$(config_value quota-backend-bytes "$etc/etcd.yaml")"
+  if [ "$(service_value MainPID "$unit")" = 0 ] && [ -f "$data/member/snap/db" ]; then tell_database_status; fi
+fi

@@ -1,0 +1,195 @@
+//! Performs the steps of a rollback. [`crate::core::reconcile::roll_back`] says which and when.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+
+use super::restoring::{self, remote};
+use super::servers::{observe, with_permit};
+use super::survivor::{self, Recovering};
+use crate::config::model::server::ServerModel;
+use crate::core::membership::recovery::Seen;
+use crate::core::membership::rollback::{Installed, Observed, Record, Rollback, ServerFacts, Steps};
+use crate::core::reconcile::clear::Failure;
+use crate::core::reconcile::roll_back::Backend;
+use crate::core::topology::Topology;
+use crate::etcd::config::{CONFIG_VALUE, quota_of};
+use crate::etcd::program;
+use crate::etcd::restoring::{DATABASE_STATUS, Order, RESTORE_DATA, database_revision};
+use crate::etcd::version::Version;
+use crate::fleet::servers::each::{on_each, root_file};
+use crate::host::{Fragment, Host, MOUNTS, Output, PRIVILEGE, Script};
+use crate::store::stores::Fetched;
+
+const FACTS: Fragment = Fragment::steps(
+    include_str!("rollback_facts.sh"),
+    &[PRIVILEGE, CONFIG_VALUE, program::SCRIPT, RESTORE_DATA, DATABASE_STATUS],
+);
+const RESTORE: Fragment = Fragment::steps(include_str!("restore_beside.sh"), &[MOUNTS, RESTORE_DATA]);
+/// No cluster comes near this revision, and a billion more still fits into etcd's.
+const HIGHEST_REVISION: i64 = 1 << 60;
+
+pub(crate) struct RollingBack<'a> {
+    /// The old cluster, with the planned servers at their planned addresses.
+    pub recovering: Recovering<'a>,
+    /// The servers that get new addresses, at their old ones.
+    pub old_machines: BTreeMap<String, ServerModel>,
+    pub planned: &'a Topology,
+    pub snapshot: &'a Fetched,
+}
+
+fn render(record: &Record) -> String {
+    format!(
+        "token={}\nsha256={}\nold-revision={}\nfirst={}",
+        record.token, record.sha256, record.old_revision, record.first
+    )
+}
+
+fn is_plausible(revision: &i64) -> bool {
+    (0..HIGHEST_REVISION).contains(revision)
+}
+
+fn facts(output: &Output) -> ServerFacts {
+    let recorded = |key: &str| output.value(&format!("record.{key}")).map(str::to_owned);
+    let record = || {
+        Some(Record {
+            token: recorded("token")?,
+            sha256: recorded("sha256")?,
+            old_revision: recorded("old-revision")?.parse().ok().filter(is_plausible)?,
+            first: recorded("first")?,
+        })
+    };
+    let version = output.value("version").and_then(|text| Version::parse(text).ok());
+    let free = output.value("free").and_then(|kib| kib.parse::<u64>().ok());
+    ServerFacts {
+        installed: version.map(|version| Installed {
+            minor: version.number().1,
+            quota: quota_of(output.value("quota")),
+        }),
+        free: free.map(|kib| kib.saturating_mul(1024)),
+        revision: database_revision(output).filter(is_plausible),
+        record: record(),
+        old_machine_answers: false,
+    }
+}
+
+impl RollingBack<'_> {
+    fn cluster(&self) -> &str {
+        &self.recovering.before.name
+    }
+
+    fn bump(&self, record: &Record) -> u64 {
+        record.new_revision().abs_diff(self.snapshot.facts.revision)
+    }
+
+    async fn run_on(&self, server: &str, script: &Script) -> Result<Output, String> {
+        let host = self.recovering.connect(server).await?;
+        host.run_checked(script).await.map_err(|error| error.to_string())
+    }
+
+    /// The servers whose old machines still have data of the cluster with this token.
+    async fn old_machines_with(&self, token: &str) -> BTreeSet<String> {
+        let Recovering {
+            connections,
+            topology,
+            within,
+            ..
+        } = self.recovering;
+        let look = |name, host: Host| async move { observe(&host, topology, name, None).await };
+        let observed = on_each(connections, &self.old_machines, within, false, look).await;
+        let with_data = observed.into_iter().filter_map(|(name, seen)| {
+            let holding = seen.ok()?.holding;
+            (holding.data.is_some() && holding.token.as_deref() == Some(token)).then_some(name)
+        });
+        with_data.collect()
+    }
+}
+
+#[async_trait]
+impl Backend for RollingBack<'_> {
+    async fn observe(&self, rollback: &Rollback) -> Observed {
+        let Recovering {
+            connections,
+            before,
+            within,
+            ..
+        } = self.recovering;
+        let mut planned = before.servers.clone();
+        planned.retain(|name, _| !rollback.lost.contains(name));
+        let look = |name, host: Host| async move {
+            let script = Script::new("checking whether the server can take the snapshot")
+                .set("cluster", &before.name)
+                .set("name", name);
+            Ok(facts(&host.run_checked(&script.include(FACTS)).await?))
+        };
+        let (mut servers, looked, old_machines) = tokio::join!(
+            self.recovering.observe_servers(&rollback.after, None),
+            on_each(connections, &planned, within, false, look),
+            self.old_machines_with(&rollback.before)
+        );
+        let mut facts = BTreeMap::new();
+        for (name, outcome) in looked {
+            match outcome {
+                Ok(mut seen) => {
+                    seen.old_machine_answers = old_machines.contains(&name);
+                    facts.insert(name, seen);
+                }
+                Err(error) => drop(servers.insert(name, Seen::Unreached(error.to_string()))),
+            }
+        }
+        for seen in servers.values_mut() {
+            if let Seen::Reached(holding) = seen {
+                holding.revision = holding.revision.filter(is_plausible);
+            }
+        }
+        Observed { servers, facts }
+    }
+
+    async fn upload(&self, record: &Record) -> Result<(), String> {
+        let host = self.recovering.connect(&record.first).await?;
+        restoring::upload(&host, self.planned.cluster(), self.snapshot).await
+    }
+
+    async fn restore(&self, record: &Record) -> Result<(), String> {
+        let script = self.recovering.on_data("restoring the snapshot", &record.token);
+        let script = self.recovering.alone(script, &record.first, self.bump(record))?;
+        let script = script.set("snapshot", remote(self.planned.cluster())).include(RESTORE);
+        let output = self.run_on(&record.first, &script).await?;
+        self.recovering.note_bump(&output);
+        Ok(())
+    }
+
+    async fn fence(&self, steps: &Steps) -> BTreeMap<String, Failure> {
+        let path = format!("/etc/etcd/{}/rollback", self.cluster());
+        let record = root_file(path, &render(&steps.record));
+        self.recovering
+            .stop_members(&steps.fence, &steps.record.token, Some(&record))
+            .await
+    }
+
+    async fn start(&self, record: &Record) -> Result<(), String> {
+        let script = self
+            .recovering
+            .on_data("starting the member with the snapshot's data", &record.token)
+            .include(RESTORE_DATA)
+            .line("if [ ! -e \"$data/member\" ] && ! to_make; then put_restored; fi")
+            .line("if to_make; then echo \"the restored data is no longer in $data\" >&2; exit 3; fi")
+            .line(include_str!("go_on.sh"));
+        self.run_on(&record.first, &script).await?;
+        survivor::has_leader(&self.recovering, &record.first).await
+    }
+
+    async fn permit(&self, record: &Record) -> Result<(), String> {
+        let order = Order {
+            token: record.token.clone(),
+            snapshot: remote(self.planned.cluster()),
+            bump_revision: Some(self.bump(record)),
+            minor: self.snapshot.facts.needs_minor(),
+            alone: true,
+        };
+        let script = Script::new("permitting the member to start with the snapshot")
+            .set("directory", format!("/etc/etcd/{}", self.cluster()));
+        let script = with_permit(script, self.planned, &record.token, Some(&order));
+        self.run_on(&record.first, &script).await.map(drop)
+    }
+}

@@ -1,0 +1,172 @@
+//! Plans and runs a `recovery` whose source is a snapshot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::recovering::{self, Planned, Source};
+use super::refusals::ClusterRefusal;
+use super::restoring;
+use super::warnings::Warning;
+use crate::backend::etcd::cluster::rolling_back::RollingBack;
+use crate::backend::etcd::cluster::survivor::Recovering;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::server::{ServerModel, relocated};
+use crate::config::schema::cluster::CLUSTER;
+use crate::core::membership::consent::{rollback_acknowledgement, token_given_up};
+use crate::core::membership::quorum;
+use crate::core::membership::rollback::{Record, Rollback, Snapshot};
+use crate::core::reconcile::roll_back::roll_back;
+use crate::core::reconcile::session::Restore;
+use crate::core::topology::Topology;
+use crate::etcd::snapshot::name::Name;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::{Value, from_value};
+use crate::store::stores::Stores;
+
+/// Adds the snapshot to the plan of a rollback, or says why `recovery.snapshot_file` has no effect.
+pub(super) async fn refine(
+    stores: &Stores,
+    prior: &Value,
+    planned: &mut Value,
+) -> Result<Option<(Restore, Diagnostics)>, Diagnostic> {
+    let (recovery, snapshot_file) = (CLUSTER.recovery(), CLUSTER.recovery().snapshot_file());
+    let (Some(cluster), Some(token)) = (prior.known(CLUSTER.name()), prior.known(CLUSTER.token())) else {
+        return Ok(None);
+    };
+    if planned.get(recovery).is_unknown() || planned.get(snapshot_file).is_null() {
+        return Ok(None);
+    }
+    let consent = planned.known(recovery.accept_data_loss());
+    match consent.map(|text| token_given_up(text, cluster)) {
+        Some(Some(named)) if named != token => return Err(Warning::RollbackInert { named, token }.into()),
+        Some(None) => {
+            let phrase = &rollback_acknowledgement(cluster, token);
+            return Err(ClusterRefusal::RollbackLossNotAccepted { phrase }.into());
+        }
+        _ => {}
+    }
+    let (file, lost) = match recovering::of(prior, planned) {
+        Some(Planned {
+            source: Source::Snapshot(file),
+            lost,
+            ..
+        }) if stores.can_fetch(&file) => (file, lost),
+        _ => return Err(ClusterRefusal::RollbackUnknown.into()),
+    };
+    let fetched = stores.fetch(&file).await;
+    let facts = fetched.map_err(|why| unusable(&why.to_string()))?.facts;
+    planned.set(CLUSTER.restored(), restoring::value(&facts));
+    let mut warnings = Diagnostics::from(Diagnostic::from(Warning::RollbackPlanned {
+        cluster,
+        file: &file,
+        time: time_of(cluster, &file),
+        revision: facts.revision,
+    }));
+    let servers = |block: &Value| from_value(&block.get(CLUSTER.servers()).unknown_as_null()).ok();
+    let before: BTreeMap<String, ServerModel> = servers(prior).unwrap_or_default();
+    // A machine that is still to be created has no address yet.
+    let moved = servers(planned).map_or_else(|| before.keys().cloned().collect(), |after| relocated(&before, &after));
+    let unseen: BTreeSet<&str> = lost.union(&moved).map(String::as_str).collect();
+    let needed = quorum(before.keys().chain(&lost).collect::<BTreeSet<_>>().len());
+    if unseen.len() >= needed {
+        let lost = (lost.len() >= needed).then(|| lost.iter().map(String::as_str).collect());
+        warnings.push(Warning::RecoveryLeavesQuorum { cluster, lost }.into());
+    }
+    let restore = Restore {
+        size: facts.size,
+        needs_minor: facts.needs_minor(),
+        rolls_back: true,
+    };
+    Ok(Some((restore, warnings)))
+}
+
+/// When a snapshot was taken, as a phrase. The database has no time, so only the file can tell.
+fn time_of(cluster: &str, file: &str) -> String {
+    if let Some(name) = file
+        .rsplit(['/', '\\'])
+        .next()
+        .and_then(|name| Name::parse(cluster, name))
+    {
+        return format!("was taken at {}", name.time());
+    }
+    let modified = std::fs::metadata(file).and_then(|file| file.modified()).ok();
+    let modified = modified.and_then(|time| {
+        OffsetDateTime::from(time)
+            .replace_nanosecond(0)
+            .ok()?
+            .format(&Rfc3339)
+            .ok()
+    });
+    modified.map_or_else(
+        || "has no time in its name".to_owned(),
+        |time| format!("was last modified at {time}"),
+    )
+}
+
+fn unusable(why: &str) -> Diagnostic {
+    restoring::unusable(why).at(CLUSTER.recovery().snapshot_file())
+}
+
+/// The cluster that a rollback makes.
+pub(super) struct Target<'a> {
+    pub cluster: &'a ClusterModel,
+    pub topology: &'a Topology,
+    /// A revision that the old cluster has had, by its state.
+    pub known_revision: i64,
+}
+
+/// Gives up the old cluster, and begins the new one from `file`. Safe to repeat.
+pub(super) async fn run(
+    old: &Recovering<'_>,
+    planned: &Planned,
+    file: &str,
+    target: &Target<'_>,
+) -> (Option<Record>, Diagnostics) {
+    let sha256 = target
+        .cluster
+        .restored
+        .as_ref()
+        .and_then(|planned| planned.sha256.as_deref());
+    let snapshot = match old.connections.stores().fetch(file).await {
+        Ok(snapshot) if Some(snapshot.facts.sha256.as_str()) == sha256 => snapshot,
+        Ok(_) => {
+            return (
+                None,
+                unusable(&format!("{file} has changed since the plan. Plan again")).into(),
+            );
+        }
+        Err(why) => return (None, unusable(&why.to_string()).into()),
+    };
+    let mut old_machines = old.before.servers.clone();
+    let moved = relocated(&old_machines, &target.cluster.servers);
+    old_machines.retain(|name, _| moved.contains(name));
+    let mut both = old.before.clone();
+    both.servers.extend(target.cluster.servers.clone());
+    let backend = RollingBack {
+        recovering: Recovering {
+            before: &both,
+            not_bumped: std::sync::OnceLock::new(),
+            ..*old
+        },
+        old_machines,
+        planned: target.topology,
+        snapshot: &snapshot,
+    };
+    let rollback = Rollback {
+        before: planned.before.clone(),
+        after: planned.after.clone(),
+        lost: planned.lost.clone(),
+        snapshot: Snapshot {
+            sha256: snapshot.facts.sha256.clone(),
+            size: snapshot.facts.size,
+            revision: snapshot.facts.revision,
+            needs_minor: snapshot.facts.needs_minor(),
+        },
+        known_revision: target.known_revision,
+    };
+    let outcome = roll_back(&backend, &rollback).await;
+    let diagnostics = recovering::diagnostics(&backend.recovering, planned, outcome.as_ref().err());
+    (outcome.ok(), diagnostics)
+}

@@ -1,0 +1,33 @@
+//! Warns about snapshots that go to a bucket unencrypted.
+
+use crate::config::schema::snapshot::SNAPSHOT;
+use crate::config::warnings::Warning;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+use crate::store::stores::Stores;
+
+/// The warning for the bucket `place`. `prior` and `planned` are the objects that have its `age_recipients` and `plaintext`.
+pub fn warning(place: &str, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let is_plain = |block: &Value| block.as_map().is_some() && block.get(SNAPSHOT.age_recipients()).is_null();
+    let plaintext = planned.get(SNAPSHOT.plaintext());
+    match is_plain(planned) {
+        true if plaintext.is_unknown() || planned.known(SNAPSHOT.plaintext()) == Some(true) => None,
+        true => Some(Warning::BucketNotEncrypted { place }.into()),
+        false => is_plain(prior).then(|| Warning::PlaintextCopiesStay { place }.into()),
+    }
+}
+
+/// The warning for the resource or the action `etcd_snapshot`.
+pub fn snapshot_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    fn bucket(block: &Value) -> Option<&str> {
+        let place = block.known(SNAPSHOT.path()).or(block.known(SNAPSHOT.directory()));
+        place.filter(|place| !Stores::default().of(place).is_local())
+    }
+    let place = bucket(planned)?;
+    let prior = if bucket(prior) == Some(place) {
+        prior
+    } else {
+        &Value::Null
+    };
+    Some(warning(place, prior, planned)?.at(SNAPSHOT.age_recipients()))
+}

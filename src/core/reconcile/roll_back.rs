@@ -1,0 +1,51 @@
+//! A cluster is given up, and a new one begins from a snapshot. Every step is safe to repeat. [`crate::core::membership::rollback`] has the protocol.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+
+use super::clear::Failure;
+use super::recover::Obstacle;
+use crate::core::membership::rollback::{self, FirstMember, Observed, Record, Rollback, Steps};
+
+/// Performs the steps. It decides nothing. An error says why a step failed on the first server.
+#[async_trait]
+pub trait Backend: Sync {
+    async fn observe(&self, rollback: &Rollback) -> Observed;
+    /// Brings the snapshot to the first server.
+    async fn upload(&self, record: &Record) -> Result<(), String>;
+    /// Restores the snapshot next to the data of the first member, which keeps running.
+    async fn restore(&self, record: &Record) -> Result<(), String>;
+    /// Writes the record, stops the members for good, and renames their data. Returns the servers on which that failed.
+    async fn fence(&self, steps: &Steps) -> BTreeMap<String, Failure>;
+    /// Starts the first member with the restored data, and waits until it has a leader.
+    async fn start(&self, record: &Record) -> Result<(), String>;
+    /// Permits the first server to bootstrap alone from the snapshot.
+    async fn permit(&self, record: &Record) -> Result<(), String>;
+}
+
+/// Rolls a cluster back, and returns what was recorded on its servers.
+///
+/// # Errors
+/// [`Obstacle`]; another try continues from there.
+pub async fn roll_back<B: Backend>(backend: &B, rollback: &Rollback) -> Result<Record, Obstacle> {
+    let steps = rollback::decide(rollback, &backend.observe(rollback).await).map_err(Obstacle::Refused)?;
+    let record = &steps.record;
+    if steps.first != FirstMember::Restored {
+        backend.upload(record).await.map_err(Obstacle::NotRestored)?;
+    }
+    if steps.first == FirstMember::Installed {
+        backend.restore(record).await.map_err(Obstacle::NotRestored)?;
+    }
+    let failed = backend.fence(&steps).await;
+    if !failed.is_empty() {
+        return Err(Obstacle::NotFenced(failed));
+    }
+    match steps.first {
+        FirstMember::Installed => backend.start(record).await.map_err(Obstacle::Survivor)?,
+        FirstMember::New => backend.permit(record).await.map_err(Obstacle::Survivor)?,
+        // The member's own apply comes next. Only that can repair what keeps it from starting, and it reports a failure.
+        FirstMember::Restored => drop(backend.start(record).await),
+    }
+    Ok(steps.record)
+}
