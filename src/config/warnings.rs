@@ -181,7 +181,7 @@ impl From<Warning<'_>> for Diagnostic {
         let code: &'static str = (&warning).into();
         match warning {
             Warning::BucketNotEncrypted { place } => {
-                let detail = "The plan has no `age_recipients` for this bucket, so whoever can read it gets all keys and values of the cluster. Set \
+                let detail = "The plan has no `age_recipients` for this bucket, so anyone who can read it gets all keys and values of the cluster. Set \
                     `age_recipients`, and check its spelling: Terraform drops an unknown name in a nested attribute. If the snapshots are meant to be \
                     unencrypted, set `plaintext = true`.";
                 Diagnostic::warning(code, format!("Snapshots in {place} are not encrypted"), detail)

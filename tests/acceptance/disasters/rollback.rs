@@ -101,8 +101,11 @@ fn a_rollback_keeps_the_clients_on_the_same_servers_and_on_new_ones() -> Result<
     let second = one_cluster(&lab, &HOSTS)?;
     ensure!(second != old && revision(&lab, "a1")? >= old_revision + BILLION);
     eventually("the watcher notices", || {
-        Ok(lab.read_file("b1", "/root/watched")?.contains("compacted"))
+        let watched = lab.read_file("b1", "/root/watched")?;
+        Ok(!watched.is_empty())
     })?;
+    let watched = lab.read_file("b1", "/root/watched")?;
+    ensure!(watched.contains("compacted"), "{watched}");
     is_on(&lab, &terraform, "c1", CHOSEN)?;
     let after = terraform.attributes("etcd_cluster.main")?;
     for kept in ["certificate_authorities", "endpoints", "founded_empty_at"] {

@@ -22,8 +22,7 @@ fn the_next_apply_accepts_each_repair_from_a_shell() -> Result<()> {
     terraform.configure(&(Configuration::new(&lab, &HOSTS, CHOSEN)?.render() + ACCESS))?;
     terraform.apply()?;
     equip(&lab, &terraform, &HOSTS)?;
-    let follow = |heading: &'static str, steps: &[&[&str]]| -> Result<()> {
-        let mut section = Section::of_page(GUIDE, heading)?;
+    let follow = |mut section: Section, steps: &[&[&str]]| -> Result<()> {
         for hosts in steps {
             let block = section
                 .next("shell")?
@@ -44,10 +43,16 @@ fn the_next_apply_accepts_each_repair_from_a_shell() -> Result<()> {
     on(&lab, "a1", "etcdctl-main snapshot save /root/main.db")?;
     let snapshot = data_encoding::BASE64.decode(on(&lab, "a1", "base64 -w 0 /root/main.db")?.trim().as_bytes())?;
 
-    follow("Rejoin a member", &[&["c1"], &["a1"], &["c1"], &["a1"]])?;
+    follow(
+        Section::of_page(GUIDE, "Rejoin a member")?,
+        &[&["c1"], &["a1"], &["c1"], &["a1"]],
+    )?;
     has("one")?;
 
-    follow("Regain a quorum from one survivor", &[&["b1", "c1"], &["a1"]])?;
+    follow(
+        Section::of_page(GUIDE, "Regain a quorum from one survivor")?,
+        &[&["b1", "c1"], &["a1"]],
+    )?;
     ctl(&lab, "a1", "put written/kept two")?;
     terraform.apply()?;
     has("two")?;
@@ -55,6 +60,9 @@ fn the_next_apply_accepts_each_repair_from_a_shell() -> Result<()> {
     for host in HOSTS {
         lab.write_file(host, "/root/main.db", &snapshot)?;
     }
-    follow("Restore a snapshot", &[&HOSTS, &HOSTS, &HOSTS])?;
+    follow(
+        Section::of_page(GUIDE, "Restore a snapshot")?,
+        &[&HOSTS, &HOSTS, &HOSTS],
+    )?;
     has("one")
 }

@@ -88,6 +88,7 @@ impl Backend for RollingBack<'_> {
 
     async fn permit(&self, record: &Record) -> Result<(), String> {
         let permit = |world: &mut World| {
+            world.histories[self.0.history].over = true;
             let machine = &mut world.machines[first(record)];
             (machine.permit, machine.alone) = (Some(self.0.token), true);
         };

@@ -151,14 +151,7 @@ fn the_users_choice_is_known_in_the_plan() {
         &config,
     );
     assert_eq!(timing_of(&state), [Some(100), Some(1000)]);
-    assert!(
-        warnings
-            .iter()
-            .next()
-            .unwrap()
-            .detail
-            .contains("1800 ms is ten round trips")
-    );
+    assert!(warnings.iter().next().unwrap().detail.contains("Raise it to 1800."));
 }
 
 #[test]
@@ -186,11 +179,7 @@ fn servers_of_a_known_network_change_no_timing_and_those_of_a_new_one_only_raise
             &three,
         );
         assert_eq!(timing_of(&after), expected);
-        assert_eq!(
-            after.at(&["measured", "links"]).as_list().unwrap().len(),
-            2,
-            "earlier ones stay"
-        );
+        assert_eq!(round_trips(&after).unwrap().len(), 2, "earlier ones stay");
     }
 }
 
