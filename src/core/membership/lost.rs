@@ -2,8 +2,9 @@
 
 /// The ways on from an etcd cluster that has no data any more.
 pub const ETCD_IS_LOST: &str = "If the old machines still exist, put their addresses back, and apply. If the data is on volumes, mount them, and \
-    apply again. If you have a snapshot, follow \"Roll back to a snapshot\" in the guide \"Disaster recovery\", which keeps the CAs. Otherwise replace the cluster with a new one, which gets a new \
-    ID and new CAs:\n\n  terraform apply -replace=etcd_cluster.<name>\n\nTo restore the new cluster from a snapshot, first add `restore = { \
+    apply again. If a rollback was interrupted, put its `recovery` back, and apply: the previous data is in `member.before-<time>` in the data \
+    directories. If you have a snapshot, follow \"Roll back to a snapshot\" in the guide \"Disaster recovery\", which keeps the CAs. Otherwise replace \
+    the cluster with a new one, which gets a new ID and new CAs:\n\n  terraform apply -replace=etcd_cluster.<name>\n\nTo restore the new cluster from a snapshot, first add `restore = { \
     snapshot_file = \"<file>\" }` to the etcd_cluster. Without `restore` the new cluster starts empty";
 /// The same for k3s.
 pub const K3S_IS_LOST: &str = "If the old machines still exist, put their addresses back, and apply. If the data is on volumes, mount them, and \

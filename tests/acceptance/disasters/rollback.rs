@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::harness::configuration::{Configuration, quoted};
 use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, on, one_cluster, started};
+use crate::harness::outside::{ctl, on, one_cluster, started};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
 use crate::security::access::{ACCESS, equip, is_on};
@@ -78,16 +78,6 @@ fn a_rollback_keeps_the_clients_on_the_same_servers_and_on_new_ones() -> Result<
     ctl(&lab, "a1", "del written/kept")?;
     let (old, before) = (one_cluster(&lab, &HOSTS)?, terraform.attributes("etcd_cluster.main")?);
     let old_revision = revision(&lab, "a1")?;
-    let watch = format!(
-        "{} watch --prefix written/ --rev={}",
-        client(&lab, "b1")?,
-        old_revision + 1
-    );
-    on(
-        &lab,
-        "b1",
-        &format!("systemd-run --quiet sh -c '{watch} >/root/watched 2>&1'"),
-    )?;
 
     let first = rollback(&terraform, "main-20260131T235959Z-r4.db", &[])?;
     terraform.write("main.tf", &of(&HOSTS, &first)?)?;
@@ -100,11 +90,13 @@ fn a_rollback_keeps_the_clients_on_the_same_servers_and_on_new_ones() -> Result<
     has_the_snapshots_key(&lab, &HOSTS)?;
     let second = one_cluster(&lab, &HOSTS)?;
     ensure!(second != old && revision(&lab, "a1")? >= old_revision + BILLION);
-    eventually("the watcher notices", || {
-        let watched = lab.read_file("b1", "/root/watched")?;
-        Ok(!watched.is_empty())
-    })?;
-    let watched = lab.read_file("b1", "/root/watched")?;
+    // A watcher resumes after the last revision that it saw.
+    let watch = format!(
+        "timeout 60 {} watch --prefix written/ --rev={}",
+        client(&lab, "b1")?,
+        old_revision + 1
+    );
+    let watched = lab.exec("b1", &watch)?.stderr;
     ensure!(watched.contains("compacted"), "{watched}");
     is_on(&lab, &terraform, "c1", CHOSEN)?;
     let after = terraform.attributes("etcd_cluster.main")?;

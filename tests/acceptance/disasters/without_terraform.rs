@@ -5,7 +5,7 @@ use etcd_lab::Builder;
 
 use crate::harness::configuration::Configuration;
 use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, on, one_cluster};
+use crate::harness::outside::{ctl, eventually, on, one_cluster, to_lead};
 use crate::harness::page::Section;
 use crate::harness::terraform::Terraform;
 use crate::prefix;
@@ -24,9 +24,7 @@ fn the_next_apply_accepts_each_repair_from_a_shell() -> Result<()> {
     equip(&lab, &terraform, &HOSTS)?;
     let follow = |mut section: Section, steps: &[&[&str]]| -> Result<()> {
         for hosts in steps {
-            let block = section
-                .next("shell")?
-                .replace("/usr/local/lib/etcd/3.6.16", &format!("/opt/etcd/{CHOSEN}"));
+            let block = section.next("shell")?;
             for host in *hosts {
                 on(&lab, host, &format!("set -e\n{block}"))?;
             }
@@ -40,12 +38,13 @@ fn the_next_apply_accepts_each_repair_from_a_shell() -> Result<()> {
         terraform.nothing_to_do()
     };
     ctl(&lab, "a1", "put written/kept one")?;
+    to_lead(&lab, &HOSTS, "b1")?;
     on(&lab, "a1", "etcdctl-main snapshot save /root/main.db")?;
     let snapshot = data_encoding::BASE64.decode(on(&lab, "a1", "base64 -w 0 /root/main.db")?.trim().as_bytes())?;
 
     follow(
         Section::of_page(GUIDE, "Rejoin a member")?,
-        &[&["c1"], &["a1"], &["c1"], &["a1"]],
+        &[&["c1"], &["a1"], &["c1"], &["b1"]],
     )?;
     has("one")?;
 

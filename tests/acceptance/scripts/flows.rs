@@ -100,7 +100,7 @@ pub(crate) const RESTORE: Flow = Flow(
 pub(crate) const RECOVER: Flow = Flow(
     "recover",
     &[
-        on(&["a1"], "checking which cluster the data belongs to"),
+        on(&["a1"], "checking the member's data"),
         on(&["a1"], "replaying the survivor's raft log"),
         on(&["a1"], "turning the survivor's data into a single-member cluster"),
     ],
@@ -108,7 +108,7 @@ pub(crate) const RECOVER: Flow = Flow(
 
 pub(crate) const RECOVER_OTHERS: Flow = Flow(
     "recover-others",
-    &[on(&["b2"], "stopping the member of the cluster that lost its quorum")],
+    &[on(&["b2"], "stopping the member of the old cluster")],
 );
 
 /// The number after each of these differs between runs, and [`without_chance`] does not recognise it.

@@ -231,7 +231,8 @@ impl From<Warning<'_>> for Diagnostic {
             } => {
                 let detail = format!(
                     "The snapshot {file} {time}, and has the revision {revision}. The apply stops all members, renames their data, and starts a new \
-                     cluster from that snapshot, with the same CAs and endpoints. All later writes are lost. If you don't want that, remove `recovery`."
+                     cluster from that snapshot, with the same CAs and endpoints. All later writes are lost. If you don't want that, don't apply this \
+                     plan. Once an apply has stopped the members, it has to be finished."
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} will be rolled back"), detail)
                     .at(CLUSTER.recovery())

@@ -206,7 +206,8 @@ impl fmt::Display for MemberRefusal {
             ),
             MemberRefusal::OtherCluster(token) => write!(
                 f,
-                "the server belongs to a different cluster of the same name, with the token {token:?}. If that cluster's member is still in use, give \
+                "the server belongs to a different cluster of the same name, with the token {token:?}. If a recovery or a rollback was interrupted, put \
+                 its `recovery` back. If that cluster's member is still in use, give \
                  this server the addresses of a different machine. Otherwise move that member's data aside, and apply again"
             ),
             MemberRefusal::PortTaken(port, process) => f.write_str(&crate::core::membership::founding::port_taken(*port, process)),
