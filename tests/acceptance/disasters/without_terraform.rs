@@ -54,6 +54,8 @@ fn the_next_apply_accepts_each_repair_from_a_shell() -> Result<()> {
     )?;
     ctl(&lab, "a1", "put written/kept two")?;
     terraform.apply()?;
+    // That apply has read the status before its repairs.
+    terraform.coded("apply", &["-refresh-only"])?.ok()?;
     has("two")?;
 
     for host in HOSTS {

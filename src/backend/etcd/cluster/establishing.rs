@@ -10,7 +10,7 @@ use super::clearing::{Before, Previous};
 use super::observation::Observation;
 use super::preflight::Preflight;
 use super::restoring::Restoring;
-use super::servers::{observe_and_borrow, prepare};
+use super::servers::{has_log, observe_and_borrow, prepare};
 use crate::config::kind::Kind as Program;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, relocated};
@@ -324,7 +324,22 @@ impl Backend for Establishing<'_> {
     }
 
     async fn observe_old_machines(&self, names: &BTreeSet<String>) -> establish::Each {
-        observed(&self.look(&self.old_servers(names), None, false).await)
+        let mut old = self.look(&self.old_servers(names), None, false).await;
+        // A new machine may have the member's volume, in a data directory that only the old machine's files name.
+        let (mut new, old_data) = (self.cluster.servers.clone(), &old);
+        new.retain(|name, _| names.contains(name));
+        let has_data = on_each(self.connections, &new, self.within, false, |name, host| async move {
+            match old_data
+                .get(name)
+                .and_then(|seen| seen.as_ref().ok()?.holding.data.as_ref())
+            {
+                Some(data) => has_log(&host, data).await,
+                None => Ok(false),
+            }
+        });
+        let has_data = has_data.await;
+        old.retain(|name, _| !matches!(has_data.get(name), Some(Ok(true))));
+        observed(&old)
     }
 
     async fn try_new_paths(&self, look: &Look, empty: &BTreeSet<String>) -> Vec<NewPath> {

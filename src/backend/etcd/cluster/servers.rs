@@ -279,6 +279,15 @@ pub(crate) async fn clear(
     Ok(cleared::read(&host.run_checked(&script).await?))
 }
 
+/// Whether this data directory has a member's write-ahead log.
+pub(super) async fn has_log(host: &Host, data: &str) -> Result<bool, RunError> {
+    let script = Script::new("looking for the member's data")
+        .set("data", data)
+        .include(HAS_LOG)
+        .line("if has_log \"$data\"; then tell data yes; fi");
+    Ok(host.run_checked(&script).await?.value("data").is_some())
+}
+
 /// The names of the clusters that have something on a server.
 pub(crate) async fn clusters_on(host: &Host, within: Duration) -> Result<BTreeSet<String>, RunError> {
     let script = Script::new("looking for clusters")
