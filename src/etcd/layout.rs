@@ -66,7 +66,7 @@ impl ServerPath {
     }
 
     /// A path below this one; `name` is ours, never the user's.
-    fn join(&self, name: &str) -> Self {
+    pub(super) fn join(&self, name: &str) -> Self {
         Self(format!("{}/{name}", self.0))
     }
 
@@ -254,12 +254,6 @@ impl Layout {
         self.etc.join("joining.yaml")
     }
 
-    /// Its presence allows one start that founds. `root`, 0600; the content is the provider's.
-    #[must_use]
-    pub fn founding_permit(&self) -> ServerPath {
-        self.etc.join("founding-permit")
-    }
-
     /// Whether this is a certificate of the member's, a key, or the list of certificates that are accepted no more.
     #[must_use]
     pub fn is_of_trust(&self, path: &str) -> bool {
@@ -282,13 +276,6 @@ impl Layout {
     #[must_use]
     pub fn joining_permit(&self) -> ServerPath {
         self.etc.join("joining-permit")
-    }
-
-    /// Its presence says that the member is to start with the data of a snapshot, and with which ([`super::restoring`]). It goes with the
-    /// permits. `root`, 0600.
-    #[must_use]
-    pub fn restore_file(&self) -> ServerPath {
-        self.etc.join("restore")
     }
 
     /// The configuration for one start that writes a raft snapshot at once; that start takes it away. `root:etcd`, 0640.

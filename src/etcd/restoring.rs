@@ -13,7 +13,7 @@ pub fn made_for(output: &Output) -> Option<&str> {
     output.value("restored")
 }
 
-/// Describes the snapshot that a member starts from: the lines of the layout's `restore_file`.
+/// Describes the snapshot that a member starts from: the lines of the file `restore`, which goes with the permits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Order {
     /// The token of the cluster that is founded with it.

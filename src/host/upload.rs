@@ -64,18 +64,6 @@ impl Host {
         self.send(file, upload, unpacks).await
     }
 
-    /// As [`Self::upload`], from any reader; `upload.from` only appears in messages, and nothing is looked for first.
-    ///
-    /// # Errors
-    /// [`UploadError`]; nothing is in place then.
-    pub async fn upload_from(
-        &self,
-        reader: impl AsyncRead + Unpin,
-        upload: &Upload,
-    ) -> Result<UploadOutcome, UploadError> {
-        self.send(reader, upload, false).await
-    }
-
     async fn send(
         &self,
         mut reader: impl AsyncRead + Unpin,

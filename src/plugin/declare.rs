@@ -172,8 +172,8 @@ mod tests {
                 .required()
                 .describe("Its \"street\", by name."),
             Attribute::object("door", door()),
-            Attribute::list_of("spare", door()),
-            Attribute::map_of("rooms", door()),
+            Attribute::new("spare", Kind::List(door())),
+            Attribute::new("rooms", Kind::Map(door())),
         ];
         assert_eq!(format!("{:?}", HOUSE.attributes()), format!("{by_hand:?}"));
     }

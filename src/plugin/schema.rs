@@ -133,18 +133,6 @@ impl Attribute {
         Self::new(name, Kind::Single(attributes))
     }
 
-    pub fn map_of(name: &'static str, attributes: Vec<Attribute>) -> Self {
-        Self::new(name, Kind::Map(attributes))
-    }
-
-    pub fn list_of(name: &'static str, attributes: Vec<Attribute>) -> Self {
-        Self::new(name, Kind::List(attributes))
-    }
-
-    pub fn set_of(name: &'static str, attributes: Vec<Attribute>) -> Self {
-        Self::new(name, Kind::Set(attributes))
-    }
-
     /// The same, but the configuration must set it.
     #[must_use]
     pub fn required(mut self) -> Self {

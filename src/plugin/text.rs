@@ -268,9 +268,9 @@ mod tests {
             Attribute::string("id").computed(),
             Attribute::string("read again").computed().verbatim(),
             Attribute::list("computed", Type::String).computed(),
-            Attribute::map_of(
+            Attribute::new(
                 "nested",
-                vec![Attribute::string("given"), Attribute::string("seen").computed()],
+                Kind::Map(vec![Attribute::string("given"), Attribute::string("seen").computed()]),
             ),
         ];
         let hostile = || Value::from("a\u{1b}b");
@@ -322,7 +322,7 @@ mod tests {
             Value::object([("all", vec![one].into())])
         };
         let mut cleaned = state("a\u{a0}b");
-        clean_computed(&[Attribute::list_of("all", parts).computed()], &mut cleaned);
+        clean_computed(&[Attribute::new("all", Kind::List(parts)).computed()], &mut cleaned);
         assert!(cleaned == state("a b"));
     }
 

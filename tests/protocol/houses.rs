@@ -7,7 +7,7 @@ use terraform_provider_etcd::plugin::block::{
 };
 use terraform_provider_etcd::plugin::diagnostics::Diagnostics;
 use terraform_provider_etcd::plugin::path::Path;
-use terraform_provider_etcd::plugin::schema::{Attribute, Remembered, Schema};
+use terraform_provider_etcd::plugin::schema::{Attribute, Kind, Remembered, Schema};
 use terraform_provider_etcd::plugin::value::Value;
 
 pub(crate) const TENANT: &str = "houses_tenant";
@@ -21,7 +21,7 @@ pub(crate) fn schema() -> Schema {
     };
     let place = vec![
         Attribute::string("name").required().requires_replace(),
-        Attribute::map_of("rooms", vec![Attribute::number("size").default(1)]),
+        Attribute::new("rooms", Kind::Map(vec![Attribute::number("size").default(1)])),
         Attribute::string("key").write_only().sensitive(),
     ];
     Schema {

@@ -114,19 +114,19 @@ pub(crate) fn schema() -> Schema {
                     Attribute::string("stamp").computed().use_state(),
                 ],
             ),
-            Attribute::list_of(
+            Attribute::new(
                 "ports",
-                vec![
+                Kind::List(vec![
                     Attribute::number("number").required(),
                     Attribute::bool("open").default(true),
-                ],
+                ]),
             ),
-            Attribute::map_of(
+            Attribute::new(
                 "servers",
-                vec![
+                Kind::Map(vec![
                     Attribute::string("address").required().requires_replace(),
                     Attribute::number("serial").computed(),
-                ],
+                ]),
             ),
             Attribute {
                 kind: Kind::Set(vec![

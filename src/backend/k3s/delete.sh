@@ -7,7 +7,8 @@ if [ -z "$address" ]; then
   "$binary" kubectl delete "$object" -n kube-system --ignore-not-found --wait=false --request-timeout=10s
   exit
 fi
-has=$("$binary" kubectl get "$object" --ignore-not-found -o 'jsonpath={.status.addresses[?(@.type=="InternalIP")].address}' --request-timeout=10s)
-case " $has " in '  ' | *" $address "*) exit 0 ;; esac
+has=$("$binary" kubectl get "$object" --ignore-not-found --request-timeout=10s \
+  -o 'jsonpath={.status.addresses[?(@.type=="InternalIP")].address} deleted={.metadata.deletionTimestamp}')
+case " $has" in ' ' | '  deleted=' | *" $address "*deleted=) exit 0 ;; esac
 # k3s removes the member that a deleted Node names. So the Node has to be gone before the new member writes its name there.
 "$binary" kubectl delete "$object" --ignore-not-found --timeout=25s

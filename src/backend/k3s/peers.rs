@@ -43,18 +43,21 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
 pub enum Object<'a> {
     Password,
     Node,
-    /// The Node, if its InternalIP is not this address.
+    /// The Node, if its InternalIP is not this address or its deletion has begun. The step waits until it is gone.
     StaleNode(&'a str),
 }
 
-/// Runs `kubectl delete` on the first of these servers on which it succeeds, and returns whether there was one. If `node` is an agent, the object stays.
+/// Runs `kubectl delete` on the first of these servers on which it succeeds, if there is one. If `node` is an agent, the object stays.
+///
+/// # Errors
+/// What failed on the last server, if it succeeds on none.
 pub async fn delete_object(
     connections: &Connections,
     cluster: &K3sClusterModel,
     on: &[&String],
     node: &str,
     object: Object<'_>,
-) -> bool {
+) -> Result<(), String> {
     let (object, address) = match object {
         Object::Password => (format!("secret/{node}.node-password.k3s"), ""),
         Object::Node => (format!("node/{node}"), ""),
@@ -67,13 +70,19 @@ pub async fn delete_object(
         .set("address", address)
         .timeout(QUESTION * 3)
         .include(DELETE);
-    for name in on {
-        if let Some(server) = cluster.servers.get(*name)
-            && let Ok(host) = connections.connect(server, QUESTION / 3, false).await
-            && host.run_checked(&script).await.is_ok()
-        {
-            return true;
+    let mut outcome = Ok(());
+    for server in on.iter().filter_map(|name| cluster.servers.get(*name)) {
+        outcome = match connections.connect(server, QUESTION / 3, false).await {
+            Ok(host) => host
+                .run_checked(&script)
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        if outcome.is_ok() {
+            break;
         }
     }
-    false
+    outcome
 }

@@ -225,6 +225,12 @@ pub struct ClusterPrivateState {
     /// A revision that a restore, a recovery or a rollback has raised the cluster to. A later rollback needs it if no member is left to ask.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raised_revision: Option<i64>,
+    /// The servers that updates have removed from the cluster.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub removed: BTreeSet<String>,
+    /// The servers of an adopted cluster that await no adoption. A machine from the old image has the old service all the same.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub adopted: BTreeSet<String>,
 }
 
 impl ClusterPrivateState {
@@ -239,7 +245,6 @@ impl ClusterPrivateState {
     /// The bytes that a plan passes on. A delete gets them from its own plan, or from that of the create that replaces it.
     pub fn planned(private: &[u8], allows_unreachable: bool) -> Vec<u8> {
         Self {
-            version: VERSION,
             allows_unreachable,
             ..Self::read(private)
         }
@@ -256,10 +261,14 @@ impl ClusterPrivateState {
 
     /// The bytes for Terraform: none if there is nothing to keep.
     pub fn write(&self) -> Vec<u8> {
-        if self.unwritten.is_empty() && !self.allows_unreachable && self.raised_revision.is_none() {
+        let versioned = Self {
+            version: VERSION,
+            ..self.clone()
+        };
+        if versioned == Self::of(BTreeSet::new()) {
             return Vec::new();
         }
-        serde_json::to_vec(self).unwrap_or_default()
+        serde_json::to_vec(&versioned).unwrap_or_default()
     }
 }
 

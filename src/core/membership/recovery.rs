@@ -51,6 +51,8 @@ pub struct Wanted {
     pub survivor: String,
     /// The servers that are said to be gone for good.
     pub lost: BTreeSet<String>,
+    /// The servers that the state knows to have left the cluster. A member that was cut off may still list them.
+    pub removed: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -258,7 +260,15 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
     }
     let votes = standings.iter().filter(|(_, standing)| standing.has_vote());
     let with_data: BTreeSet<String> = votes.map(|(name, _)| name.clone()).collect();
-    let voters = voters::count(servers.keys().cloned().collect(), &with_data, &said);
+    let mut voters = voters::count(servers.keys().cloned().collect(), &with_data, &said);
+    let present: BTreeSet<String> = servers
+        .keys()
+        .filter(|name| !wanted.removed.contains(*name))
+        .cloned()
+        .collect();
+    if !voters.is_disjoint(&wanted.removed) && (&present & &with_data).len() >= quorum(present.len()) {
+        voters = present;
+    }
     let votes: Vec<&String> = voters.intersection(&with_data).collect();
     standings.retain(|name, _| voters.contains(name));
     let is_recovered = survivor.is_some_and(|holding| holding.recovered);
@@ -335,6 +345,7 @@ mod tests {
             after: "u".into(),
             survivor: "a".into(),
             lost: lost.iter().map(|name| (*name).to_owned()).collect(),
+            removed: BTreeSet::new(),
         }
     }
 
@@ -438,6 +449,36 @@ mod tests {
         ];
         let go = recover(&wanted(&["c", "d", "e"]), &servers(&seen));
         assert_eq!(go, Recovery::Go(BTreeSet::from(["b".to_owned()])));
+    }
+
+    /// a was cut off while d and e left. b is stopped, and c is lost.
+    #[test]
+    fn an_old_member_list_hides_no_quorum() {
+        let names = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
+        let stale = Seen::Reached(Holding {
+            sight: sight("t", true),
+            says: Some(Says::Voters(names("abcde"))),
+            ..Holding::default()
+        });
+        let seen = [
+            ("a", stale),
+            ("b", holds()),
+            ("c", gone()),
+            ("d", gone()),
+            ("e", gone()),
+        ];
+        let imported = wanted(&["c", "d", "e"]);
+        assert_eq!(refusals(&imported, &seen, "a"), []);
+        let shrunk = Wanted {
+            removed: names("de"),
+            ..imported
+        };
+        let quorum = RecoveryRefusal::Quorum {
+            with_data: 2,
+            members: 3,
+            remedy: Remedy::Apply,
+        };
+        assert_eq!(refusals(&shrunk, &seen, "a"), [quorum]);
     }
 
     #[test]

@@ -39,7 +39,6 @@ pub fn refused(output: &Output) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
     use std::process::Command;
 
     use super::*;
@@ -76,9 +75,10 @@ mod tests {
     /// Runs each version of etcd that `tests/setup` has downloaded.
     #[test]
     fn each_etcd_says_what_it_refuses() {
-        let home = std::env::var("HOME").unwrap_or_default();
-        let cache = PathBuf::from(home).join(".cache/terraform-provider-etcd/etcd");
-        for version in std::fs::read_dir(cache).into_iter().flatten().flatten() {
+        let versions = std::fs::read_dir(etcd_lab::cache_folder().join("etcd"));
+        let versions: Vec<_> = versions.into_iter().flatten().flatten().collect();
+        etcd_lab::needs::has("etcd", !versions.is_empty());
+        for version in versions {
             let program = version.path().join("etcd");
             for (option, cause) in [
                 ("", None),

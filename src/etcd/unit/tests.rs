@@ -80,9 +80,12 @@ impl Machine {
     }
 
     fn has_permit(&self) -> bool {
-        [self.layout.founding_permit(), self.layout.joining_permit()]
-            .iter()
-            .any(|p| AsRef::<Path>::as_ref(p).exists())
+        [
+            self.layout.etc_dir().join("founding-permit"),
+            self.layout.joining_permit(),
+        ]
+        .iter()
+        .any(|p| AsRef::<Path>::as_ref(p).exists())
     }
 }
 
@@ -98,7 +101,7 @@ fn a_start_for_a_snapshot_happens_once() {
 #[test]
 fn an_empty_configuration_or_program_is_not_started() {
     let machine = Machine::new();
-    machine.permit(&machine.layout.founding_permit());
+    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
     fs::write(machine.layout.founding_file(), "").unwrap();
     assert!(machine.start().unwrap_err().contains("terraform apply"));
     assert!(machine.has_permit(), "it may still found");
@@ -176,7 +179,7 @@ fn a_hosts_file_that_a_power_cut_caught_half_written_is_completed() {
 #[test]
 fn a_member_founds_once() {
     let machine = Machine::new();
-    machine.permit(&machine.layout.founding_permit());
+    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
     assert_eq!(machine.start().as_deref(), Ok("new"));
     assert!(!machine.has_permit());
     // Killed before it had a log: no second founding.
@@ -218,7 +221,7 @@ fn a_joining_permit_lets_one_start_join() {
 fn a_member_that_may_join_does_not_found() {
     let machine = Machine::new();
     machine.permit(&machine.layout.joining_permit());
-    machine.permit(&machine.layout.founding_permit());
+    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
     assert_eq!(machine.start().as_deref(), Ok("joining"));
     assert!(!machine.has_permit());
 }
@@ -227,7 +230,7 @@ fn a_member_that_may_join_does_not_found() {
 fn a_log_makes_permits_void() {
     let machine = Machine::new();
     machine.write_log();
-    machine.permit(&machine.layout.founding_permit());
+    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
     assert_eq!(machine.start().as_deref(), Ok("existing"));
     assert!(!machine.has_permit());
 }
@@ -235,13 +238,13 @@ fn a_log_makes_permits_void() {
 #[test]
 fn a_member_does_not_found_before_its_snapshot_is_restored() {
     let machine = Machine::new();
-    machine.permit(&machine.layout.founding_permit());
-    machine.permit(&machine.layout.restore_file());
+    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
+    machine.permit(&machine.layout.etc_dir().join("restore"));
     assert!(machine.start().is_err());
     assert!(machine.has_permit(), "it may still be restored");
     machine.write_log();
     assert_eq!(machine.start().as_deref(), Ok("existing"));
-    assert!(!machine.has_permit() && !AsRef::<Path>::as_ref(&machine.layout.restore_file()).exists());
+    assert!(!machine.has_permit() && !AsRef::<Path>::as_ref(&machine.layout.etc_dir().join("restore")).exists());
 }
 
 #[test]
@@ -250,7 +253,7 @@ fn leftovers_of_an_interrupted_start_are_set_aside() {
     let data = AsRef::<Path>::as_ref(machine.layout.data_dir());
     fs::create_dir_all(data.join("member/snap")).unwrap();
     fs::write(data.join("member/snap/db"), "x").unwrap();
-    machine.permit(&machine.layout.founding_permit());
+    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
     assert_eq!(machine.start().as_deref(), Ok("new"));
     let left: Vec<String> = fs::read_dir(data)
         .unwrap()
@@ -264,7 +267,7 @@ fn leftovers_of_an_interrupted_start_are_set_aside() {
 fn a_permit_that_cannot_be_removed_founds_nothing() {
     let machine = Machine::new();
     // A folder can't be removed by rm -f, not even by root.
-    fs::create_dir(machine.layout.founding_permit()).unwrap();
+    fs::create_dir(machine.layout.etc_dir().join("founding-permit")).unwrap();
     assert_eq!(machine.guard(&["prepare"]).status.code(), Some(1));
     assert!(
         !AsRef::<Path>::as_ref(machine.layout.run_dir())

@@ -140,14 +140,14 @@ impl NotAdoptable {
 impl Sight {
     /// Whether the server may have data of the member that is in none of the provider's directories yet.
     #[must_use]
-    pub fn awaits_adoption(&self) -> bool {
-        self.data.path.is_some() || self.is_unfinished()
+    pub fn awaits_adoption(&self, was_adopted: bool) -> bool {
+        (self.data.path.is_some() && !was_adopted) || self.is_unfinished(was_adopted)
     }
 
-    /// Whether the hand-over is still to begin or to end.
+    /// Whether the hand-over is still to begin or to end. If the server `was_adopted` once, the old service on it came with an image.
     #[must_use]
-    pub fn is_unfinished(&self) -> bool {
-        self.adopting || (self.loaded && self.token.is_none())
+    pub fn is_unfinished(&self, was_adopted: bool) -> bool {
+        self.adopting || (self.loaded && self.token.is_none() && !was_adopted)
     }
 
     /// The member, if it can be adopted.
@@ -349,16 +349,17 @@ mod tests {
 
     #[test]
     fn a_server_without_the_token_awaits_its_adoption_even_if_no_data_is_found() {
-        assert!(sight().awaits_adoption() && !Sight::default().awaits_adoption());
+        assert!(sight().awaits_adoption(false) && !Sight::default().awaits_adoption(false));
+        assert!(!sight().awaits_adoption(true), "a machine from the old image");
         let token = Some("adopted-1".to_owned());
         let adopted = Sight { token, ..sight() };
-        assert!(!adopted.awaits_adoption());
+        assert!(!adopted.awaits_adoption(false));
         assert!(
             Sight {
                 adopting: true,
                 ..adopted
             }
-            .awaits_adoption()
+            .awaits_adoption(false)
         );
     }
 }

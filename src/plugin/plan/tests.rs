@@ -85,9 +85,9 @@ fn a_default_of_an_object_is_completed() {
 
 #[test]
 fn unknown_values_are_left_alone() {
-    let schema = schema(vec![Attribute::map_of(
+    let schema = schema(vec![Attribute::new(
         "servers",
-        vec![Attribute::number("port").default(22)],
+        Kind::Map(vec![Attribute::number("port").default(22)]),
     )]);
     let config = Value::object([("servers", Value::Unknown)]);
     assert_eq!(propose(&schema, &Value::Null, config.clone(), &config), config);
@@ -99,9 +99,9 @@ fn unknown_values_are_left_alone() {
 fn replacement_is_seen_in_lists_and_sets_and_what_comes_and_goes() {
     let key = || Attribute::string("key").requires_replace();
     let schema = schema(vec![
-        Attribute::list_of("list", vec![key()]),
+        Attribute::new("list", Kind::List(vec![key()])),
         set_of("tags", vec![key(), Attribute::string("value")]),
-        Attribute::map_of("map", vec![key()]),
+        Attribute::new("map", Kind::Map(vec![key()])),
     ]);
     let one = |key: &str| Value::object([("key", key.into())]);
     let prior = Value::object([
@@ -138,8 +138,8 @@ fn write_only_values_are_found_and_taken_out_at_any_depth() {
     let schema = schema(vec![
         secret(),
         Attribute::object("one", vec![secret()]),
-        Attribute::map_of("many", vec![secret()]),
-        Attribute::list_of("list", vec![secret()]),
+        Attribute::new("many", Kind::Map(vec![secret()])),
+        Attribute::new("list", Kind::List(vec![secret()])),
     ]);
     let hush = || Value::object([("secret", "hush".into())]);
     let mut config = Value::object([

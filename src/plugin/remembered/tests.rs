@@ -13,7 +13,7 @@ fn schema() -> Schema {
     let house = vec![Attribute::number("number").default(1), Attribute::string("door")];
     let place = vec![
         Attribute::string("name"),
-        Attribute::map_of("houses", house),
+        Attribute::new("houses", Kind::Map(house)),
         Attribute::string("key").write_only(),
         Attribute::list("roads", Type::String),
     ];

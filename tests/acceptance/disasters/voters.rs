@@ -82,6 +82,33 @@ fn an_imported_survivor_is_recovered_without_the_voters_that_its_state_lacks() -
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_that_missed_a_shrinking_is_no_survivor_beside_a_stopped_one() -> Result<()> {
+    let lab = Builder::standard(&prefix("old-list")).up()?;
+    let terraform = with_a_key(&lab, &["a1", "a2", "b1", "b2", "c1"])?;
+    lab.power_off("a1")?;
+    terraform.write("main.tf", &Configuration::new(&lab, &THREE, VERSION)?.render())?;
+    terraform.apply()?;
+    ctl(&lab, "b1", "put later yes")?;
+    lab.power_off_together(&["a2", "b2", "c1"])?;
+    on(&lab, "b1", "systemctl stop etcd-main")?;
+    lab.power_on("a1")?;
+    eventually("a1 gives its old list", || {
+        Ok(ctl(&lab, "a1", "member list --consistency=s")?.lines().count() == 5)
+    })?;
+    let two = Configuration::new(&lab, &THREE[..2], VERSION)?;
+    let lost = recovery("a1", &["a2", "b2", "c1"]);
+    terraform.write("main.tf", &two.cluster("recovery", lost).render())?;
+    terraform
+        .coded("apply", &[])?
+        .refused("recovery-quorum-remains", &["2 of 3"])?;
+    on(&lab, "b1", "systemctl start --no-block etcd-main")?;
+    eventually("nothing is lost", || {
+        Ok(ctl(&lab, "a1", "get later --print-value-only")? == "yes")
+    })
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn running_members_without_a_wal_join_again_one_by_one() -> Result<()> {
     let lab = Builder::standard(&prefix("no-wal")).only(&THREE).up()?;
     let terraform = with_a_key(&lab, &THREE)?;

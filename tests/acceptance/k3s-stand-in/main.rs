@@ -255,6 +255,15 @@ fn serve(arguments: &[String]) -> Result<()> {
             }
             credentials::reconcile_encryption(&options)?;
             nodes::register(&options, node, &own)?;
+            if options.one("disable-agent") != Some("true") {
+                std::thread::spawn(|| {
+                    loop {
+                        // Without a quorum, the next round tries again.
+                        nodes::finalize().ok();
+                        std::thread::sleep(Duration::from_secs(3));
+                    }
+                });
+            }
             say_ready()?;
             start_flannel(&options)?;
         }

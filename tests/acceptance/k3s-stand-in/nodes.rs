@@ -1,15 +1,28 @@
-//! Kubernetes' Node of each server: its InternalIP, and the name of its etcd member.
+//! Kubernetes' Node of each server: its InternalIP, the name of its etcd member, and its finalizer.
 
 use std::net::UdpSocket;
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 
 use crate::{Options, SERVER, etcd};
 
+/// k3s' controller may have run on the server that is gone. The next one takes over when this lease ends.
+const LEASE: Duration = Duration::from_secs(45);
+/// While this file exists, the server's API server does not answer.
+const API_DOWN: &str = "/run/stand-in-api-down";
+
+fn value(key: &str) -> Result<String> {
+    Ok(
+        etcd::local(&["get", "--print-value-only", &format!("/stand-in/{key}")])?
+            .trim()
+            .to_owned(),
+    )
+}
+
 fn stored(object: &str) -> Result<Option<(String, String)>> {
-    let text = etcd::local(&["get", "--print-value-only", &format!("/stand-in/{object}")])?;
+    let text = value(object)?;
     Ok(text
-        .trim()
         .split_once(' ')
         .map(|(address, member)| (address.to_owned(), member.to_owned())))
 }
@@ -29,26 +42,80 @@ pub(crate) fn register(options: &Options, node: &str, own: &str) -> Result<()> {
     etcd::local(&["put", &format!("/stand-in/node/{node}"), &format!("{own} {member}")]).map(drop)
 }
 
-/// `get` prints the InternalIP of a Node. `delete` of a Node also removes the member that it names.
+fn now() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+/// Removes each deleted Node whose time has come, and the member that it names by then.
+pub(crate) fn finalize() -> Result<()> {
+    let deleted = etcd::local(&["get", "--prefix", "/stand-in/deleted/"])?;
+    let lines: Vec<&str> = deleted.lines().collect();
+    for pair in lines.chunks_exact(2) {
+        let object = pair[0].trim_start_matches("/stand-in/deleted/");
+        if now() < Duration::from_secs(pair[1].parse()?) {
+            continue;
+        }
+        if let Some(id) = member_of(object)? {
+            etcd::local(&["member", "remove", &id])?;
+        }
+        etcd::local(&["del", &format!("/stand-in/{object}")])?;
+        etcd::local(&["del", pair[0]])?;
+    }
+    Ok(())
+}
+
+fn member_of(object: &str) -> Result<Option<String>> {
+    let Some((address, member)) = stored(object)? else {
+        return Ok(None);
+    };
+    let list = etcd::local(&["member", "list"])?;
+    let listed = list
+        .lines()
+        .find(|line| line.contains(&format!(" {member}, https://{address}:")));
+    Ok(listed.and_then(|line| line.split(',').next()).map(str::to_owned))
+}
+
+/// `get` prints the InternalIP of a Node, and whether it is being deleted. `delete` of a Node leaves the rest to [`finalize`].
 pub(crate) fn kubectl(arguments: &[String]) -> Result<()> {
+    ensure!(
+        !std::fs::exists(API_DOWN)?,
+        "The connection to the server 127.0.0.1:6443 was refused"
+    );
     let object = arguments.get(2).context("no object")?;
     let node = if object.starts_with("node/") {
         stored(object)?
     } else {
         None
     };
-    if arguments[1] == "get" {
-        print!("{}", node.unwrap_or_default().0);
-        return Ok(());
+    let deleted = format!("deleted/{object}");
+    match (arguments[1].as_str(), node) {
+        ("get", None) => {}
+        ("get", Some((address, _))) => print!("{address} deleted={}", value(&deleted)?),
+        (_, None) => drop(etcd::local(&["del", &format!("/stand-in/{object}")])?),
+        (_, Some(_)) => {
+            // A server that is still a member keeps its lease, or leaves it to another one at once.
+            let delay = if member_of(object)?.is_some() {
+                Duration::ZERO
+            } else {
+                LEASE
+            };
+            if value(&deleted)?.is_empty() {
+                etcd::local(&[
+                    "put",
+                    &format!("/stand-in/{deleted}"),
+                    &(now() + delay).as_secs().to_string(),
+                ])?;
+            }
+            let has = |flag: &str| arguments.iter().any(|one| one == flag);
+            let began = Instant::now();
+            while !has("--wait=false") && !value(&deleted)?.is_empty() {
+                ensure!(
+                    !has("--timeout=25s") || began.elapsed().as_secs() < 25,
+                    "timed out waiting for the condition on {object}"
+                );
+                std::thread::sleep(Duration::from_secs(1));
+            }
+        }
     }
-    etcd::local(&["del", &format!("/stand-in/{object}")])?;
-    let Some((address, member)) = node else { return Ok(()) };
-    let list = etcd::local(&["member", "list"])?;
-    let listed = list
-        .lines()
-        .find(|line| line.contains(&format!(" {member}, https://{address}:")));
-    match listed.and_then(|line| line.split(',').next()) {
-        Some(id) => etcd::local(&["member", "remove", id]).map(drop),
-        None => Ok(()),
-    }
+    Ok(())
 }

@@ -187,6 +187,30 @@ fn a_pool_that_tailscale_drops_is_refused_before_it_is_stored() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
+fn a_replaced_server_waits_for_the_api_server_and_for_the_end_of_its_node() -> Result<()> {
+    let lab = one_network("k3s-finalizer")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let with_agents =
+        |hosts: &[&str]| Ok::<_, anyhow::Error>(private(&lab, hosts)?.replace("\"disable-agent\" = \"true\", ", ""));
+    terraform.converge(&with_agents(&HOSTS[..1])?)?;
+    on(
+        &lab,
+        "a1",
+        "touch /run/stand-in-api-down; systemd-run --on-active=30 rm /run/stand-in-api-down",
+    )?;
+    terraform.converge(&with_agents(&HOSTS)?)?;
+
+    terraform
+        .coded("apply", &["-replace=etcd_k3s_server.this[\"a2\"]"])?
+        .ok()?;
+    eventually("no Node is being deleted", || {
+        Ok(ctl(&lab, "a1", "get --prefix /stand-in/deleted/")?.trim().is_empty())
+    })?;
+    has_members(&lab, [11, 12, 13])
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_machine_joins_without_the_node_of_its_predecessor() -> Result<()> {
     let (mut lab, mut state) = (one_network("k3s-node")?, String::new());
     let mut apply = |lab: &Lab| {

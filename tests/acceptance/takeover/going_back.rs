@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use etcd_lab::{Builder, FileSystem, Lab};
 
 use super::plain::{HOSTS, Kind, by_names, configuration, imports, make};
-use crate::disasters::lost_quorum::recovery;
+use crate::disasters::lost_quorum::{FORGET, recovery};
 use crate::harness::configuration::Configuration;
 use crate::harness::etcd_version::USUAL;
 use crate::harness::outside::{ctl, eventually, member_list, on, one_cluster};
@@ -190,4 +190,44 @@ fn a_member_goes_back_if_a_drop_in_keeps_its_service_from_starting() -> Result<(
     }
     on(&lab, "c1", &format!("rm {drop_in}"))?;
     old.is_adopted()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_keeps_its_new_service_if_the_old_one_is_gone() -> Result<()> {
+    let lab = Builder::standard(&prefix("back-gone")).only(&["c1"]).up()?;
+    let old = Old::new(&lab, &["c1"], Kind::Own)?;
+    let drop_in = "/etc/systemd/system/etcd-main.service.d/own.conf";
+    let removes = "[Service]\nExecStartPre=+/bin/rm -f /etc/systemd/system/kv-store.service\n";
+    lab.write_file("c1", drop_in, removes.as_bytes())?;
+    old.configure("10.0.0.11")?;
+    let said = old.terraform.apply_fails()?;
+    on(&lab, "c1", "test -f /etc/systemd/system/etcd-main.service")?;
+    ensure!(
+        said.split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
+            .contains("kv-store.service is gone"),
+        "{said}"
+    );
+    old.is_adopted()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_machine_from_the_old_image_does_not_block_a_recovery() -> Result<()> {
+    let lab = Builder::standard(&prefix("old-image")).only(&HOSTS).up()?;
+    let old = Old::new(&lab, &HOSTS, Kind::Own)?;
+    old.is_adopted()?;
+    old.terraform.coded("apply", &["-refresh-only"])?.ok()?;
+    lab.power_off("a1")?;
+    on(
+        &lab,
+        "b1",
+        &format!("{FORGET}; rm -r /etc/systemd/system/kv-store.service.d; systemctl daemon-reload"),
+    )?;
+    let rest = configuration(&lab, &HOSTS[1..], USUAL, Kind::Own)?.cluster("recovery", recovery("c1", &["a1"]));
+    old.terraform.write("main.tf", &rest.render())?;
+    old.terraform.coded("apply", &[])?.warned("cluster-recovered", &[])?;
+    old.serves()
 }

@@ -153,8 +153,11 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         !said.success() && said.stderr.contains("was not adopted yet"),
         "{said:?}"
     );
+    // etcd purges old raft snapshots and segments of its log, and allocates the next segment.
+    let is_purged =
+        |line: &str| line.contains("/member/") && [".snap", ".wal", ".tmp"].iter().any(|end| line.contains(end));
     before
-        .unchanged_but_for(&lab, |line| line.contains("/var/lib/etcd/"))
+        .unchanged_but_for(&lab, is_purged)
         .context("after a refused destroy")?;
     lab.exec("c1", "systemctl stop etcd")?.ok()?;
     let short = configuration(&lab, &HOSTS, VERSION, Kind::Debian)?.member("timeouts", "{ update = \"15s\" }");

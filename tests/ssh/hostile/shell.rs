@@ -130,15 +130,16 @@ async fn an_upload() {
     let host = connect(&server.target()).await.expect("connected");
     let before = memory_now();
     let began = Instant::now();
+    let zeros = tempfile::NamedTempFile::new().expect("a file");
+    zeros.as_file().set_len(64 << 20).expect("it grows");
     let upload = Upload {
-        from: "zeros".into(),
+        from: zeros.path().into(),
         to: "/nowhere/at/all".to_owned(),
         mode: 0o600,
         sha256: "00".repeat(32),
         look_first: false,
     };
-    let zeros = tokio::io::AsyncReadExt::take(tokio::io::repeat(0), 64 << 20);
-    let uploading = tokio::time::timeout(Duration::from_secs(100), host.upload_from(zeros, &upload));
+    let uploading = tokio::time::timeout(Duration::from_secs(100), host.upload(&upload));
     let error = match uploading.await {
         Ok(ended) => ended.expect_err("no answer").to_string(),
         Err(_) => "never ended".to_owned(),

@@ -110,7 +110,7 @@ impl Recovering<'_> {
                         recovered: holding.data.is_some() && restoring::made_for(&of_data) == Some(after),
                         disk_inside: mounted::disk_inside(&of_data),
                         revision: None,
-                        is_unadopted: old.is_unfinished(),
+                        is_unadopted: old.is_unfinished(self.known.adopted.contains(name)),
                         says: None,
                     },
                     observed.addresses,

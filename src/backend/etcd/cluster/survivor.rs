@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::config::model::cluster::ClusterModel;
+use crate::config::model::private_state::ClusterPrivateState;
 use crate::core::membership::recovery::{BUMP, Log, Wanted};
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiTarget, Pages};
@@ -41,6 +42,8 @@ pub(crate) struct Recovering<'a> {
     /// The cluster as it was.
     pub before: &'a ClusterModel,
     pub topology: &'a Topology,
+    /// What earlier runs have noted of it.
+    pub known: &'a ClusterPrivateState,
     /// How long a server may take to be reached.
     pub within: Duration,
     /// Set if the survivor's etcd can't raise the revision.

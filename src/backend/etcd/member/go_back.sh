@@ -10,6 +10,11 @@ enter_as_left() {
   echo "$1 is not the directory that the handover left. Its owner was $2" >&2
   exit 4
 }
+services_reload
+if [ "$(service_value LoadState "$former")" != loaded ]; then
+  echo "$former is gone or masked, so the member keeps its new service and its data. Nothing was changed" >&2
+  exit 4
+fi
 if [ -e "$drop_in" ]; then
   from=$(file_setting data "$note") data=$(file_setting adopted-data "$note") of_data=$(file_setting owner "$way_back")
   moved=
@@ -45,7 +50,7 @@ if [ -e "$drop_in" ]; then
   remove_files "$drop_in"
 fi
 services_reload
-service_enable "$former" 2>/dev/null
+service_enable "$former"
 service_reset "$former"
 # A service that waits for a quorum would block the start.
 service_begin start "$former"

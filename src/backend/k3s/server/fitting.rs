@@ -1,5 +1,7 @@
 //! A server's version, token and node password have to fit the other servers.
 
+use std::time::Duration;
+
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::install::{self, Installed};
@@ -12,6 +14,7 @@ use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::each::{on_each, root_file};
 use crate::host::{Host, Script, Secret};
 
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const TRY_WIREGUARD: &str = "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try";
 
 impl BringUp<'_> {
@@ -133,7 +136,9 @@ impl BringUp<'_> {
         if is_new_node {
             // If no server can delete it, k3s' log says "Node password rejected", and the error shows that log.
             let (on, node) = (Vec::from_iter(running.keys()), self.server.node());
-            delete_object(self.connections, cluster, &on, node, Object::Password).await;
+            delete_object(self.connections, cluster, &on, node, Object::Password)
+                .await
+                .ok();
             // With a datastore, no member depends on the Node.
             if !self.server.has_etcd()
                 && let Some(own) = cluster.servers.get(&self.server.server)
@@ -145,13 +150,15 @@ impl BringUp<'_> {
                     node,
                     Object::StaleNode(&own.private_address),
                 )
-                .await;
+                .await
+                .ok();
             }
         }
         Ok(())
     }
 
-    /// Before a join: k3s' network policy controller exits if the Node has the address of a previous machine.
+    /// Before a join: k3s' network policy controller exits if the Node has the address of a previous machine. And once k3s finalizes a deleted
+    /// Node, it removes the member that the Node names by then.
     pub(super) async fn delete_stale_node(&self, survey: &Survey) -> Result<(), BringUpError> {
         let (node, answering) = (self.server.node(), survey.list.answering());
         let has_member = survey
@@ -170,21 +177,18 @@ impl BringUp<'_> {
         // An outbound-only server runs no API server.
         let has_api = |name: &&String| self.topology.find(name).is_ok_and(|(_, server)| !server.outbound_only);
         let on: Vec<&String> = answering.iter().filter(has_api).collect();
-        if on.is_empty()
-            || delete_object(
-                self.connections,
-                &self.server.cluster,
-                &on,
-                node,
-                Object::StaleNode(&address),
-            )
-            .await
-        {
-            return Ok(());
+        loop {
+            let stale = Object::StaleNode(&address);
+            let Err(why) = delete_object(self.connections, &self.server.cluster, &on, node, stale).await else {
+                return Ok(());
+            };
+            // An API server may still be starting, and a finalizer waits for k3s' lease.
+            if self.remaining() < RETRY_PAUSE * 2 || self.connections.pause(RETRY_PAUSE).await.is_err() {
+                return Err(self.not_now(format!(
+                    "a server joins only if Kubernetes has no outdated Node of its name, and `kubectl` could not confirm that for {node}. Check with \
+                     `k3s kubectl get node {node}` on a running server, and apply again. The last error was: {why}"
+                )));
+            }
         }
-        Err(self.not_now(format!(
-            "no server could confirm that the Node {node} of a previous machine is gone. Run `k3s kubectl delete node {node} --ignore-not-found` on a \
-             running server, and apply again once that has succeeded"
-        )))
     }
 }

@@ -141,6 +141,8 @@ impl Steps for Leave<'_> {
             .keys()
             .filter(|name| **name != self.server.server)
             .collect();
-        delete_object(self.connections, cluster, &others, self.server.node(), Object::Node).await;
+        delete_object(self.connections, cluster, &others, self.server.node(), Object::Node)
+            .await
+            .ok();
     }
 }

@@ -85,7 +85,7 @@ impl ClusterResource {
     /// Makes the new cluster of a recovery or a rollback. Returns the revision that it has at least, and puts its first server into `state`.
     async fn recover(
         &self,
-        before: &Before,
+        (before, known): (&Before, &ClusterPrivateState),
         recovery: &recovering::Planned,
         (target, state): (rolling_back::Target<'_>, &mut Value),
         within: Duration,
@@ -95,6 +95,7 @@ impl ClusterResource {
             connections: &self.connections,
             before: &before.cluster,
             topology: &before.topology,
+            known,
             within,
             not_bumped: std::sync::OnceLock::new(),
         };
@@ -174,7 +175,12 @@ impl ClusterResource {
                 return refused(diagnostics);
             }
         };
-        let mut raised_revision = before.as_ref().and(ClusterPrivateState::read(&private).raised_revision);
+        // A create gets the private state of the cluster that it replaces.
+        let known = before
+            .as_ref()
+            .map(|_| ClusterPrivateState::read(&private))
+            .unwrap_or_default();
+        let mut raised_revision = known.raised_revision;
         if let (Some(recovery), Some(before)) = (&recovery, &before) {
             // There is no way back from a recovery. So servers that come with it are tried out first.
             if !fresh.is_empty() {
@@ -191,7 +197,9 @@ impl ClusterResource {
                         .or_else(|| restoring::revision(&prior))
                         .unwrap_or_default(),
                 };
-                let (revision, of_recovery) = self.recover(before, recovery, (target, &mut state), within).await;
+                let (revision, of_recovery) = self
+                    .recover((before, &known), recovery, (target, &mut state), within)
+                    .await;
                 raised_revision = Some(revision);
                 diagnostics.append(of_recovery);
             }
@@ -259,6 +267,13 @@ impl ClusterResource {
         // `restore` may be removed from the configuration, and its `bump_revision` with it.
         private.raised_revision =
             raised_revision.or_else(|| restoring::revision(if prior.is_null() { &state } else { &prior }));
+        let has_left = |name: &String| state.get(CLUSTER.servers()).entry(name).is_null();
+        let once_there = known
+            .removed
+            .into_iter()
+            .chain(before.iter().flat_map(|before| before.cluster.servers.keys().cloned()));
+        private.removed = once_there.filter(has_left).collect();
+        private.adopted = known.adopted;
         ApplyResponse {
             state,
             private: private.write(),
@@ -337,10 +352,10 @@ impl Resource for ClusterResource {
         authorities::repair(&mut request.state);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.state, &Path::root(), &mut diagnostics);
-        let unwritten = ClusterPrivateState::read(&request.private).unwritten;
+        let mut private = ClusterPrivateState::read(&request.private);
         let state = match (to_model(&request.state), topology) {
             (Ok(cluster), Some(topology)) => {
-                let (state, warnings) = self.refresh(&cluster, &topology, request.state, &unwritten).await;
+                let (state, warnings) = self.refresh(&cluster, &topology, request.state, &mut private).await;
                 diagnostics.append(warnings);
                 state
             }
@@ -355,7 +370,7 @@ impl Resource for ClusterResource {
         };
         ReadResponse {
             state,
-            private: request.private,
+            private: private.write(),
             diagnostics,
         }
     }

@@ -208,6 +208,7 @@ pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned, survivor
         after: planned.after.clone(),
         survivor: survivor.to_owned(),
         lost: planned.lost.clone(),
+        removed: recovering.known.removed.clone(),
     };
     diagnostics(recovering, planned, recover(recovering, &wanted).await.err().as_ref())
 }

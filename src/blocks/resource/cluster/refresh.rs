@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::backend::etcd::cluster::strangers;
+use crate::core::membership::founding::Holding;
 use crate::etcd::layout::unit_name;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::down::{Down, who_is_down};
@@ -22,18 +23,18 @@ impl ClusterResource {
     }
 
     /// Whether the previous service of an imported cluster may still run a member. Its data is in none of the provider's directories.
-    async fn awaits_adoption(&self, cluster: &ClusterModel, state: &Value) -> bool {
+    async fn awaits_adoption(&self, cluster: &ClusterModel, state: &Value, adopted: &BTreeSet<String>) -> bool {
         let Some(service) = state.known(CLUSTER.adopted_from()) else {
             return false;
         };
-        let has_no_member = |server| async move {
+        let has_no_member = |(name, server)| async move {
             let Ok(host) = self.connections.connect(server, READ, false).await else {
                 return false;
             };
             let sight = foreign::look(&host, &cluster.name, service, None).await;
-            sight.is_ok_and(|sight| !sight.awaits_adoption())
+            sight.is_ok_and(|sight| !sight.awaits_adoption(adopted.contains::<String>(name)))
         };
-        let answers = futures::future::join_all(cluster.servers.values().map(has_no_member)).await;
+        let answers = futures::future::join_all(cluster.servers.iter().map(has_no_member)).await;
         answers.contains(&false)
     }
 
@@ -43,8 +44,9 @@ impl ClusterResource {
         cluster: &ClusterModel,
         topology: &Topology,
         mut state: Value,
-        unwritten: &BTreeSet<String>,
+        private: &mut ClusterPrivateState,
     ) -> (Value, Diagnostics) {
+        let unwritten = &private.unwritten;
         let with_authorities: Option<ClusterModel> = from_value(&state.unknown_as_null()).ok();
         let asked = with_authorities.as_ref().unwrap_or(cluster);
         let mut observed = observed(&self.connections, asked, topology, phase(&state)).await;
@@ -105,8 +107,13 @@ impl ClusterResource {
         state.set(CLUSTER.failure_domains(), failure_domains::value(topology));
         state.set(CLUSTER.links(), links::value(topology));
         measured::remember(&self.connections, &state);
+        let has_own_member = observed.iter().filter(|(_, seen)| {
+            let is_own = |holding: &Holding| holding.founded && holding.token.as_deref() == Some(cluster.token());
+            cluster.adopted_from.is_some() && seen.as_ref().is_ok_and(|seen| is_own(&seen.holding))
+        });
+        private.adopted.extend(has_own_member.map(|(name, _)| name.clone()));
         let mut refreshed = phase(&state).refresh(cluster.token(), &cluster.founders(), &seen(&observed));
-        let awaits_adoption = refreshed.lost && self.awaits_adoption(cluster, &state).await;
+        let awaits_adoption = refreshed.lost && self.awaits_adoption(cluster, &state, &private.adopted).await;
         refreshed.lost &= !awaits_adoption;
         let session = self.connections.session(cluster.token());
         diagnostics.append(note_refresh(&session, Kind::Etcd, &mut state, refreshed));

@@ -146,6 +146,10 @@ impl Tally {
         Ok(())
     }
 
+    fn has_few_circles(&self) {
+        assert!(self.circles.len() <= 4 + self.told / 400, "{:?}", self.circles);
+    }
+
     fn missing(&self) -> Vec<&'static str> {
         WANTED
             .iter()
@@ -173,7 +177,7 @@ fn no_story_ends_badly() {
         }
     }
     assert!(tally.missing().is_empty(), "{:?}: {tally:?}", tally.missing());
-    assert!(tally.circles.len() <= 4 + tally.told / 400, "{:?}", tally.circles);
+    tally.has_few_circles();
     assert!(tally.converged * 8 > tally.told * 5, "too few converged: {tally:?}");
 }
 
@@ -308,7 +312,11 @@ fn play(any: &impl Strategy<Value = Story>, cases: u32) -> Tally {
         tally.borrow_mut().play(&story).map_err(TestCaseError::fail)
     });
     match outcome {
-        Ok(()) => tally.into_inner(),
+        Ok(()) if only_rules() => tally.into_inner(),
+        Ok(()) => {
+            tally.borrow().has_few_circles();
+            tally.into_inner()
+        }
         Err(TestError::Fail(violation, story)) => panic!("{violation}\n{story:#?}\n{}", Stage::told(&story)),
         Err(failed) => panic!("{failed}"),
     }

@@ -213,6 +213,7 @@ impl Stage {
             after: self.token.to_string(),
             survivor: name(survivor),
             lost: names(&lost),
+            removed: [].into(),
         };
         let backend = Recovering {
             world: &world,
@@ -278,6 +279,7 @@ impl Stage {
             after: self.token.to_string(),
             survivor: name(survivor),
             lost: names(&lost),
+            removed: [].into(),
         };
         let backend = Recovering {
             world: &world,

@@ -1,8 +1,9 @@
 //! The user follows the remedies. Once the faults have ended, that has to reach a healthy cluster within [`MOST_APPLIES`], if one member has whole
 //! data. k3s has no recovery, so it needs the data of a quorum.
 //!
-//! The user knows the configuration, the state, the messages, and what a command that a message names prints. Only the judge, in [`super::ending`],
-//! knows more.
+//! The user knows the configuration, the state, the messages, and what a command that a message names prints. There is one exception: once a message
+//! names a server with copied data, `mend_copies` takes from the simulation whose data that is, and which of the two members runs. A real message has
+//! the first, and `systemctl` shows the second. Only the judge, in [`super::ending`], knows more.
 
 use super::advice::{self, Deed};
 use super::{End, Stage, wipe};
