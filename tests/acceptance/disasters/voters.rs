@@ -86,6 +86,7 @@ fn a_member_that_missed_a_shrinking_is_no_survivor_beside_a_stopped_one() -> Res
     let lab = Builder::standard(&prefix("old-list")).up()?;
     let terraform = with_a_key(&lab, &["a1", "a2", "b1", "b2", "c1"])?;
     lab.power_off("a1")?;
+    terraform.judge.accept("server-not-written");
     terraform.write("main.tf", &Configuration::new(&lab, &THREE, VERSION)?.render())?;
     terraform.apply()?;
     ctl(&lab, "b1", "put later yes")?;

@@ -23,6 +23,8 @@ pub(crate) struct Observation {
     pub aside: Vec<String>,
     /// Whether a process of its member runs.
     pub runs: bool,
+    /// Whether the adoption of its member has begun, and not ended.
+    pub adopting: bool,
     /// Its clock against ours.
     pub clock: Option<ClockOffset>,
     /// The kind of machine if it listens for the preflight, or why it does not. `None` if it was not asked to.

@@ -166,6 +166,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         holding,
         aside: output.values("aside").map(str::to_owned).collect(),
         runs,
+        adopting: output.value("adopting").is_some(),
         clock: ClockOffset::of(output, received),
         listening: network::listening(output),
         checked: checked(output),

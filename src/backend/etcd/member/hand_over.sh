@@ -1,8 +1,10 @@
 # Hands the member over from its previous service, after adopt.sh and with its variables. The member is down from here until its start. Safe to repeat.
 # Whichever of the two is started at a boot from now on: never both.
-service_disable "$former"
+# After a failed start, the previous service may be gone.
+has_former=$(service_value LoadState "$former")
+if [ "$has_former" != not-found ]; then service_disable "$former"; fi
 service_enable "$unit" 2>/dev/null
-service_do stop "$former"
+if [ "$has_former" != not-found ] || [ "$(service_value MainPID "$former")" != 0 ]; then service_do stop "$former"; fi
 if [ -n "$moves" ]; then
   case $data in
     # The folder that held the data becomes root's, and the data goes into one in it.

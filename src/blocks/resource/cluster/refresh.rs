@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::backend::etcd::cluster::strangers;
-use crate::core::membership::founding::Holding;
+use crate::backend::etcd::cluster::observation::Observation;
 use crate::etcd::layout::unit_name;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::down::{Down, who_is_down};
@@ -108,8 +108,8 @@ impl ClusterResource {
         state.set(CLUSTER.links(), links::value(topology));
         measured::remember(&self.connections, &state);
         let has_own_member = observed.iter().filter(|(_, seen)| {
-            let is_own = |holding: &Holding| holding.founded && holding.token.as_deref() == Some(cluster.token());
-            cluster.adopted_from.is_some() && seen.as_ref().is_ok_and(|seen| is_own(&seen.holding))
+            let is_own = |seen: &Observation| !seen.adopting && seen.holding.token.as_deref() == Some(cluster.token());
+            cluster.adopted_from.is_some() && seen.as_ref().is_ok_and(is_own)
         });
         private.adopted.extend(has_own_member.map(|(name, _)| name.clone()));
         let mut refreshed = phase(&state).refresh(cluster.token(), &cluster.founders(), &seen(&observed));
