@@ -526,7 +526,7 @@ fn files_import_each_other_in_no_circle() {
     assert_eq!(circles(imports(&code)), Imports::new());
     code.insert(
         "backend/etcd/member/model".into(),
-        "use super::{file, observe::Seen};".into(),
+        "use super::{file, observe::Look};".into(),
     );
     assert!(!circles(imports(&code)).is_empty(), "the test sees no circle");
 }

@@ -49,10 +49,12 @@ pub enum Note {
     AllowsUnreachable,
     /// The last refresh found that the certificate is to be renewed.
     Due,
+    /// The member's last refresh could not observe its server.
+    Unobserved,
 }
 
 impl Note {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::Unverified,
         Self::Created,
         Self::ClusterStays,
@@ -69,6 +71,7 @@ impl Note {
         Self::KeepsData,
         Self::AllowsUnreachable,
         Self::Due,
+        Self::Unobserved,
     ];
 
     /// Its code, in both forms. Never changed: it is in the states of users.
@@ -90,6 +93,7 @@ impl Note {
             Self::KeepsData => "keeps-data",
             Self::AllowsUnreachable => "allows-unreachable",
             Self::Due => "due",
+            Self::Unobserved => "unobserved",
         }
     }
 
@@ -107,6 +111,8 @@ pub struct PrivateState {
     pub thing: Option<String>,
     /// The run of Terraform that has planned the object's delete.
     pub run: Option<String>,
+    /// The codes of the reasons for which a plan restarts its member. `None` if the plan promises nothing.
+    pub restarts: Option<BTreeSet<String>>,
     notes: BTreeSet<Note>,
 }
 
@@ -121,6 +127,8 @@ struct Written {
     thing: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     run: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restarts: Option<BTreeSet<String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notes: Vec<String>,
 }
@@ -130,9 +138,7 @@ impl PrivateState {
     pub fn of(object: Option<Incarnation>) -> Self {
         Self {
             object,
-            thing: None,
-            run: None,
-            notes: BTreeSet::new(),
+            ..Self::default()
         }
     }
 
@@ -149,6 +155,7 @@ impl PrivateState {
                 object: written.object.as_deref().and_then(Incarnation::parse),
                 thing: written.thing,
                 run: written.run,
+                restarts: written.restarts,
                 notes: written.notes.iter().filter_map(|code| Note::parse(code)).collect(),
             };
         }
@@ -157,6 +164,7 @@ impl PrivateState {
         Self {
             thing: None,
             run: None,
+            restarts: None,
             object: words().find_map(|word| Incarnation::parse(word.strip_prefix("object=")?)),
             notes: words().filter_map(Note::parse).collect(),
         }
@@ -172,6 +180,7 @@ impl PrivateState {
             object: self.object.as_ref().map(ToString::to_string),
             thing: self.thing.clone(),
             run: self.run.clone(),
+            restarts: self.restarts.clone(),
             notes: self.notes.iter().map(|note| note.code().to_owned()).collect(),
         };
         serde_json::to_vec(&written).unwrap_or_default()

@@ -81,17 +81,17 @@ attributes! {
         /// The `initial-cluster` of the member: the peer URLs, with the addresses that its server uses.
         initial_cluster: String [computed, use_state],
         /// The member's configuration file, as it is on the server.
-        configuration: String [computed, use_state, verbatim],
+        pub configuration: Option<String> [computed, use_state, verbatim],
         /// The state of the member's service: `running`, `stopped` or `failed`. `restarting`: etcd is in a crash loop. `silent`: etcd runs but does not
         /// respond, though the other members have a quorum. `learner`: the member runs but does not vote yet.
         service: String [computed, use_state],
         /// The version of etcd that is running.
-        running_version: String [computed, use_state],
+        pub running_version: Option<String> [computed, use_state],
         /// The SHA-256 of the `etcd` binary that the last apply left on the server. A different binary shows in `drift`.
         pub binary_sha256: Option<String> [computed, use_state],
         /// Changes on the server since the last apply, by file or component. Changes that a separate attribute shows are not listed. Each value begins with
         /// a code. Empty if there is no drift. The next apply repairs the drift.
-        drift: BTreeMap<String, String> [computed],
+        pub drift: Option<BTreeMap<String, String>> [computed],
         /// When the member's certificates expire, in RFC 3339. Null without TLS.
         certificate_expiry: Certificates [computed, use_state, nested(CERTIFICATES.attributes_without(&[CERTIFICATES.operator().any()]))],
         /// The serial numbers of the member's certificates in hexadecimal, for `tls.revoked` of the cluster. Null without TLS.

@@ -57,6 +57,7 @@ pub mod refounding;
 pub mod remedy;
 pub mod replacing;
 pub mod rerouting;
+pub mod restart_reason;
 pub mod rollback;
 pub mod snapshot;
 pub mod sockets;

@@ -1,11 +1,10 @@
 //! Shell functions for a cluster's files on a server.
 
-use crate::core::topology::ClusterName;
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::snapshot::name;
 use crate::etcd::wal::HAS_LOG;
-use crate::etcd::{command, reconnect, restoring, textfile};
-use crate::host::{Fragment, MOUNTS, PRIVILEGE, Script};
+use crate::etcd::{command, reconnect};
+use crate::host::{Fragment, MOUNTS, PRIVILEGE};
 
 /// The shell functions `whole_line FILE` and `names_another FILE TOKEN`.
 pub const TOKEN: Fragment = Fragment::functions(include_str!("token.sh"), &[]);
@@ -37,20 +36,12 @@ pub const WHOLE_KEY: Fragment = Fragment::functions(include_str!("whole_key.sh")
 pub const START: Fragment = Fragment::steps(include_str!("start.sh"), &[HAS_LOG]);
 pub const STOPPED: Fragment = Fragment::steps(include_str!("stopped.sh"), &[]);
 
-/// Adds [`REMOVE_MEMBER`] and the paths that it is given. The command of [`crate::etcd::put_away`] takes them from the same functions.
-pub fn with_removal(script: Script, cluster: &ClusterName) -> Script {
-    script
-        .set("restore_folder", restoring::snapshot_folder(cluster))
-        .set("metrics_files", textfile::files(cluster))
-        .include(REMOVE_MEMBER)
-}
-
 #[cfg(test)]
 mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::{ANSWERS, DISK};
+    use crate::host::{ANSWERS, DISK, Script};
 
     /// A process of the member's user waits until root has reached the first file. Then it swaps the folder for a link to `/var/lib/other`.
     const ATTACK: &str = r#"

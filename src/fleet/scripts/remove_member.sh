@@ -1,6 +1,6 @@
 # Needs host/privilege.sh, host/mounts.sh, etcd/config/value.sh, put_data_aside.sh, binaries.sh, tcp_retries.sh, leader_timer.sh, etcd/reconnect/remove.sh and
 # scheduled_snapshots.sh.
-# Given: restore_folder, metrics_files (a pattern).
+# Given: restore_folder, and the functions remove_before_stop and remove_after_data, which remove the member's parts.
 # is_anothers CLUSTER NAME: whether the files of the cluster on this server are those of a member with another name. The machine may have become
 # another server's of the same cluster: what lies there is that one's. Answers `anothers`.
 is_anothers() {
@@ -105,9 +105,7 @@ remove_member() {
   if ! nothing_mounted_in "$1" "$3"; then exit 0; fi
   account=
   binaries=
-  remove_snapshots "$1" "$3"
-  remove_leader_timer "$1"
-  remove_reconnect "$1"
+  remove_before_stop "$@"
   stop_names "$1"
   read_data_dir "$etc"
   data=$configured
@@ -138,11 +136,9 @@ remove_member() {
   rmdir /usr/local/lib/etcd /opt/etcd-releases 2>/dev/null || true
   # The configuration says where the data is, so it goes only after the data has.
   sync_names "$data" "$binaries"
-  remove_files "$etc/etcd.yaml" "$etc/founding.yaml" "$etc/joining.yaml" "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/founded-empty" "$etc/object" "$etc/restart-pending" "$etc/resting" "$etc/restore" "$etc/rollback" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml" "$etc/guard"
-  delete_trees "$etc/pki" "$restore_folder"
-  # shellcheck disable=SC2086 # a pattern
-  rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1" $metrics_files
+  remove_after_data "$@"
+  remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/object" "$etc/restart-pending" "$etc/resting" "$etc/restore" "$etc/rollback"
+  delete_trees "$restore_folder"
+  rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1"
   rmdir /var/lib/etcd-members /var/lib/etcd-metrics /var/lib/etcd-restore /var/lib/etcd 2>/dev/null || true
-  forget_retries "$1"
-  forget_command "$1"
 }

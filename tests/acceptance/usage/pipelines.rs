@@ -155,6 +155,35 @@ fn a_certificate_that_becomes_due_waits_for_the_next_plan() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
+fn a_saved_plan_keeps_its_promise_of_no_restart_for_each_reason() -> Result<()> {
+    let lab = Builder::standard(&prefix("promise")).only(&["a1"]).up()?;
+    let terraform = Scene::found(&lab, &["a1"])?.terraform;
+    let plan = |days: u32| -> Result<()> {
+        let changed = Configuration::new(&lab, &["a1"], VERSION)?.member("renew_before", format!("\"{days}d\""));
+        terraform.write("main.tf", &changed.render())?;
+        let plan = terraform.coded("plan", &["-out=saved"])?.ok()?;
+        ensure!(plan.text().contains("no restart"), "{plan}");
+        Ok(())
+    };
+    let other_ca = "cd /etc/etcd/main/pki; cat peer-ca.crt >>client-ca.crt";
+    plan(10)?;
+    on(&lab, "a1", other_ca)?;
+    let before = started(&lab, &["a1"])?;
+    terraform
+        .apply_elsewhere("saved")?
+        .refused("member-changed-since-plan", &["authorities"])?;
+    ensure!(started(&lab, &["a1"])? == before);
+    ensure!(terraform.apply()?.contains("restarts: drift"));
+
+    // Another apply was interrupted before its restart.
+    plan(11)?;
+    on(&lab, "a1", &format!("{other_ca}; touch /etc/etcd/main/restart-pending"))?;
+    terraform.apply_elsewhere("saved")?.ok()?;
+    terraform.nothing_to_do()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_changed_since_the_plan_causes_no_restart_and_hides_no_quorum() -> Result<()> {
     let lab = Builder::standard(&prefix("job-since")).only(&THREE).up()?;
     let terraform = Scene::found(&lab, &THREE)?.terraform;
@@ -170,6 +199,15 @@ fn what_changed_since_the_plan_causes_no_restart_and_hides_no_quorum() -> Result
         .refused("member-changed-since-plan", &["terraform plan"])?;
     ensure!(started(&lab, &THREE)? == before);
     terraform.converge(&text)?;
+
+    // A plan that could not inspect a server promises nothing about it.
+    on(&lab, "b1", "echo 'snapshot-count: 20000' >>/etc/etcd/main/etcd.yaml")?;
+    lab.stop_sshd("b1")?;
+    terraform.write("main.tf", &text.replace("delete_data", "keep_data"))?;
+    terraform.coded("plan", &["-out=saved"])?.ok()?;
+    lab.start_sshd("b1")?;
+    terraform.apply_elsewhere("saved")?.ok()?;
+    terraform.nothing_to_do()?;
 
     terraform.coded("plan", &["-destroy", "-out=saved"])?.ok()?;
     THREE[1..].iter().try_for_each(|host| lab.stop_sshd(host))?;

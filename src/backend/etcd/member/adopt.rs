@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::membership_changes::own_entry;
-use super::observe::Seen;
-use super::old_service::DropIn;
+use super::parts::old_service::DropIn;
+use super::seen::Seen;
 use crate::backend::etcd::member::PREPARE;
 use crate::core::membership::member::{Adoption, MemberRefusal, Service};
 use crate::core::topology::{Address, Dialled};
@@ -98,7 +98,14 @@ impl BringUp<'_> {
         script = self
             .keeping_names(script.include(HAND_OVER))
             .set("pending", self.layout.restart_pending().as_str())
-            .set("verb", if plan.other_configuration { "restart" } else { "start" })
+            .set(
+                "verb",
+                if plan.has_other_configuration() {
+                    "restart"
+                } else {
+                    "start"
+                },
+            )
             .include(START);
         let started = self.run_and_observe(host, script, seen).await;
         // A service that has exited or never ran is for the loop to decide on.

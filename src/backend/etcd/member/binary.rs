@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 
 use super::model::{BinaryModel, MemberModel};
-use super::observe::Seen;
+use super::seen::Seen;
 use crate::etcd::layout::{PathError, ServerPath, binaries_dir, other_binaries_dir};
 use crate::etcd::release::{Arch, Archive, FETCH, ReleaseError, Sha256Sum, carried_sum, fetch_arguments, official_url};
 use crate::etcd::version::Version;

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::binary::Known;
 use super::errors::BringUpError;
+use super::errors::WantedError;
 use super::model::MemberModel;
 use super::moved::Moved;
-use super::wanted::WantedError;
 use crate::config::model::keys::Keys;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::member::Ids;
@@ -34,6 +34,8 @@ pub(crate) struct Previous {
 /// The inputs for bringing a member up.
 pub(crate) struct BringUp<'a> {
     pub connections: &'a Connections,
+    pub decoded: &'a super::Decoded,
+    /// This and the next three are the parts of `decoded`.
     pub member: &'a MemberModel,
     pub topology: &'a Topology,
     pub layout: &'a Layout,
@@ -46,7 +48,7 @@ pub(crate) struct BringUp<'a> {
     pub previous: Previous,
     /// Whether the state remembers it as one of a quorum of this cluster.
     pub had_quorum: bool,
-    /// Whether the plan has said that the member does not restart.
+    /// Whether a plan that had inspected this machine promised that the member does not restart.
     pub keeps_running: bool,
     /// Whether the last refresh saw that its data is another server's member's.
     pub suspect: bool,

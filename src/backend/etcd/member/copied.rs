@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::bring_up::BringUp;
 use super::model::MemberModel;
-use super::observe::Seen;
+use super::seen::Seen;
 use crate::core::membership::damage::{Damage, copied};
 use crate::core::membership::identity::founding_member_id;
 use crate::core::membership::member::Service;

@@ -4,6 +4,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+/// The key of the member's process, in `drift`.
+pub(super) const PROCESS: &str = "process";
+
 /// A kind of drift. Plans and deletes decide by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -184,6 +187,10 @@ impl Drift {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(super) fn kinds(&self) -> impl Iterator<Item = (&str, Kind)> {
+        self.0.iter().map(|(part, one)| (part.as_str(), one.kind))
     }
 
     /// Each part, with its code and text.

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use super::binary::BinaryError;
-use super::observe::Setting;
-use super::wanted::WantedError;
+use super::seen::Setting;
 use crate::config::model::keys::KeyError;
 use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::restart_reason::RestartReason;
 use crate::core::reconcile::bring_up::{MOST_INSTALLS, Obstacle};
 use crate::core::reconcile::turn::Late;
 use crate::core::topology::ViewError;
+use crate::etcd::certificates::CertificateError;
+use crate::etcd::config::ConfigError;
 use crate::etcd::layout::PathError;
 use crate::etcd::version::VersionRefusal;
 use crate::fleet::members::down::{Down, lines, not_well};
@@ -19,6 +21,23 @@ use crate::fleet::members::turn::TurnError;
 use crate::fleet::servers::clock::{Code, FarOff};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
+
+/// Why it can't be said what is to be on the server.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WantedError {
+    /// The server is not part of the cluster.
+    #[error(transparent)]
+    View(#[from] ViewError),
+    /// The configuration would not do.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Config(Vec<ConfigError>),
+    /// No certificates.
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    /// An authority can't be used.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+}
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BringUpError {
@@ -229,10 +248,11 @@ pub(crate) enum BringUpError {
     #[error("this member runs, but not all members reach each other:\n{}", .0.join("\n"))]
     Pairs(Vec<String>),
     #[error(
-        "the member's configuration or unit on server {0} differs from what the plan saw. Correcting it needs a restart, which the plan did not show. The \
-         member was not changed. Run `terraform plan` with a refresh, and apply that plan"
+        "server {0} differs from what the plan saw ({reasons}). Correcting it needs a restart, which the plan did not show. The member was not changed. \
+         Run `terraform plan` with a refresh, and apply that plan",
+        reasons = .1.iter().map(|reason| <&str>::from(*reason)).collect::<Vec<_>>().join(", ")
     )]
-    ChangedSincePlan(String),
+    ChangedSincePlan(String, Vec<RestartReason>),
     /// Terraform asked to stop. `runs`: the member's process has been started.
     #[error("stopped on request. The next apply continues from here")]
     Stopped { runs: bool },
@@ -255,7 +275,7 @@ impl BringUpError {
             Self::Version { refusal, .. } => return refusal.as_ref().into(),
             Self::WentBack { .. } => return StepCode::AdoptionUndone.into(),
             Self::StillJoining { .. } => return StepCode::TransferUnfinished.into(),
-            Self::ChangedSincePlan(_) => return StepCode::ChangedSincePlan.into(),
+            Self::ChangedSincePlan(..) => return StepCode::ChangedSincePlan.into(),
             Self::Join { refusal, .. } => return refusal.into(),
             Self::OldForSnapshot { .. } => return "version-older-than-snapshot",
             Self::Clock(_) => return Code::ServerClockFarOff.into(),
@@ -292,7 +312,7 @@ impl BringUpError {
             | Self::Halted { .. }
             | Self::AsAnother { .. }
             | Self::Clock(_)
-            | Self::ChangedSincePlan(_)
+            | Self::ChangedSincePlan(..)
             | Self::Version { .. }
             | Self::Scheduled { .. }
             | Self::Copied { .. }

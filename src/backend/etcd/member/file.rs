@@ -1,9 +1,12 @@
-//! One file that a member's server is to have.
+//! The files that a member's server is to have.
+
+use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
+use time::OffsetDateTime;
 
-use super::difference::Kind;
-use super::observe::Seen;
+use super::difference::{Drift, Kind};
+use super::seen::Seen;
 use crate::etcd::layout::Layout;
 use crate::host::{FileSpec, Script};
 
@@ -41,6 +44,31 @@ impl WantedFile {
             contents: self.contents.clone().into(),
         })
     }
+}
+
+/// The drift of those files that the server lacks, or has with other contents.
+pub(super) fn drift(files: &[WantedFile], seen: &Seen) -> Drift {
+    let mut found = Drift::default();
+    for file in files {
+        if let Some(kind) = file.difference(seen) {
+            found.note(&file.path, kind);
+        }
+    }
+    found
+}
+
+/// The certificate files of a member: those that are good stay, the others are issued.
+#[derive(Default)]
+pub(super) struct CertificateFiles {
+    pub files: Vec<WantedFile>,
+    /// When each of them ends.
+    pub expiry: BTreeMap<&'static str, OffsetDateTime>,
+    /// All of them in PEM, by file.
+    pub leaves: BTreeMap<String, String>,
+    /// Whether an authority has ended that the member trusts alone, and another one takes its place.
+    pub authority_ended: bool,
+    /// The files of those that have ended.
+    pub expired: Vec<WantedFile>,
 }
 
 /// SHA-256 of a file's contents in hexadecimal.

@@ -2,7 +2,7 @@
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::observe::Seen;
+use super::seen::Seen;
 use crate::etcd::installation::drop_in_file;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, Script};

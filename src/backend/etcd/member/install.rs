@@ -6,22 +6,19 @@ use std::time::{Duration, Instant};
 use super::binary::{self, BinaryError};
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::file::WantedFile;
-use super::observe::{self, Look, Seen};
-use super::old_service::DropIn;
-use super::service_files::service_files;
-use super::wanted::{self, Certificates, certificates, configurations};
-use super::{leader_timer, reconnect, revoked, scheduled, textfile};
+use super::file::{CertificateFiles, WantedFile};
+use super::observe::{self, Look};
+use super::parts::{self, ApplyInputs, OnServer, PARTS, Part, Stage, certificates, configuration, snapshots};
+use super::seen::{self, Seen};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
 use crate::core::membership::member::{Service, Start};
+use crate::core::membership::restart_reason::RestartReason;
 use crate::core::topology::timing;
-use crate::etcd::command;
-use crate::etcd::config::{check, restarting};
-use crate::etcd::reconnect::Reconnect;
+use crate::etcd::config::check;
 use crate::etcd::restoring::{self, Order, RESTORE_DATA, snapshot_folder};
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::members::survey::{QUESTION, Survey};
-use crate::fleet::scripts::{BINARIES, START, TCP_RETRIES};
+use crate::fleet::scripts::{BINARIES, START};
 use crate::fleet::servers::each::root_file;
 use crate::host::hosts_file::watcher;
 use crate::host::{Fragment, Host, MOUNTS, Output, PRIVILEGE, RunError, Script, said};
@@ -35,24 +32,27 @@ const RESTORE: Fragment = Fragment::steps(include_str!("restore.sh"), &[PRIVILEG
 /// The server's desired state, and its differences from the observed state.
 pub(super) struct Plan {
     pub(super) files: Vec<WantedFile>,
-    pub(super) certificates: Certificates,
+    pub(super) certificates: CertificateFiles,
     pub(super) configuration: String,
-    /// Snapshots by a timer.
-    scheduled: Option<scheduled::Wanted>,
-    textfile: Option<WantedFile>,
-    reconnect: Reconnect,
+    /// The parts that need their steps.
+    differing: Vec<&'static dyn Part>,
     pub(super) installed: bool,
-    pub(super) restart_needed: bool,
-    /// Whether the configuration on the server differs in what etcd reads only when it starts.
-    pub(super) other_configuration: bool,
-    /// Whether other authorities are trusted, or other certificates revoked: etcd reads that only when it starts.
-    trusts_others: bool,
+    pub(super) restarts: BTreeSet<RestartReason>,
 }
 
 impl Plan {
     /// Whether certificates have ended that can be renewed by themselves.
     pub(super) fn has_expired(&self) -> bool {
-        !self.certificates.restart_needed && !self.certificates.expired.is_empty()
+        !self.restarts.contains(&RestartReason::Authorities) && !self.certificates.expired.is_empty()
+    }
+
+    pub(super) fn has_other_configuration(&self) -> bool {
+        self.restarts.contains(&RestartReason::Configuration)
+    }
+
+    /// Whether other CAs are trusted, or other certificates revoked.
+    fn trusts_others(&self) -> bool {
+        self.restarts.contains(&RestartReason::Authorities) || self.restarts.contains(&RestartReason::Revocations)
     }
 }
 
@@ -61,7 +61,7 @@ impl BringUp<'_> {
         let look = Look {
             binary: &binary::path(self.member, self.version),
             sum_can_wait: !self.program.has_sum(),
-            files: &wanted::compared_files(self.layout),
+            files: true,
             ports: true,
             key: false,
             obstacles: true,
@@ -109,82 +109,57 @@ impl BringUp<'_> {
             });
         }
         binary::is_roots(self.member, self.version, seen)?;
-        let texts = configurations(self.member, self.topology, self.layout, self.version)?;
-        let (member, topology, layout) = (self.member, self.topology, self.layout);
-        let certificates = certificates(member, topology, layout, self.version, self.keys, seen, hosts)?;
-        let executable = binary::executable(self.member, self.version, seen)?;
-        let mut files = vec![WantedFile {
-            path: self.layout.config_file().to_string(),
-            mode: 0o640,
-            contents: texts.standing.clone().into(),
-        }];
-        files.extend(service_files(
-            self.member,
-            self.topology,
-            self.layout,
-            self.version,
-            seen,
-        )?);
-        if seen.permit.is_some() && seen.restore.is_none() {
-            files.push(WantedFile {
-                path: self.layout.founding_file().to_string(),
-                mode: 0o640,
-                contents: texts.founding.into(),
-            });
+        let configuration = configuration::configurations(self.decoded)?.standing;
+        let certificates = certificates::issue(self.decoded, self.keys, seen, hosts)?;
+        let (mut files, mut differing) = (Vec::new(), Vec::new());
+        let mut restarts = BTreeSet::from_iter(seen.restart_pending.then_some(RestartReason::Pending));
+        for part in PARTS {
+            let found = part.compare(self.on_server(seen, &certificates))?;
+            restarts.extend(
+                found
+                    .restart
+                    .into_iter()
+                    .chain(parts::restarts_for_drift(self.layout, found.drift.kinds())),
+            );
+            files.extend(found.files);
+            differing.extend(found.needs_steps.then_some(part));
         }
-        files.extend(certificates.files.iter().cloned());
-        // Connections that were accepted before are closed by a restart alone.
-        let revoked = revoked::wanted(member, layout).map_err(wanted::WantedError::from)?;
-        let other_list = revoked.as_ref().is_some_and(|list| !list.is_there(seen));
-        files.extend(revoked);
-        let scheduled = scheduled::wanted(member, topology, layout, self.version, seen)?;
-        let textfile = textfile::wanted(member, layout, &certificates.leaves);
-        let reconnect = reconnect::desired(member, topology, layout, self.version);
-        let right_binary = !self.program.is_to_be_brought(self.version, seen);
-        let retries = seen.tcp_retries2 == self.member.tcp_retries2;
-        let installed = right_binary
-            && seen.enabled
-            && !seen.lacks_command
-            && retries
-            && leader_timer::differences(member, layout, seen).is_empty()
-            && reconnect.drift(&seen.reconnect).is_none()
-            && DropIn::lacking(member, seen).is_none()
-            && textfile::in_place(textfile.as_ref(), layout, seen)
-            && files.iter().all(|file| file.is_there(seen))
-            && scheduled::in_place(scheduled.as_ref(), layout, seen);
-        let other_version = seen
-            .running
-            .as_ref()
-            .is_some_and(|runs| *runs != self.version.to_string());
-        let runs_other =
-            other_version || seen.other_executable(executable.as_str()).is_some() || self.program.runs_other(seen);
-        let other_configuration = seen
-            .configuration
-            .as_deref()
-            .is_some_and(|before| restarting::is_needed(before, &texts.standing));
-        let unit = self.layout.unit_file().to_string();
-        let other_unit = files.iter().any(|file| file.path == unit && !file.is_there(seen));
-        if self.keeps_running && seen.service == Service::Running && (other_configuration || other_unit) {
-            return Err(BringUpError::ChangedSincePlan(member.server.clone()));
+        if self.keeps_running && seen.service == Service::Running && !seen.restart_pending && !restarts.is_empty() {
+            let reasons = restarts.into_iter().collect();
+            return Err(BringUpError::ChangedSincePlan(self.member.server.clone(), reasons));
         }
-        let restart_needed = runs_other
-            || other_configuration
-            || other_unit
-            || other_list
-            || certificates.restart_needed
-            || seen.restart_pending;
-        let trusts_others = other_list || certificates.restart_needed;
         Ok(Plan {
-            other_configuration,
-            trusts_others,
+            installed: differing.is_empty() && files.iter().all(|file| file.is_there(seen)),
             files,
             certificates,
-            configuration: texts.standing,
-            scheduled,
-            textfile,
-            reconnect,
-            installed,
-            restart_needed,
+            configuration,
+            differing,
+            restarts,
+        })
+    }
+
+    fn on_server<'s>(&'s self, seen: &'s Seen, certificates: &'s CertificateFiles) -> OnServer<'s> {
+        let program = &self.program;
+        OnServer {
+            decoded: self.decoded,
+            seen,
+            apply: Some(ApplyInputs { program, certificates }),
+        }
+    }
+
+    /// Appends the steps that the differing parts take at this stage.
+    fn write_parts(
+        &self,
+        script: Script,
+        plan: Option<&Plan>,
+        seen: &Seen,
+        stage: Stage,
+    ) -> Result<Script, BringUpError> {
+        let Some(plan) = plan else { return Ok(script) };
+        let mut parts = plan.differing.iter().filter(|part| part.stage() == stage);
+        parts.try_fold(script, |script, part| {
+            tracing::debug!(attributes = ?part.attributes(), "a part of the member differs");
+            part.write(script, self.on_server(seen, &plan.certificates))
         })
     }
 
@@ -246,7 +221,7 @@ impl BringUp<'_> {
     ) -> Result<Seen, BringUpError> {
         let as_it_is = start == Start::AsItIs;
         if !as_it_is {
-            let earlier = scheduled::try_bucket(host, self.member, plan.scheduled.as_ref(), self.layout, seen).await?;
+            let earlier = snapshots::try_bucket(host, self.decoded, seen).await?;
             if let Some(file) = earlier.filter(|_| start == Start::Found) {
                 self.earlier_snapshot.get_or_init(|| file);
             }
@@ -283,7 +258,7 @@ impl BringUp<'_> {
         let asks = start != Start::No && (!is_new || given || self.member.config.is_some());
         let pending = root_file(self.layout.restart_pending().to_string(), "");
         if let Some(plan) = plan.as_ref().filter(|_| start != Start::No) {
-            if marks && plan.trusts_others {
+            if marks && plan.trusts_others() {
                 script = script.write_file(&pending);
             }
             if asks {
@@ -308,33 +283,9 @@ impl BringUp<'_> {
         for file in plan.iter().flat_map(|plan| &plan.files).filter(|file| !is_there(file)) {
             script = file.put(script, self.layout);
         }
-        if let Some((drop_in, _)) = DropIn::lacking(self.member, seen) {
-            script = drop_in.put(script);
-        }
-        if self.member.tcp_retries2 != seen.tcp_retries2 {
-            script = script
-                .set("cluster", &self.member.cluster.name)
-                .include(TCP_RETRIES)
-                .line(match self.member.tcp_retries2 {
-                    Some(number) => format!("set_retries \"$cluster\" {number}"),
-                    None => "forget_retries \"$cluster\"".to_owned(),
-                });
-        }
-        if let Some(plan) = &plan
-            && !textfile::in_place(plan.textfile.as_ref(), self.layout, seen)
-        {
-            script = textfile::put(script, plan.textfile.as_ref(), self.layout);
-        }
-        if let Some(plan) = &plan
-            && !scheduled::in_place(plan.scheduled.as_ref(), self.layout, seen)
-        {
-            script = scheduled::put(script, plan.scheduled.as_ref(), self.layout);
-        }
-        if plan.is_some() && !leader_timer::differences(self.member, self.layout, seen).is_empty() {
-            script = leader_timer::put(script, self.member, self.layout);
-        }
+        script = self.write_parts(script, plan.as_ref(), seen, Stage::BeforePermit)?;
         if let (Start::Join, Some(survey)) = (start, survey) {
-            let joining = wanted::joining(self.member, self.topology, self.layout, self.version, survey)?;
+            let joining = configuration::joining(self.decoded, survey)?;
             script = joining.put(script, self.layout);
             let token = self.member.cluster.token();
             for path in [
@@ -351,12 +302,7 @@ impl BringUp<'_> {
         if let Some(order) = restores {
             script = self.restoring(script, order, seen)?;
         }
-        if seen.lacks_command && plan.is_some() {
-            script = script
-                .set("cluster", &self.member.cluster.name)
-                .include(command::SCRIPT)
-                .line("link_command \"$cluster\"");
-        }
+        script = self.write_parts(script, plan.as_ref(), seen, Stage::BeforeStart)?;
         let restarts_enabled = start == Start::Restart && seen.enabled;
         script = script.set("restarts_enabled", if restarts_enabled { "yes" } else { "" });
         script = script.line(include_str!("enable.sh"));
@@ -369,12 +315,7 @@ impl BringUp<'_> {
                 .set("verb", if start == Start::Restart { "restart" } else { "start" })
                 .include(START);
         }
-        // After the start, while etcd elects a leader.
-        if let Some(plan) = &plan
-            && plan.reconnect.drift(&seen.reconnect).is_some()
-        {
-            script = plan.reconnect.put(script);
-        }
+        script = self.write_parts(script, plan.as_ref(), seen, Stage::AfterStart)?;
         script = self.keeping_names(script);
         if start == Start::Restart {
             script = script.line("remove_unused \"$before\"");
@@ -401,13 +342,13 @@ impl BringUp<'_> {
         };
         let look = Look {
             binary: &binary,
-            files: &wanted::compared_files(self.layout),
+            files: true,
             ..Look::default()
         };
         let script = observe::append(script, self.member, self.layout, look);
         let output = host.run_checked(&script).await?;
         self.accepted(&output)?;
-        Ok(observe::seen(&output).after(seen))
+        Ok(seen::seen(&output).after(seen))
     }
 
     /// Has etcd say whether it accepts the wanted configuration, before any file is another but those with certificates: it reads those, and the member

@@ -11,7 +11,6 @@ use crate::core::topology::{Server, Topology};
 use crate::etcd::config::{QUOTA_OPTION, quota_of};
 use crate::etcd::layout::Layout;
 use crate::etcd::scheduled;
-use crate::etcd::scheduled::bucket::{self as copying, authority_file, secret_file};
 use crate::etcd::version::VersionRefusal;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{Survey, survey_as};
@@ -114,18 +113,4 @@ pub(crate) fn window(text: &str) -> Option<time::Duration> {
 /// Where a member's data is unless the configuration says otherwise.
 pub(crate) fn default_data_dir(cluster: &str) -> String {
     format!("/var/lib/etcd/{cluster}")
-}
-
-/// The files of scheduled snapshots by path, wanted or not.
-pub(super) fn snapshot_paths(layout: &Layout) -> [String; 7] {
-    let cluster = layout.cluster();
-    [
-        scheduled::script_file(layout),
-        scheduled::service_file(cluster),
-        scheduled::timer_file(cluster),
-        secret_file(layout),
-        authority_file(layout),
-        copying::script_file(layout),
-        copying::service_file(cluster),
-    ]
 }

@@ -3,8 +3,8 @@
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::file::WantedFile;
-use super::observe::Seen;
-use super::service_files::guard_file;
+use super::parts::unit::guard_file;
+use super::seen::Seen;
 use crate::etcd::version::{Minor, Version};
 use crate::fleet::servers::each::root_file;
 use crate::host::{Fragment, Host, PRIVILEGE, Script};

@@ -11,9 +11,10 @@ use super::bring_up::BringUp;
 use super::close_stale_connections::close_stale_connections;
 use super::errors::BringUpError;
 use super::install::Plan;
-use super::observe::{self, Look, Seen};
+use super::observe::{self, Look};
 use super::outcome::Up;
 use super::own_data::Accepted;
+use super::seen::Seen;
 use super::verify::{Lacks, Missing, Verified};
 use super::{binary, copied};
 use crate::config::kind::Kind;
@@ -281,14 +282,14 @@ impl Backend for Reached<'_, '_> {
             restored: seen.restored.as_deref() == Some(self.member.member.cluster.token()),
             service: seen.service,
             installed: plan.installed,
-            restart_needed: plan.restart_needed,
+            restart_needed: !plan.restarts.is_empty(),
             expired: plan.has_expired(),
             authority_ended: plan.certificates.authority_ended,
             port_taken: seen.port_taken.clone(),
             last_minor: seen.last_minor(),
             adoption: match self.member.adoption(seen) {
                 // It may never answer with the options of the last attempt.
-                Some(Adoption::Renaming) if plan.other_configuration => Some(Adoption::Runs),
+                Some(Adoption::Renaming) if plan.has_other_configuration() => Some(Adoption::Runs),
                 stage => stage,
             },
             elsewhere: seen.elsewhere.clone(),

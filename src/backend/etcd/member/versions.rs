@@ -6,7 +6,7 @@ use etcd_client::DowngradeOptions;
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::observe::Seen;
+use super::seen::Seen;
 use crate::core::membership::member::{Says, Versions};
 use crate::core::topology::Topology;
 use crate::etcd::api::Status;

@@ -1,8 +1,8 @@
 //! Reads a cluster back from its servers.
 
 use super::*;
-use crate::backend::etcd::cluster::strangers;
 use crate::backend::etcd::cluster::observation::Observation;
+use crate::backend::etcd::cluster::strangers;
 use crate::etcd::layout::unit_name;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::down::{Down, who_is_down};

@@ -113,6 +113,7 @@ impl<'a> Change<'a> {
         let (prior, planned, decoded) = (&self.request.prior, &self.request.planned, &self.decoded);
         BringUp {
             connections: self.request.connections,
+            decoded,
             member: &decoded.member,
             topology: &decoded.topology,
             layout: &decoded.layout,
@@ -122,7 +123,7 @@ impl<'a> Change<'a> {
             existed: !prior.is_null(),
             previous: own_data::previous(prior, &decoded.member),
             had_quorum: self.had_quorum(),
-            keeps_running: super::restarts::is_ruled_out(prior, planned),
+            keeps_running: super::restarts::is_ruled_out(&self.request.private),
             suspect: drift::is_copied(prior),
             program: program::known(prior, planned),
             moved: moved::moved(&decoded.member, &decoded.topology, prior),

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use super::warnings::Warning;
 use super::{ANSWER, Decoded, READ, decoded};
+use crate::backend::etcd::member::parts::configuration::COMPACTION;
 use crate::backend::etcd::member::versions::says;
-use crate::backend::etcd::member::wanted::COMPACTION;
 use crate::blocks::ownership::ordering::{leaves_too_few, refuse_join, refuse_swap};
 use crate::blocks::snapshot::planned::restore_of;
 use crate::config::schema::member::MEMBER;

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::Decoded;
 use super::warnings::Warning;
-use crate::backend::etcd::member::observe::{self, Look, Seen};
+use crate::backend::etcd::member::observe::{self, Look};
+use crate::backend::etcd::member::seen::Seen;
 use crate::backend::etcd::member::{copied, transfer};
 use crate::config::kind::Kind;
 use crate::config::model::service_state::ServiceState;

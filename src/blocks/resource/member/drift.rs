@@ -5,7 +5,7 @@ mod sentences;
 pub(super) use sentences::upgrade;
 
 use crate::backend::etcd::member::difference::{Difference, Drift, Kind};
-use crate::backend::etcd::member::observe::Seen;
+use crate::backend::etcd::member::seen::Seen;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::damage::Damage;
 use crate::etcd::reconnect;
@@ -102,21 +102,6 @@ pub(super) fn issues_certificates(state: &Value) -> bool {
         state,
         &[Kind::CertificateMissing, Kind::CertificateDiffers, Kind::CertificateDue],
     )
-}
-
-/// Whether an apply that ends the drift of `state` restarts the member.
-pub(super) fn needs_restart(state: &Value) -> bool {
-    let unit = format!(
-        "/etcd-{}.service",
-        state.known(MEMBER.cluster().name()).unwrap_or_default()
-    );
-    let mut parts = state.known(MEMBER.drift()).into_iter().flat_map(|drift| drift.keys());
-    parts.any(|part| part.ends_with(&unit))
-        || is_to_be_adopted(state)
-        || has(
-            state,
-            &[Kind::ProcessDiffers, Kind::CertificateDiffers, Kind::RevocationList],
-        )
 }
 
 /// Whether all drift of `state` may wait for a server that is down: the server was not reached, or lacks the service for silent connections.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{MemberResource, drift, model, plan};
-use crate::backend::etcd::member::wanted::COMPACTION;
+use crate::backend::etcd::member::parts::configuration::COMPACTION;
 use crate::blocks::import::{FoundMember, find, given, hindered, response};
 use crate::config::refusals::Code;
 use crate::config::schema::identity::IDENTITY;

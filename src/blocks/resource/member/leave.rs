@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::warnings::Warning;
 use super::{Decoded, MemberResource};
 use crate::backend::etcd::member::leave::Leave;
-use crate::backend::etcd::member::revoked;
+use crate::backend::etcd::member::parts::revocations;
 use crate::config::kind::Kind;
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::warnings;
@@ -73,7 +73,7 @@ fn of_departed(leave: &Leave<'_>, departed: Departed) -> Option<Diagnostic> {
         Departed::Unreached { was_last, error } => Some(Diagnostic::from(Warning::ServerLeftBehind {
             name,
             was_last,
-            to_revoke: revoked::listed(member),
+            to_revoke: revocations::listed(member),
             command: put_away::command(leave.layout),
             data,
             error,

@@ -187,9 +187,10 @@ impl Resource for MemberResource {
             planned.set(MEMBER.service(), Value::Unknown);
         }
         diagnostics.append(self.plan_lifetime(&request.prior, &mut planned, &request.config));
-        restarts::refine(&request.prior, &mut planned, &request.config);
+        let mut private = PrivateState::read(&request.private);
+        restarts::refine(&request.prior, &mut planned, &request.config, &mut private);
         diagnostics.extend(restarts::announce(&request.prior, &planned));
-        let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
+        let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, private.write());
         diagnostics.append(twice);
         let moves = plan::changes_data_dir(&request.prior, &planned);
         PlanResponse {
@@ -216,11 +217,12 @@ impl Resource for MemberResource {
             session.plans.note_refresh();
             state::remember_measurements(&mut request.state, &session);
         }
-        let (state, diagnostics) = self.refresh(request.state, &request.private).await;
+        let mut private = PrivateState::read(&request.private).with(Note::Unobserved);
+        let (state, diagnostics) = self.refresh(request.state, &mut private).await;
         self.note_member(&state);
         ReadResponse {
             state,
-            private: request.private,
+            private: private.write(),
             diagnostics,
         }
     }

@@ -6,8 +6,10 @@ use super::model::{self, MemberModel};
 use super::refusals::{MemberBlockRefusal, of_version};
 use super::warnings::Warning;
 use super::{drift, etcd_3_4, metrics};
+use crate::backend::etcd::member::Decoded;
 use crate::backend::etcd::member::model::default_data_dir;
-use crate::backend::etcd::member::wanted::{configurations, issued};
+use crate::backend::etcd::member::parts::certificates::issued;
+use crate::backend::etcd::member::parts::configuration::configurations;
 use crate::config::model::service_state::ServiceState;
 use crate::config::model::{another_server, authority_checks, cluster, reference, server};
 use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
@@ -187,7 +189,13 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
     ) else {
         return;
     };
-    match configurations(&member, topology, &layout, &version) {
+    let topology = topology.clone();
+    match configurations(&Decoded {
+        member,
+        topology,
+        layout,
+        version,
+    }) {
         Ok(texts) => planned.set(MEMBER.configuration(), texts.standing),
         Err(error) => diagnostics
             .push(Diagnostic::error("The member's configuration is not valid", error.to_string()).at(MEMBER.config())),

@@ -10,8 +10,9 @@ use super::warnings::Warning;
 use super::{ANSWER, Decoded, MemberResource, READ, adoption, decoded, drift, far_leader, side_services, state};
 use crate::ambient::clock;
 use crate::backend::etcd::member::drift::drift;
-use crate::backend::etcd::member::observe::{self, Look, Seen};
-use crate::backend::etcd::member::{binary, copied, wanted};
+use crate::backend::etcd::member::observe::{self, Look};
+use crate::backend::etcd::member::seen::Seen;
+use crate::backend::etcd::member::{binary, copied};
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
@@ -42,12 +43,12 @@ fn ended(seen: &Seen) -> BTreeMap<&'static str, OffsetDateTime> {
 }
 
 impl MemberResource {
-    pub(super) async fn refresh(&self, mut state: Value, private_bytes: &[u8]) -> (Value, Diagnostics) {
+    /// Takes [`Note::Unobserved`] out of `private` if it observes the server.
+    pub(super) async fn refresh(&self, mut state: Value, private: &mut PrivateState) -> (Value, Diagnostics) {
         let decoded = match decoded(&state) {
             Ok(decoded) => decoded,
             Err(diagnostics) => return (state, diagnostics),
         };
-        let private = PrivateState::read(private_bytes);
         let server = &decoded.member.server;
         let unknown = |error: &dyn std::fmt::Display| {
             let error = error.to_string();
@@ -69,10 +70,9 @@ impl MemberResource {
             }
         };
         let binary = binary::path(&decoded.member, &decoded.version);
-        let files = wanted::compared_files(&decoded.layout);
         let look = Look {
             binary: &binary,
-            files: &files,
+            files: true,
             key: true,
             callers: true,
             ..Look::default()
@@ -85,6 +85,7 @@ impl MemberResource {
             Ok(seen) => seen,
             Err(error) => return (state, unknown(&error).into()),
         };
+        *private = std::mem::take(private).without(Note::Unobserved);
         // An apply that did not end has begun the hand-over, and the state lacks the directory that its plan chose.
         if drift::awaits_hand_over(&state)
             && (seen.adopting || seen.token.is_some())
@@ -94,14 +95,14 @@ impl MemberResource {
         {
             state.set(MEMBER.data_dir(), chosen);
             state.set(MEMBER.drift(), BTreeMap::new());
-            return Box::pin(self.refresh(state, private_bytes)).await;
+            return Box::pin(self.refresh(state, private)).await;
         }
         // A create would found the cluster again with that permit.
         let is_set_back =
             private.has(Note::HadQuorum) && seen.permit.as_deref() == Some(decoded.member.cluster.token());
         if seen.is_nothing() && !is_set_back && !drift::awaits_adoption(&state, &seen) {
             // The state is about to forget them.
-            let to_revoke = crate::backend::etcd::member::revoked::listed(&decoded.member);
+            let to_revoke = crate::backend::etcd::member::parts::revocations::listed(&decoded.member);
             let warning = to_revoke.map(|listed| Diagnostic::from(Warning::CertificatesLeftBehind { server, listed }));
             return (Value::Null, warning.into_iter().collect());
         }

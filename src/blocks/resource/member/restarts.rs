@@ -1,23 +1,92 @@
-//! The attribute `last_change`, which tells in a plan whether the member restarts. It follows `restart_needed` of the apply.
+//! Whether a plan restarts the member: the attribute `last_change` shows it, and the private state tells the apply.
+
+use std::collections::BTreeSet;
 
 use super::warnings::Warning;
-use super::{drift, plan};
+use super::{decoded, drift, plan};
+use crate::backend::etcd::member::parts::planned_restarts;
+use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::service_state::ServiceState;
-use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::config::schema::member::MEMBER;
-use crate::etcd::config::restarting;
+use crate::core::membership::restart_reason::RestartReason;
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-const NO_RESTART: &str = "no restart";
-
-pub(super) fn is_ruled_out(prior: &Value, planned: &Value) -> bool {
-    !prior.is_null() && effect(prior, planned) == NO_RESTART
+/// What an update does to the member's process.
+enum Effect {
+    JoinsAgain,
+    Starts,
+    /// It runs, and restarts for these reasons. There may be none.
+    Runs {
+        of_changes: BTreeSet<RestartReason>,
+        of_drift: BTreeSet<RestartReason>,
+    },
 }
 
-/// The number makes each change differ from the one before, so that Terraform shows it.
-pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) {
+impl Effect {
+    fn of(prior: &Value, planned: &Value) -> Self {
+        if drift::joins_again(prior) {
+            return Self::JoinsAgain;
+        }
+        if ServiceState::Stopped.is_in(prior) || ServiceState::Failed.is_in(prior) {
+            return Self::Starts;
+        }
+        let [of_changes, of_drift] = match (decoded(prior), decoded(planned)) {
+            (Ok(before), Ok(after)) => planned_restarts(&before, &after),
+            _ => [[RestartReason::Configuration].into(), BTreeSet::new()],
+        };
+        Self::Runs { of_changes, of_drift }
+    }
+
+    /// `None` for a member that does not run.
+    fn reasons(&self) -> Option<BTreeSet<RestartReason>> {
+        match self {
+            Self::Runs { of_changes, of_drift } => Some(of_changes | of_drift),
+            Self::JoinsAgain | Self::Starts => None,
+        }
+    }
+
+    /// The names of the reasons that are certain.
+    fn labels(&self) -> Vec<&'static str> {
+        let Self::Runs { of_changes, of_drift } = self else {
+            return Vec::new();
+        };
+        let is_certain = |reason: &&RestartReason| **reason != RestartReason::Binary;
+        let of_drift = of_drift.iter().find(is_certain).map(|_| "drift");
+        let mut labels: Vec<&str> = of_changes
+            .iter()
+            .filter(is_certain)
+            .map(|reason| reason.label())
+            .chain(of_drift)
+            .collect();
+        labels.dedup();
+        labels
+    }
+
+    /// `may_be_new`: whether the server may be another machine than the one that the refresh saw.
+    fn text(&self, may_be_new: bool) -> String {
+        match (self, self.labels().as_slice()) {
+            (Self::JoinsAgain, _) => "joins again".to_owned(),
+            (Self::Starts, _) => "starts".to_owned(),
+            (_, []) if self.reasons().is_some_and(|reasons| !reasons.is_empty()) => {
+                "restarts if the binary differs".to_owned()
+            }
+            (_, []) if may_be_new => "no restart, unless the machine is new".to_owned(),
+            (_, []) => "no restart".to_owned(),
+            (_, labels) => format!("restarts: {}", labels.join(", ")),
+        }
+    }
+}
+
+/// Whether the plan promised that the member keeps running.
+pub(super) fn is_ruled_out(private: &PrivateState) -> bool {
+    private.restarts.as_ref().is_some_and(BTreeSet::is_empty)
+}
+
+/// Plans `last_change`, whose number makes each change differ from the one before, so that Terraform shows it. Records the reasons for a restart in
+/// `private`, if the refresh has inspected the machine that the apply will change.
+pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private: &mut PrivateState) {
+    private.restarts = None;
     let before = prior.get(MEMBER.last_change());
     planned.set(MEMBER.last_change(), before.clone());
     if prior.is_null() || is_unchanged(prior, planned) {
@@ -26,11 +95,22 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) {
     let number = before
         .as_str()
         .and_then(|text| text.strip_prefix('#')?.split(' ').next()?.parse::<u32>().ok());
-    let text = match config.is_wholly_known() {
-        true => format!("#{} {}", number.unwrap_or(0).saturating_add(1), effect(prior, planned)).into(),
-        false => Value::Unknown,
-    };
-    planned.set(MEMBER.last_change(), text);
+    if !config.is_wholly_known() {
+        planned.set(MEMBER.last_change(), Value::Unknown);
+        return;
+    }
+    let (effect, may_be_new) = (Effect::of(prior, planned), planned.get(MEMBER.member_id()).is_unknown());
+    let reasons = effect
+        .reasons()
+        .filter(|_| !may_be_new && !private.has(Note::Unobserved));
+    private.restarts = reasons.map(|reasons| {
+        reasons
+            .into_iter()
+            .map(|reason| <&str>::from(reason).to_owned())
+            .collect()
+    });
+    let number = number.unwrap_or(0).saturating_add(1);
+    planned.set(MEMBER.last_change(), format!("#{number} {}", effect.text(may_be_new)));
 }
 
 /// The protocol layer fills in the companions of `cluster` after this plan, and they follow from `cluster` itself.
@@ -52,7 +132,7 @@ pub(super) fn announce(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let mut servers = assumed.known(MEMBER.cluster().servers())?.clone();
     servers.retain(|name, _| !prior.get(MEMBER.cluster().servers()).entry(name).is_null());
     assumed.set(MEMBER.cluster().servers(), Value::Map(servers));
-    let reasons = reasons(prior, &plan::refine(prior, assumed).0);
+    let reasons = Effect::of(prior, &plan::refine(prior, assumed).0).labels();
     let server = planned.known(MEMBER.server())?;
     (!reasons.is_empty()).then(|| Warning::MemberRestarts { server, reasons }.into())
 }
@@ -70,55 +150,27 @@ fn unchanged_where_unknown(prior: &Value, planned: &Value) -> Value {
     }
 }
 
-fn effect(prior: &Value, planned: &Value) -> String {
-    if drift::joins_again(prior) {
-        return "joins again".to_owned();
-    }
-    if [ServiceState::Stopped, ServiceState::Failed]
-        .iter()
-        .any(|state| state.is_in(prior))
-    {
-        return "starts".to_owned();
-    }
-    match reasons(prior, planned).as_slice() {
-        [] if prior.get(MEMBER.binary()) != planned.get(MEMBER.binary()) => "restarts if the binary differs".to_owned(),
-        [] if planned.get(MEMBER.member_id()).is_unknown() => "no restart, unless the machine is new".to_owned(),
-        [] => NO_RESTART.to_owned(),
-        reasons => format!("restarts: {}", reasons.join(", ")),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::etcd::member::parts;
+    use crate::plugin::schema::Presence;
 
-fn reasons(prior: &Value, planned: &Value) -> Vec<&'static str> {
-    let differs = |field: Field| prior.get(field) != planned.get(field);
-    let configuration = |block: &Value| block.known(MEMBER.configuration()).unwrap_or_default().to_owned();
-    let trusted = |block: &Value| {
-        let all = block.get(MEMBER.cluster().certificate_authorities());
-        [AUTHORITIES.peer(), AUTHORITIES.client()].map(|kind| {
-            let authority = all.get(kind);
-            authority
-                .known(AUTHORITY.trusted())
-                .or(authority.known(AUTHORITY.certificate()))
-                .map(str::to_owned)
-        })
-    };
-    let revoked = |block: &Value| {
-        block
-            .known(MEMBER.cluster().tls().revoked())
-            .unwrap_or_default()
-            .to_vec()
-    };
-    let reasons = [
-        (differs(MEMBER.running_version().any()), "version"),
-        (
-            restarting::is_needed(&configuration(prior), &configuration(planned)),
-            "configuration",
-        ),
-        (trusted(prior) != trusted(planned), "authorities"),
-        (revoked(prior) != revoked(planned), "revoked certificates"),
-        (drift::needs_restart(prior), "drift"),
-    ];
-    reasons
-        .into_iter()
-        .filter_map(|(holds, reason)| holds.then_some(reason))
-        .collect()
+    /// These change nothing on the server by themselves.
+    const OF_NO_PART: [&str; 3] = ["allow_downgrade", "on_destroy", "timeouts"];
+
+    #[test]
+    fn each_attribute_belongs_to_a_part_or_changes_nothing_on_the_server() {
+        let arguments = MEMBER
+            .attributes()
+            .into_iter()
+            .filter(|one| one.presence != Presence::Computed);
+        let arguments: BTreeSet<&str> = arguments.map(|one| one.name).collect();
+        let of_none = &arguments - &parts::attributes();
+        assert_eq!(
+            of_none,
+            OF_NO_PART.into(),
+            "name a new attribute in `attributes` of its part"
+        );
+    }
 }

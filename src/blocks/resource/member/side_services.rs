@@ -4,8 +4,8 @@ use std::path::Path;
 
 use super::warnings::Warning;
 use super::{Decoded, READ, download};
-use crate::backend::etcd::member::leader_timer::{MissingTools, missing_tools};
-use crate::backend::etcd::member::reconnect;
+use crate::backend::etcd::member::parts::leader_timer::{MissingTools, missing_tools};
+use crate::backend::etcd::member::parts::reconnect;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::etcd::reconnect::{ObservedReconnect, unit_name};
 use crate::fleet::members::warnings::Finding;
@@ -21,7 +21,7 @@ pub(super) fn warnings(
     unmounted: Option<&str>,
 ) -> Diagnostics {
     let (member, server) = (&decoded.member, decoded.member.server.as_str());
-    let service = reconnect::desired(member, &decoded.topology, &decoded.layout, &decoded.version);
+    let service = reconnect::desired(decoded);
     // With `tcp_retries2` the user has followed the warning's advice.
     let fault = service.fault(observed).filter(|_| member.tcp_retries2.is_none());
     let not_closed = fault.map(|fault| Finding::SilentConnectionsNotClosed {

@@ -6,7 +6,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::backend::etcd::member::outcome::Up;
-use crate::backend::etcd::member::revoked;
+use crate::backend::etcd::member::parts::revocations;
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::cluster::MEASURED;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
@@ -77,7 +77,7 @@ pub(super) fn rfc3339(time: OffsetDateTime) -> String {
 pub(super) fn serials(certificates: &BTreeMap<String, String>) -> Value {
     let serial = |file: &str| Some(parse(certificates.get(file)?).ok()?.serial.to_string());
     Value::Map(
-        revoked::FILES
+        revocations::FILES
             .map(|(name, file)| (name.to_owned(), serial(file).into()))
             .into(),
     )

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::backend::etcd::member::leader_timer::MissingTools;
+use crate::backend::etcd::member::parts::leader_timer::MissingTools;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::health::Remark;
 use crate::etcd::release::Arch;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::backend::etcd::member::observe::{self, Seen};
+use crate::backend::etcd::member::seen::{self, Seen};
 use crate::etcd::version::Version;
 use crate::host::Output;
 
@@ -9,7 +9,7 @@ fn seen(there: &str, runs: Option<&str>) -> Seen {
         binary: Some("3.6.14".into()),
         binary_sum: Some(there.into()),
         running_sum: runs.map(Into::into),
-        ..observe::seen(&answer)
+        ..seen::seen(&answer)
     }
 }
 

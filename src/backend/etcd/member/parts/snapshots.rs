@@ -2,15 +2,18 @@
 
 mod bucket;
 
-use super::binary;
-use super::difference::{Drift, Kind};
-use super::errors::BringUpError;
-use super::file::WantedFile;
-use super::model::{MemberModel, snapshot_paths};
-use super::observe::{Seen, Setting};
+use super::Removal;
+use super::{Differences, OnServer, Part};
+use crate::backend::etcd::member::difference::{Drift, Kind};
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::model::MemberModel;
+use crate::backend::etcd::member::seen::{Seen, Setting};
+use crate::backend::etcd::member::{Decoded, binary, file};
 use crate::config::schema::member::KEEP;
-use crate::core::topology::Topology;
+use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
+use crate::etcd::restoring;
 use crate::etcd::scheduled::bucket::{self as copying, authority_file, secret_file};
 use crate::etcd::scheduled::{self, Scheduled};
 use crate::etcd::version::Version;
@@ -20,8 +23,48 @@ use crate::host::{Host, PRIVILEGE, Script};
 /// The key of a timer that does nothing, in `drift`.
 const TIMER: &str = "snapshot timer";
 
+pub(super) struct Snapshots;
+
+impl Part for Snapshots {
+    fn attributes(&self) -> Vec<&'static str> {
+        vec![MEMBER.snapshots().as_str(), MEMBER.metrics().as_str()]
+    }
+
+    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        snapshot_paths(layout).into()
+    }
+
+    fn observe(&self, script: Script, member: &MemberModel, layout: &Layout, obstacles: bool) -> Script {
+        let model = member.snapshots.as_ref();
+        let schedule = model.filter(|_| obstacles).map(|model| model.schedule.as_str());
+        let directory = model.map(|model| model.directory(layout)).unwrap_or_default();
+        let version = Version::parse(&member.version).ok();
+        script
+            .set("timer", scheduled::timer_name(layout.cluster()))
+            .set("schedule", schedule.unwrap_or_default())
+            .set("snapshot_directory", directory)
+            .set("reader", version.as_ref().map_or("etcdctl", restoring::tool))
+    }
+
+    fn compare(&self, OnServer { decoded, seen, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+        Ok(Differences::of_drift(differences(
+            wanted(decoded, seen)?.as_ref(),
+            &decoded.layout,
+            seen,
+        )))
+    }
+
+    fn write(&self, script: Script, OnServer { decoded, seen, .. }: OnServer<'_>) -> Result<Script, BringUpError> {
+        Ok(put(script, wanted(decoded, seen)?.as_ref(), &decoded.layout))
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::BeforeStop(r#"remove_snapshots "$1" "$3""#))
+    }
+}
+
 /// The desired files and directory on the server.
-pub(super) struct Wanted {
+struct Wanted {
     files: Vec<WantedFile>,
     /// A file whose contents only the configuration has, which a refresh does not see.
     unread: Option<String>,
@@ -33,13 +76,13 @@ pub(super) struct Wanted {
 ///
 /// # Errors
 /// If something on the server is in the way.
-pub(super) fn wanted(
-    member: &MemberModel,
-    topology: &Topology,
-    layout: &Layout,
-    version: &Version,
-    seen: &Seen,
-) -> Result<Option<Wanted>, BringUpError> {
+fn wanted(decoded: &Decoded, seen: &Seen) -> Result<Option<Wanted>, BringUpError> {
+    let Decoded {
+        member,
+        topology,
+        layout,
+        version,
+    } = decoded;
     let Some(model) = &member.snapshots else {
         return Ok(None);
     };
@@ -108,6 +151,20 @@ pub(super) fn wanted(
     }))
 }
 
+/// The files of scheduled snapshots by path, wanted or not.
+fn snapshot_paths(layout: &Layout) -> [String; 7] {
+    let cluster = layout.cluster();
+    [
+        scheduled::script_file(layout),
+        scheduled::service_file(cluster),
+        scheduled::timer_file(cluster),
+        secret_file(layout),
+        authority_file(layout),
+        copying::script_file(layout),
+        copying::service_file(cluster),
+    ]
+}
+
 /// The files that an earlier configuration may have left.
 fn left_over(wanted: Option<&Wanted>, layout: &Layout) -> Vec<String> {
     let is_wanted = |path: &String| {
@@ -125,13 +182,12 @@ fn left_over(wanted: Option<&Wanted>, layout: &Layout) -> Vec<String> {
 ///
 /// # Errors
 /// If it can't.
-pub(super) async fn try_bucket(
+pub(in crate::backend::etcd::member) async fn try_bucket(
     host: &Host,
-    member: &MemberModel,
-    wanted: Option<&Wanted>,
-    layout: &Layout,
+    decoded: &Decoded,
     seen: &Seen,
 ) -> Result<Option<String>, BringUpError> {
+    let (Decoded { member, layout, .. }, wanted) = (decoded, wanted(decoded, seen)?);
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
     let settings = [
         copying::script_file(layout),
@@ -156,13 +212,8 @@ pub(super) async fn try_bucket(
     }
 }
 
-/// Whether it is all there as it is wanted, or nothing where nothing is.
-pub(super) fn in_place(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen) -> bool {
-    differences(wanted, layout, seen).is_empty()
-}
-
 /// How the server differs from what is wanted, by file or part.
-pub(super) fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen) -> Drift {
+fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen) -> Drift {
     let mut found = Drift::default();
     for path in left_over(wanted, layout) {
         if seen.files.contains_key(&path) {
@@ -170,11 +221,7 @@ pub(super) fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen)
         }
     }
     let Some(wanted) = wanted else { return found };
-    for file in &wanted.files {
-        if let Some(kind) = file.difference(seen) {
-            found.note(&file.path, kind);
-        }
-    }
+    found.extend(file::drift(&wanted.files, seen));
     if let Some(path) = &wanted.unread
         && !seen.files.contains_key(path)
     {
@@ -190,7 +237,7 @@ pub(super) fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen)
 }
 
 /// Brings it into place, or takes it away.
-pub(super) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> Script {
+fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> Script {
     let cluster = layout.cluster();
     let script = script
         .set("snapshots_of", cluster.as_str())

@@ -1,222 +1,100 @@
-//! A member's desired files: configuration, certificates, unit.
-
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::path::PathBuf;
+//! The member's certificates and keys, and the certificates of the CAs that it trusts.
 
 use time::{Duration, OffsetDateTime};
 
-use super::difference::{Difference, Drift, Kind};
-use super::file::WantedFile;
-use super::model::{METRICS_OPTION, MemberModel, snapshot_paths};
-use super::observe::Seen;
-use super::revoked;
+use super::Removal;
+use super::{Differences, OnServer, Part};
 use crate::ambient::clock;
+use crate::backend::etcd::member::Decoded;
+use crate::backend::etcd::member::difference::{Difference, Drift, Kind};
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::WantedError;
+use crate::backend::etcd::member::file::CertificateFiles;
+use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::model::MemberModel;
+use crate::backend::etcd::member::seen::Seen;
 use crate::config::model::cluster::{Authorities, Authority};
-use crate::config::model::keys::{KeyError, Keys};
+use crate::config::model::keys::Keys;
 use crate::config::schema::member::CERTIFICATES;
-use crate::core::topology::{Domain, Server, ServerName, Topology, ViewError, timing};
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::restart_reason::RestartReason;
+use crate::core::topology::{Domain, Topology, ViewError};
 use crate::etcd::certificates::{
     AS_AUTHORITY, CertificateError, LeafRequest, ROOT, has_other_lifetime, have_ended, needs_renewal, parse,
 };
-use crate::etcd::config::{ConfigError, GATEWAY, InitialClusterState, MemberConfig, render};
 use crate::etcd::layout::Layout;
-use crate::etcd::version::{Minor, Version};
-use crate::etcd::{leader_timer, textfile};
-use crate::fleet::members::survey::Survey;
-use crate::host::hosts_file::watcher;
+use crate::etcd::version::Version;
 
-/// Why it can't be said what is to be on the server.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum WantedError {
-    /// The server is not part of the cluster.
-    #[error(transparent)]
-    View(#[from] ViewError),
-    /// The configuration would not do.
-    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-    Config(Vec<ConfigError>),
-    /// No certificates.
-    #[error(transparent)]
-    Certificate(#[from] CertificateError),
-    /// An authority can't be used.
-    #[error(transparent)]
-    Key(#[from] KeyError),
-}
+pub(super) struct Certificates;
 
-/// The options of a cluster that was founded empty, unless the user sets one of them. Without compaction, every cluster fills its quota.
-pub(crate) const COMPACTION: [(&str, &str); 2] = [
-    ("auto-compaction-mode", "periodic"),
-    ("auto-compaction-retention", "8h"),
-];
-
-/// The two configuration files: one for normal starts, and one for founding.
-pub(crate) struct Configurations {
-    /// With the asymmetric `initial-cluster`, and `existing`.
-    pub standing: String,
-    /// With the names, and `new`.
-    pub founding: String,
-}
-
-/// Renders the configuration of a member.
-///
-/// # Errors
-/// If etcd would not start with it.
-pub(crate) fn configurations(
-    member: &MemberModel,
-    topology: &Topology,
-    layout: &Layout,
-    version: &Version,
-) -> Result<Configurations, WantedError> {
-    let (name, server) = topology.find(&member.server)?;
-    let standing = standing(member, topology, layout, name, server)?;
-    let founding = MemberConfig {
-        initial_cluster: topology.name_form(),
-        initial_cluster_state: InitialClusterState::New,
-        ..standing.clone()
-    };
-    Ok(Configurations {
-        standing: render(&standing, version).map_err(WantedError::Config)?,
-        founding: render(&founding, version).map_err(WantedError::Config)?,
-    })
-}
-
-fn standing(
-    member: &MemberModel,
-    topology: &Topology,
-    layout: &Layout,
-    name: &ServerName,
-    server: &Server,
-) -> Result<MemberConfig, WantedError> {
-    let tls = member.cluster.tls_enabled();
-    let mut extra = member.config.clone().unwrap_or_default();
-    if member.cluster.founded_empty_at.is_some() && !COMPACTION.iter().any(|(option, _)| extra.contains_key(*option)) {
-        extra.extend(COMPACTION.map(|(option, value)| (option.to_owned(), value.to_owned())));
+impl Part for Certificates {
+    fn attributes(&self) -> Vec<&'static str> {
+        vec![
+            MEMBER.cluster().as_str(),
+            MEMBER.renew_before().as_str(),
+            MEMBER.peer_ca_private_key_wo().as_str(),
+            MEMBER.client_ca_private_key_wo().as_str(),
+        ]
     }
-    // Most adopted members were started by flags, and their clients may need the gateway.
-    let is_3_4 = Version::parse(&member.version).is_ok_and(|version| version.minor() == Minor::V3_4);
-    if is_3_4 && member.cluster.adopted_from.is_some() {
-        extra.entry(GATEWAY.into()).or_insert_with(|| "true".into());
-    }
-    if let Some(wanted) = member.metrics {
-        extra.insert(METRICS_OPTION.into(), format!("http://{}", wanted.address(server)));
-    }
-    Ok(MemberConfig {
-        name: name.to_string(),
-        data_dir: layout.data_dir().into(),
-        listen_peer_urls: vec![url(topology, server.peer_listener().ip(), server.peer_port)],
-        listen_client_urls: client_listeners(server, tls)
-            .into_iter()
-            .map(|address| url(topology, address, server.client_port))
-            .collect(),
-        initial_advertise_peer_urls: vec![topology.peer_url(name)?],
-        advertise_client_urls: vec![
-            member
-                .cluster
-                .advertise_to_clients
-                .unwrap_or_default()
-                .url(topology, server),
-        ],
-        initial_cluster: topology.view(name)?.initial_cluster,
-        initial_cluster_state: InitialClusterState::Existing,
-        initial_cluster_token: member.cluster.token().to_owned(),
-        revoked_file: revoked::is_wanted(member).then(|| PathBuf::from(&layout.revoked_file())),
-        peer_tls: tls.then(|| layout.peer_tls()),
-        client_tls: tls.then(|| layout.client_tls()),
-        heartbeat_interval_ms: member
-            .cluster
-            .heartbeat_interval
-            .unwrap_or(timing::DEFAULT.heartbeat_ms),
-        election_timeout_ms: member.cluster.election_timeout.unwrap_or(timing::DEFAULT.election_ms),
-        extra,
-    })
-}
 
-/// The configuration that a joining member starts with once: etcd wants exactly the members that there are. It asks them
-/// for the member list at these URLs, so they are by name: certificates for peers hold no addresses.
-///
-/// # Errors
-/// If etcd would not start with it.
-pub(super) fn joining(
-    member: &MemberModel,
-    topology: &Topology,
-    layout: &Layout,
-    version: &Version,
-    survey: &Survey,
-) -> Result<WantedFile, WantedError> {
-    let (name, viewer) = topology.find(&member.server)?;
-    let peers = survey.members.iter().flat_map(|one| {
-        let name = survey.names.get(&one.id).unwrap_or(&one.name);
-        one.peer_urls.iter().map(move |url| format!("{name}={url}"))
-    });
-    let mut peers: Vec<String> = peers.collect();
-    peers.sort();
-    let config = MemberConfig {
-        initial_cluster: peers.join(","),
-        ..standing(member, topology, layout, name, viewer)?
-    };
-    let contents = render(&config, version).map_err(WantedError::Config)?;
-    Ok(WantedFile {
-        path: layout.joining_file().to_string(),
-        mode: 0o640,
-        contents: contents.into(),
-    })
-}
-
-fn url(topology: &Topology, address: IpAddr, port: u16) -> String {
-    let scheme = topology.scheme();
-    match address {
-        IpAddr::V4(address) => format!("{scheme}://{address}:{port}"),
-        IpAddr::V6(address) => format!("{scheme}://[{address}]:{port}"),
+    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        let names = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
+        let keys = names.iter().take(4).map(|name| format!("{name}.key"));
+        let files = names.iter().map(|name| format!("{name}.crt")).chain(keys);
+        files.map(|file| pki(layout, &file)).collect()
     }
-}
 
-/// Where a member listens for clients: as for peers, and for itself. Without TLS never on a public address.
-pub(crate) fn client_listeners(server: &Server, tls: bool) -> Vec<IpAddr> {
-    if server.public_address.is_some() && tls {
-        vec![server.any_address()]
-    } else {
-        vec![server.loopback(), server.private_address]
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+        Ok(Differences {
+            drift: drift(on.decoded, on.seen),
+            files: on
+                .apply
+                .map(|apply| apply.certificates.files.clone())
+                .unwrap_or_default(),
+            ..Differences::default()
+        })
     }
-}
 
-/// The certificate files of a member: those that are good stay, the others are issued.
-#[derive(Default)]
-pub(super) struct Certificates {
-    pub files: Vec<WantedFile>,
-    /// When each of them ends.
-    pub expiry: BTreeMap<&'static str, OffsetDateTime>,
-    /// All of them in PEM, by file.
-    pub leaves: BTreeMap<String, String>,
-    /// Whether an authority's certificate changes, which etcd reads only when it starts.
-    pub restart_needed: bool,
-    /// Whether an authority has ended that the member trusts alone, and another one takes its place.
-    pub authority_ended: bool,
-    /// The files of those that have ended.
-    pub expired: Vec<WantedFile>,
+    /// etcd reads its own certificates at each handshake, but those of the CAs only when it starts.
+    fn restart_for_drift(&self, _: &Layout, _: &str, kind: Kind) -> Option<RestartReason> {
+        (kind == Kind::CertificateDiffers).then_some(RestartReason::Authorities)
+    }
+
+    fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
+        let [before, after] =
+            [before, after].map(|one| one.member.cluster.certificate_authorities.as_ref().map(authority_files));
+        (before != after).then_some(RestartReason::Authorities)
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::AfterData(r#"delete_trees "$etc/pki""#))
+    }
 }
 
 /// Decides which certificates a member needs, and issues them. Peers dial it at its name, and at `hosts`.
 ///
 /// # Errors
 /// If one has to be issued and the authority's key is not there.
-pub(super) fn certificates(
-    member: &MemberModel,
-    topology: &Topology,
-    layout: &Layout,
-    version: &Version,
+pub(in crate::backend::etcd::member) fn issue(
+    decoded: &Decoded,
     keys: &Keys,
     seen: &Seen,
     hosts: &[String],
-) -> Result<Certificates, WantedError> {
+) -> Result<CertificateFiles, WantedError> {
+    let Decoded {
+        member,
+        topology,
+        layout,
+        version,
+    } = decoded;
     let Some(authorities) = &member.cluster.certificate_authorities else {
-        return Ok(Certificates::default());
+        return Ok(CertificateFiles::default());
     };
     let now = clock::now();
-    let mut certificates = Certificates::default();
+    let mut certificates = CertificateFiles::default();
     for (file, certificate) in authority_files(authorities) {
         let before = seen.certificates.get(file);
         let replaced = before.filter(|before| before.as_str() != certificate);
-        certificates.restart_needed |= replaced.is_some();
         certificates.authority_ended |= replaced.is_some_and(|before| have_ended(before, now));
         certificates
             .files
@@ -271,13 +149,13 @@ pub(super) fn certificates(
 }
 
 /// The drift of the certificate files on the server, by path. Needs no keys, and issues nothing.
-pub(super) fn certificate_drift(
-    member: &MemberModel,
-    topology: &Topology,
-    layout: &Layout,
-    version: &Version,
-    seen: &Seen,
-) -> Drift {
+fn drift(decoded: &Decoded, seen: &Seen) -> Drift {
+    let Decoded {
+        member,
+        topology,
+        layout,
+        version,
+    } = decoded;
     let (Some(authorities), Ok(leaves)) = (
         &member.cluster.certificate_authorities,
         leaves(member, topology, version, &[]),
@@ -431,30 +309,4 @@ fn secret(layout: &Layout, name: &str, contents: &str) -> WantedFile {
 
 fn pki(layout: &Layout, name: &str) -> String {
     format!("{}/{name}", layout.pki_dir())
-}
-
-/// The files of a member that are compared by checksum.
-pub(crate) fn compared_files(layout: &Layout) -> Vec<String> {
-    let mut files = vec![
-        layout.config_file().to_string(),
-        layout.guard_file().to_string(),
-        layout.unit_file().to_string(),
-    ];
-    files.extend(watcher::paths(layout.cluster()));
-    files.push(layout.founding_file().to_string());
-    files.push(layout.founded_empty_file().to_string());
-    files.push(crate::etcd::command::file(layout));
-    files.push(layout.revoked_file().to_string());
-    files.push(textfile::member_file(layout.cluster()));
-    files.extend(snapshot_paths(layout));
-    files.extend(leader_timer::paths(layout));
-    let certificates = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
-    files.extend(certificates.iter().map(|name| pki(layout, &format!("{name}.crt"))));
-    files.extend(
-        certificates
-            .iter()
-            .take(4)
-            .map(|name| pki(layout, &format!("{name}.key"))),
-    );
-    files
 }

@@ -1,9 +1,14 @@
 //! Installs the timer for the cluster's `leader_networks`.
 
-use super::difference::{Drift, Kind};
-use super::file::WantedFile;
-use super::model::MemberModel;
-use super::observe::Seen;
+use super::Removal;
+use super::{Differences, OnServer, Part};
+use crate::backend::etcd::member::difference::{Drift, Kind};
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::file;
+use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::model::MemberModel;
+use crate::backend::etcd::member::seen::Seen;
+use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
 use crate::etcd::leader_timer::{paths, texts, timer_name};
 use crate::etcd::reconnect::HAS_SS;
@@ -12,6 +17,39 @@ use crate::host::{Host, RunError, Script};
 
 /// The key of a timer that does nothing, in `drift`.
 const TIMER: &str = "leader timer";
+
+pub(super) struct LeaderTimer;
+
+impl Part for LeaderTimer {
+    fn attributes(&self) -> Vec<&'static str> {
+        vec![MEMBER.cluster().as_str()]
+    }
+
+    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        paths(layout).into()
+    }
+
+    fn observe(&self, script: Script, member: &MemberModel, layout: &Layout, _: bool) -> Script {
+        let timer = (!member.cluster.leader_networks().is_empty()).then(|| timer_name(layout.cluster()));
+        script.set("leader_timer", timer.unwrap_or_default())
+    }
+
+    fn compare(&self, OnServer { decoded, seen, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+        Ok(Differences::of_drift(differences(
+            &decoded.member,
+            &decoded.layout,
+            seen,
+        )))
+    }
+
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+        Ok(put(script, &on.decoded.member, &on.decoded.layout))
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::BeforeStop(r#"remove_leader_timer "$1""#))
+    }
+}
 
 /// The programs that the timer needs and a server lacks. The timer is installed anyway, and begins to work once they are there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,7 +85,7 @@ fn wanted(member: &MemberModel, layout: &Layout) -> Option<Vec<WantedFile>> {
 }
 
 /// How the server differs from what is wanted, by file or part.
-pub(super) fn differences(member: &MemberModel, layout: &Layout, seen: &Seen) -> Drift {
+fn differences(member: &MemberModel, layout: &Layout, seen: &Seen) -> Drift {
     let mut found = Drift::default();
     let Some(files) = wanted(member, layout) else {
         for path in paths(layout).iter().filter(|path| seen.files.contains_key(*path)) {
@@ -55,11 +93,7 @@ pub(super) fn differences(member: &MemberModel, layout: &Layout, seen: &Seen) ->
         }
         return found;
     };
-    for file in files {
-        if let Some(kind) = file.difference(seen) {
-            found.note(&file.path, kind);
-        }
-    }
+    found.extend(file::drift(&files, seen));
     if let Some(kind) = seen.leader_timer_fault {
         found.note(TIMER, kind);
     }
@@ -67,7 +101,7 @@ pub(super) fn differences(member: &MemberModel, layout: &Layout, seen: &Seen) ->
 }
 
 /// Brings it into place, or takes it away. The old one goes first, since a run that is under way has the old list of servers.
-pub(super) fn put(script: Script, member: &MemberModel, layout: &Layout) -> Script {
+fn put(script: Script, member: &MemberModel, layout: &Layout) -> Script {
     let script = script
         .set("cluster", layout.cluster().as_str())
         .include(LEADER_TIMER)

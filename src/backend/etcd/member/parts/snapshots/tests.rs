@@ -20,12 +20,12 @@ fn a_folder_belongs_to_one_server() {
     let on = |server: &str, call: &str| {
         let etc = folder.path().join(server);
         fs::create_dir_all(etc.join("main")).unwrap();
-        let functions = include_str!("../../../../fleet/scripts/scheduled_snapshots.sh")
+        let functions = include_str!("../../../../../fleet/scripts/scheduled_snapshots.sh")
             .replace("/etc/etcd", &etc.display().to_string());
         let text = format!(
             "set -eu; service_do() {{ :; }}; timer_forget() {{ :; }}\n{}\n{}{}{functions}{call}",
-            [crate::host::DISK, include_str!("../../../../host/files.sh")].concat(),
-            include_str!("../../../../host/init/units.sh"),
+            [crate::host::DISK, include_str!("../../../../../host/files.sh")].concat(),
+            include_str!("../../../../../host/init/units.sh"),
             crate::etcd::snapshot::name::SCRIPT
         );
         let output = Command::new("sh").args(["-c", &text, "sh"]).arg(&shared).output();

@@ -1,0 +1,38 @@
+//! The configuration for the one start that bootstraps an empty cluster.
+
+use super::Removal;
+use super::configuration::configurations;
+use super::{Differences, OnServer, Part};
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::model::MemberModel;
+use crate::config::schema::member::MEMBER;
+use crate::etcd::layout::Layout;
+
+pub(super) struct Bootstrap;
+
+impl Part for Bootstrap {
+    fn attributes(&self) -> Vec<&'static str> {
+        vec![MEMBER.cluster().as_str()]
+    }
+
+    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        vec![layout.founding_file().to_string()]
+    }
+
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+        let mut found = Differences::default();
+        if on.apply.is_some() && on.seen.permit.is_some() && on.seen.restore.is_none() {
+            found.files.push(WantedFile {
+                path: on.decoded.layout.founding_file().to_string(),
+                mode: 0o640,
+                contents: configurations(on.decoded)?.founding.into(),
+            });
+        }
+        Ok(found)
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::AfterData(r#"remove_files "$etc/founding.yaml""#))
+    }
+}

@@ -1,0 +1,213 @@
+//! etcd's configuration file.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use super::{Differences, OnServer, Part};
+use super::{Removal, revocations};
+use crate::backend::etcd::member::Decoded;
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::WantedError;
+use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::model::METRICS_OPTION;
+use crate::backend::etcd::member::model::MemberModel;
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::restart_reason::RestartReason;
+use crate::core::topology::{Server, ServerName, Topology, timing};
+use crate::etcd::config::{GATEWAY, InitialClusterState, MemberConfig, render, restarting};
+use crate::etcd::layout::Layout;
+use crate::etcd::version::{Minor, Version};
+use crate::fleet::members::survey::Survey;
+
+pub(super) struct Configuration;
+
+impl Part for Configuration {
+    fn attributes(&self) -> Vec<&'static str> {
+        vec![
+            MEMBER.cluster().as_str(),
+            MEMBER.server().as_str(),
+            MEMBER.version().as_str(),
+            MEMBER.data_dir().as_str(),
+            MEMBER.config().as_str(),
+            MEMBER.metrics().as_str(),
+        ]
+    }
+
+    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        vec![layout.config_file().to_string()]
+    }
+
+    /// A refresh shows the file in the attribute `configuration`.
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+        if on.apply.is_none() {
+            return Ok(Differences::default());
+        }
+        let text = configurations(on.decoded)?.standing;
+        Ok(Differences {
+            restart: on
+                .seen
+                .configuration
+                .as_deref()
+                .and_then(|before| restart(before, &text)),
+            files: vec![WantedFile {
+                path: on.decoded.layout.config_file().to_string(),
+                mode: 0o640,
+                contents: text.into(),
+            }],
+            ..Differences::default()
+        })
+    }
+
+    fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
+        let [before, after] = [before, after].map(|one| one.member.configuration.as_deref().unwrap_or_default());
+        restart(before, after)
+    }
+
+    /// The file says where the data is.
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::AfterData(
+            r#"remove_files "$etc/etcd.yaml" "$etc/joining.yaml" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml""#,
+        ))
+    }
+}
+
+fn restart(before: &str, after: &str) -> Option<RestartReason> {
+    restarting::is_needed(before, after).then_some(RestartReason::Configuration)
+}
+
+/// The options of a cluster that was founded empty, unless the user sets one of them. Without compaction, every cluster fills its quota.
+pub(crate) const COMPACTION: [(&str, &str); 2] = [
+    ("auto-compaction-mode", "periodic"),
+    ("auto-compaction-retention", "8h"),
+];
+
+/// The two configuration files: one for normal starts, and one for founding.
+pub(crate) struct Configurations {
+    /// With the asymmetric `initial-cluster`, and `existing`.
+    pub standing: String,
+    /// With the names, and `new`.
+    pub founding: String,
+}
+
+/// Renders the configuration of a member.
+///
+/// # Errors
+/// If etcd would not start with it.
+pub(crate) fn configurations(decoded: &Decoded) -> Result<Configurations, WantedError> {
+    let Decoded {
+        member,
+        topology,
+        layout,
+        version,
+    } = decoded;
+    let (name, server) = topology.find(&member.server)?;
+    let standing = standing(member, topology, layout, name, server)?;
+    let founding = MemberConfig {
+        initial_cluster: topology.name_form(),
+        initial_cluster_state: InitialClusterState::New,
+        ..standing.clone()
+    };
+    Ok(Configurations {
+        standing: render(&standing, version).map_err(WantedError::Config)?,
+        founding: render(&founding, version).map_err(WantedError::Config)?,
+    })
+}
+
+fn standing(
+    member: &MemberModel,
+    topology: &Topology,
+    layout: &Layout,
+    name: &ServerName,
+    server: &Server,
+) -> Result<MemberConfig, WantedError> {
+    let tls = member.cluster.tls_enabled();
+    let mut extra = member.config.clone().unwrap_or_default();
+    if member.cluster.founded_empty_at.is_some() && !COMPACTION.iter().any(|(option, _)| extra.contains_key(*option)) {
+        extra.extend(COMPACTION.map(|(option, value)| (option.to_owned(), value.to_owned())));
+    }
+    // Most adopted members were started by flags, and their clients may need the gateway.
+    let is_3_4 = Version::parse(&member.version).is_ok_and(|version| version.minor() == Minor::V3_4);
+    if is_3_4 && member.cluster.adopted_from.is_some() {
+        extra.entry(GATEWAY.into()).or_insert_with(|| "true".into());
+    }
+    if let Some(wanted) = member.metrics {
+        extra.insert(METRICS_OPTION.into(), format!("http://{}", wanted.address(server)));
+    }
+    Ok(MemberConfig {
+        name: name.to_string(),
+        data_dir: layout.data_dir().into(),
+        listen_peer_urls: vec![url(topology, server.peer_listener().ip(), server.peer_port)],
+        listen_client_urls: client_listeners(server, tls)
+            .into_iter()
+            .map(|address| url(topology, address, server.client_port))
+            .collect(),
+        initial_advertise_peer_urls: vec![topology.peer_url(name)?],
+        advertise_client_urls: vec![
+            member
+                .cluster
+                .advertise_to_clients
+                .unwrap_or_default()
+                .url(topology, server),
+        ],
+        initial_cluster: topology.view(name)?.initial_cluster,
+        initial_cluster_state: InitialClusterState::Existing,
+        initial_cluster_token: member.cluster.token().to_owned(),
+        revoked_file: revocations::is_wanted(member).then(|| PathBuf::from(&layout.revoked_file())),
+        peer_tls: tls.then(|| layout.peer_tls()),
+        client_tls: tls.then(|| layout.client_tls()),
+        heartbeat_interval_ms: member
+            .cluster
+            .heartbeat_interval
+            .unwrap_or(timing::DEFAULT.heartbeat_ms),
+        election_timeout_ms: member.cluster.election_timeout.unwrap_or(timing::DEFAULT.election_ms),
+        extra,
+    })
+}
+
+/// The configuration that a joining member starts with once: etcd wants exactly the members that there are. It asks them
+/// for the member list at these URLs, so they are by name: certificates for peers hold no addresses.
+///
+/// # Errors
+/// If etcd would not start with it.
+pub(in crate::backend::etcd::member) fn joining(decoded: &Decoded, survey: &Survey) -> Result<WantedFile, WantedError> {
+    let Decoded {
+        member,
+        topology,
+        layout,
+        version,
+    } = decoded;
+    let (name, viewer) = topology.find(&member.server)?;
+    let peers = survey.members.iter().flat_map(|one| {
+        let name = survey.names.get(&one.id).unwrap_or(&one.name);
+        one.peer_urls.iter().map(move |url| format!("{name}={url}"))
+    });
+    let mut peers: Vec<String> = peers.collect();
+    peers.sort();
+    let config = MemberConfig {
+        initial_cluster: peers.join(","),
+        ..standing(member, topology, layout, name, viewer)?
+    };
+    let contents = render(&config, version).map_err(WantedError::Config)?;
+    Ok(WantedFile {
+        path: layout.joining_file().to_string(),
+        mode: 0o640,
+        contents: contents.into(),
+    })
+}
+
+fn url(topology: &Topology, address: IpAddr, port: u16) -> String {
+    let scheme = topology.scheme();
+    match address {
+        IpAddr::V4(address) => format!("{scheme}://{address}:{port}"),
+        IpAddr::V6(address) => format!("{scheme}://[{address}]:{port}"),
+    }
+}
+
+/// Where a member listens for clients: as for peers, and for itself. Without TLS never on a public address.
+pub(crate) fn client_listeners(server: &Server, tls: bool) -> Vec<IpAddr> {
+    if server.public_address.is_some() && tls {
+        vec![server.any_address()]
+    } else {
+        vec![server.loopback(), server.private_address]
+    }
+}

@@ -1,0 +1,74 @@
+//! The member's file for the node exporter. It is there if the member has `metrics`.
+
+use super::Removal;
+use super::revocations::FILES;
+use super::{Differences, OnServer, Part};
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::model::MemberModel;
+use crate::backend::etcd::member::{Decoded, file};
+use crate::config::schema::member::MEMBER;
+use crate::etcd::certificates::parse;
+use crate::etcd::layout::Layout;
+use crate::etcd::textfile::{FOLDER, member_file, of_member};
+use crate::host::{PRIVILEGE, Script};
+
+pub(super) struct Metrics;
+
+impl Part for Metrics {
+    fn attributes(&self) -> Vec<&'static str> {
+        vec![MEMBER.metrics().as_str(), MEMBER.snapshots().as_str()]
+    }
+
+    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        vec![member_file(layout.cluster())]
+    }
+
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+        let wanted = wanted(on);
+        let mut found = Differences::of_drift(file::drift(wanted.as_slice(), on.seen));
+        found.needs_steps |= wanted.is_none() && on.seen.files.contains_key(&member_file(on.decoded.layout.cluster()));
+        Ok(found)
+    }
+
+    /// Writes the file, or removes all of the cluster's files there.
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+        let layout = &on.decoded.layout;
+        let script = script
+            .set("metrics", FOLDER)
+            .include(PRIVILEGE)
+            .line("only_roots \"$metrics\"");
+        Ok(match wanted(on) {
+            Some(file) => file.put(script.line("[ -d \"$metrics\" ] || mkdir -m 0755 \"$metrics\""), layout),
+            None => script
+                .set("cluster", layout.cluster().as_str())
+                .line("remove_files \"$metrics/$cluster\".*.prom; rmdir \"$metrics\" 2>/dev/null || true"),
+        })
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::AfterData("rm -f $metrics_files"))
+    }
+}
+
+/// An apply has the certificates that it is about to write.
+fn wanted(on: OnServer<'_>) -> Option<WantedFile> {
+    let Decoded { member, layout, .. } = on.decoded;
+    let certificates = on
+        .apply
+        .map_or(&on.seen.certificates, |apply| &apply.certificates.leaves);
+    member.metrics?;
+    let ends = FILES
+        .into_iter()
+        .filter_map(|(kind, file)| Some((kind, parse(certificates.get(file)?).ok()?.not_after)));
+    let places: &[&str] = match &member.snapshots {
+        None => &[],
+        Some(snapshots) if snapshots.s3.is_some() => &["server", "bucket"],
+        Some(_) => &["server"],
+    };
+    Some(WantedFile {
+        path: member_file(layout.cluster()),
+        mode: 0o644,
+        contents: of_member(layout.cluster(), &ends.collect::<Vec<_>>(), places).into(),
+    })
+}

@@ -1,0 +1,80 @@
+//! The service that a member was adopted from. It must never start again, and a successor of the member stays out of its directories.
+
+use super::{Differences, OnServer, Part};
+use crate::backend::etcd::member::difference::{Drift, Kind};
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::file;
+use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::model::MemberModel;
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::restart_reason::RestartReason;
+use crate::etcd::installation::{drop_in, drop_in_file};
+use crate::etcd::layout::Layout;
+use crate::host::{FileSpec, Fragment, Host, MOUNTS, PRIVILEGE, RunError, Script};
+
+const SUCCESSOR: Fragment = Fragment::steps(include_str!("successor.sh"), &[MOUNTS, PRIVILEGE]);
+
+pub(super) struct OldService;
+
+impl Part for OldService {
+    fn attributes(&self) -> Vec<&'static str> {
+        vec![MEMBER.cluster().as_str()]
+    }
+
+    fn paths(&self, member: &MemberModel, _: &Layout) -> Vec<String> {
+        DropIn::of(member).into_iter().map(|drop_in| drop_in.0.path).collect()
+    }
+
+    /// A server that joined later may use a service of that name for something else.
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+        let drop_in = DropIn::of(&on.decoded.member).filter(|_| on.seen.was_adopted);
+        let drift = drop_in.map_or_else(Drift::default, |drop_in| file::drift(&[drop_in.0], on.seen));
+        Ok(Differences::of_drift(drift))
+    }
+
+    fn restart_for_drift(&self, _: &Layout, _: &str, kind: Kind) -> Option<RestartReason> {
+        matches!(kind, Kind::NotAdopted | Kind::AdoptionBegun).then_some(RestartReason::Adoption)
+    }
+
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+        Ok(DropIn::of(&on.decoded.member)
+            .iter()
+            .fold(script, |script, drop_in| drop_in.put(script)))
+    }
+}
+
+/// The drop-in that blocks the old service.
+pub(in crate::backend::etcd::member) struct DropIn(WantedFile);
+
+impl DropIn {
+    /// `None` for a cluster that was not adopted.
+    pub(in crate::backend::etcd::member) fn of(member: &MemberModel) -> Option<Self> {
+        let (service, cluster) = (member.cluster.adopted_from.as_ref()?, &member.cluster.name);
+        Some(Self(WantedFile {
+            path: drop_in_file(service, cluster),
+            mode: 0o644,
+            contents: drop_in(service, cluster).into(),
+        }))
+    }
+
+    /// It is root's alone, since it outlasts the member's user.
+    pub(in crate::backend::etcd::member) fn put(&self, script: Script) -> Script {
+        let WantedFile { path, mode, contents } = self.0.clone();
+        script
+            .set("drop_in", &path)
+            .line("(umask 022; mkdir -p \"${drop_in%/*}\"); relabel \"${drop_in%/*}\"")
+            .write_file(&FileSpec::of_root(path, mode, contents))
+            .line("services_reload")
+    }
+}
+
+/// The data directory for a new member on a server whose earlier member was adopted. `None` on any other server.
+///
+/// # Errors
+/// If the script can't run.
+pub(crate) async fn data_dir_of_successor(host: &Host, cluster: &str) -> Result<Option<String>, RunError> {
+    let script = Script::new("choosing the data directory on a server whose member was adopted")
+        .set("cluster", cluster)
+        .include(SUCCESSOR);
+    Ok(host.run_checked(&script).await?.value("place").map(str::to_owned))
+}

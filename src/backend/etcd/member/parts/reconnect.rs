@@ -1,0 +1,82 @@
+//! The service that closes a member's silent connections.
+
+use super::{Differences, OnServer, Part};
+use super::{Removal, Stage};
+use crate::backend::etcd::member::Decoded;
+use crate::backend::etcd::member::difference::{Drift, Kind};
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::model::MemberModel;
+use crate::config::schema::member::MEMBER;
+use crate::etcd::layout::Layout;
+use crate::etcd::reconnect::{self, Reconnect, ReconnectDrift, Watched};
+use crate::etcd::version::Minor;
+use crate::host::Script;
+
+/// k3s has the same [`Reconnect`] on its servers.
+pub(super) struct ReconnectService;
+
+impl Part for ReconnectService {
+    fn attributes(&self) -> Vec<&'static str> {
+        vec![MEMBER.cluster().as_str(), MEMBER.version().as_str()]
+    }
+
+    fn observe(&self, script: Script, member: &MemberModel, _: &Layout, _: bool) -> Script {
+        reconnect::observe(script, &member.cluster.name)
+    }
+
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+        let (service, mut found) = (desired(on.decoded), Drift::default());
+        if let Some(drift) = service.drift(&on.seen.reconnect) {
+            found.note(reconnect::unit_name(&service.name), Kind::from(drift));
+        }
+        Ok(Differences::of_drift(found))
+    }
+
+    fn stage(&self) -> Stage {
+        Stage::AfterStart
+    }
+
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+        Ok(desired(on.decoded).put(script))
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::BeforeStop(r#"remove_reconnect "$1""#))
+    }
+}
+
+/// etcd 3.4 gives up a silent stream by itself, and gets no service.
+pub(crate) fn desired(decoded: &Decoded) -> Reconnect {
+    let Decoded {
+        member,
+        topology,
+        layout,
+        version,
+    } = decoded;
+    let is_needed = member.cluster.closes_silent_connections() && version.minor() != Minor::V3_4;
+    let watched = member.server().filter(|_| is_needed).map(|server| {
+        let own_ports = [server.peer_port, server.client_port];
+        Watched::to_ports(
+            &topology.peer_ports(),
+            own_ports,
+            layout.user(),
+            member.cluster.silent_after_ms(),
+        )
+    });
+    Reconnect {
+        name: member.cluster.name.clone(),
+        watched,
+    }
+}
+
+impl From<ReconnectDrift> for Kind {
+    fn from(drift: ReconnectDrift) -> Self {
+        match drift {
+            ReconnectDrift::Missing => Self::Missing,
+            ReconnectDrift::Differs => Self::Differs,
+            ReconnectDrift::NotWanted => Self::NotWanted,
+            ReconnectDrift::Stopped => Self::Stopped,
+            ReconnectDrift::NotEnabled => Self::NotEnabled,
+        }
+    }
+}

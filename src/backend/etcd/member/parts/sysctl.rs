@@ -1,0 +1,36 @@
+//! The server's `net.ipv4.tcp_retries2`.
+
+use super::{Differences, OnServer, Part, Removal};
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::config::schema::member::MEMBER;
+use crate::fleet::scripts::TCP_RETRIES;
+use crate::host::Script;
+
+pub(super) struct Sysctl;
+
+impl Part for Sysctl {
+    fn attributes(&self) -> Vec<&'static str> {
+        vec![MEMBER.tcp_retries2().as_str()]
+    }
+
+    /// A refresh shows the value in the attribute.
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+        Ok(Differences {
+            needs_steps: on.decoded.member.tcp_retries2 != on.seen.tcp_retries2,
+            ..Differences::default()
+        })
+    }
+
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+        let member = &on.decoded.member;
+        let script = script.set("cluster", &member.cluster.name).include(TCP_RETRIES);
+        Ok(script.line(match member.tcp_retries2 {
+            Some(number) => format!("set_retries \"$cluster\" {number}"),
+            None => "forget_retries \"$cluster\"".to_owned(),
+        }))
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::AfterData(r#"forget_retries "$1""#))
+    }
+}

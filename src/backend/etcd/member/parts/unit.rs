@@ -1,0 +1,158 @@
+//! The service that runs the member: its unit and its guard, the units that keep the cluster's names, and `etcdctl-<cluster>`.
+
+use super::{Differences, OnServer, Part};
+use super::{Removal, Stage};
+use crate::backend::etcd::member::difference::Kind;
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::model::MemberModel;
+use crate::backend::etcd::member::seen::Seen;
+use crate::backend::etcd::member::{Decoded, binary};
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::restart_reason::RestartReason;
+use crate::etcd::command;
+use crate::etcd::layout::Layout;
+use crate::etcd::layout::ServerPath;
+use crate::etcd::release::Arch;
+use crate::etcd::unit::{self, UnitSpec};
+use crate::host::Script;
+use crate::host::hosts_file::watcher;
+
+/// The key of a service that is not enabled, in `drift`.
+const BOOT: &str = "start at boot";
+
+pub(super) struct Unit;
+
+impl Part for Unit {
+    fn attributes(&self) -> Vec<&'static str> {
+        vec![
+            MEMBER.cluster().as_str(),
+            MEMBER.version().as_str(),
+            MEMBER.binary().as_str(),
+            MEMBER.data_dir().as_str(),
+        ]
+    }
+
+    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        let own = [layout.guard_file(), layout.unit_file(), layout.founded_empty_file()].map(|path| path.to_string());
+        let others = watcher::paths(layout.cluster())
+            .into_iter()
+            .chain([command::file(layout)]);
+        own.into_iter().chain(others).collect()
+    }
+
+    fn compare(&self, OnServer { decoded, seen, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+        let mut found = Differences::of_files(files(decoded, seen)?, seen);
+        if seen.lacks_command {
+            found
+                .drift
+                .note(format!("etcdctl-{}", decoded.member.cluster.name), Kind::Missing);
+        }
+        if !seen.enabled {
+            found.drift.note(BOOT, Kind::NotEnabled);
+        }
+        // Each script that installs the member enables it.
+        found.needs_steps = seen.lacks_command || !seen.enabled;
+        Ok(found)
+    }
+
+    fn restart_for_drift(&self, layout: &Layout, key: &str, _: Kind) -> Option<RestartReason> {
+        (key == layout.unit_file().as_str()).then_some(RestartReason::Unit)
+    }
+
+    /// Another version or binary has its own reason, so both units get the same one here.
+    fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
+        let text = |one: &Decoded| {
+            let spec = UnitSpec {
+                version: after.version.clone(),
+                ..spec(one, after.layout.guard_file(), Arch::Amd64).ok()?
+            };
+            Some(unit::render(&after.layout, &spec))
+        };
+        (text(before) != text(after)).then_some(RestartReason::Unit)
+    }
+
+    fn stage(&self) -> Stage {
+        Stage::BeforeStart
+    }
+
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+        if !on.seen.lacks_command {
+            return Ok(script);
+        }
+        Ok(script
+            .set("cluster", &on.decoded.member.cluster.name)
+            .include(command::SCRIPT)
+            .line("link_command \"$cluster\""))
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::AfterData(
+            r#"remove_files "$etc/guard" "$etc/founded-empty"; forget_command "$1""#,
+        ))
+    }
+}
+
+fn spec(decoded: &Decoded, binary: ServerPath, arch: Arch) -> Result<UnitSpec, BringUpError> {
+    let (_, server) = decoded.topology.find(&decoded.member.server)?;
+    Ok(UnitSpec {
+        binary,
+        version: decoded.version.clone(),
+        arch,
+        lowest_port: server.peer_port.min(server.client_port),
+    })
+}
+
+/// The guard and the service unit, and the units that keep the cluster's names.
+///
+/// # Errors
+/// If etcd is not built for the server's processor, or the executable's path can't be used in a unit.
+fn files(decoded: &Decoded, seen: &Seen) -> Result<Vec<WantedFile>, BringUpError> {
+    let Decoded {
+        member,
+        topology,
+        layout,
+        version,
+    } = decoded;
+    let (_, server) = topology.find(&member.server)?;
+    let executable = binary::executable(member, version, seen)?;
+    let endpoint = format!(
+        "{}://{}",
+        topology.scheme(),
+        std::net::SocketAddr::new(server.loopback(), server.client_port)
+    );
+    let command = WantedFile {
+        path: command::file(layout),
+        mode: 0o700,
+        contents: command::text(layout, executable.as_str(), &endpoint).into(),
+    };
+    let spec = spec(decoded, executable, binary::arch(&member.server, seen)?)?;
+    let unit = WantedFile {
+        path: layout.unit_file().to_string(),
+        mode: 0o644,
+        contents: unit::render(layout, &spec).into(),
+    };
+    let units = watcher::units(layout.cluster(), layout.guard_file().as_str());
+    let [service, path] = units.map(|(path, contents)| WantedFile {
+        path,
+        mode: 0o644,
+        contents: contents.into(),
+    });
+    let founded_empty = member.cluster.founded_empty_at.as_ref().map(|time| WantedFile {
+        path: layout.founded_empty_file().to_string(),
+        mode: 0o644,
+        contents: format!("{time}\n").into(),
+    });
+    Ok([guard_file(layout), unit, service, path, command]
+        .into_iter()
+        .chain(founded_empty)
+        .collect())
+}
+
+pub(in crate::backend::etcd::member) fn guard_file(layout: &Layout) -> WantedFile {
+    WantedFile {
+        path: layout.guard_file().to_string(),
+        mode: 0o755,
+        contents: unit::guard(layout).into(),
+    }
+}

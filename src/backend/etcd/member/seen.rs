@@ -1,0 +1,365 @@
+//! What a member's server has, as the observing script reports it.
+
+use std::collections::BTreeMap;
+
+use super::difference::Kind;
+use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::member::{Data, Ids, Service, is_damaged_token};
+use crate::etcd::installation::{HandOver, OtherInstallation};
+use crate::etcd::reconnect::ObservedReconnect;
+use crate::etcd::release::Sha256Sum;
+use crate::etcd::restoring::Order;
+use crate::etcd::version::Version;
+use crate::etcd::{restoring, wal, yaml};
+use crate::fleet::members::certificates;
+use crate::fleet::members::etcd_client::Lent;
+use crate::fleet::members::leaving::was_left_running;
+use crate::fleet::servers::{mounted, ports};
+use crate::host::{Output, ServiceState, missing_mount, said, tmpfiles};
+
+/// After several restarts, a process may end once more until it is so many seconds old.
+const YOUNG: f64 = 60.0;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Seen {
+    pub permit: Option<String>,
+    /// The peer URLs that it was issued for, in the form of `initial-cluster`.
+    pub permit_peers: Option<String>,
+    /// The snapshot that it is to start with.
+    pub restore: Option<Order>,
+    /// The token of the cluster that its data was made for from a snapshot.
+    pub restored: Option<String>,
+    /// The token that is written down.
+    pub token: Option<String>,
+    /// Whether its file has a whole line.
+    pub token_is_whole: bool,
+    /// The IDs in its data, where [`Self::data_id`] was read.
+    pub ids: Option<Ids>,
+    /// A mount point for its data at which nothing is mounted.
+    pub unmounted: Option<String>,
+    /// A mount point inside the data of a member that does not run.
+    pub disk_inside: Option<String>,
+    /// The object of Terraform's that it belongs to.
+    pub object: Option<Incarnation>,
+    pub data: Data,
+    pub service: Service,
+    /// Whether its process ends again and again.
+    pub ends_again: bool,
+    /// Whether its process was started a moment ago.
+    pub young: bool,
+    /// Which process it is, and how often systemd has started it again.
+    pub process: Option<Process>,
+    /// Whether it was to be restarted for files that are in place, and the run was cut off before.
+    pub restart_pending: bool,
+    /// `net.ipv4.tcp_retries2`, where an apply has set it.
+    pub tcp_retries2: Option<i64>,
+    pub scheduled: SeenScheduled,
+    /// Whether it was to be adopted from its foreign service, and that has not come to its end yet.
+    pub adopting: bool,
+    pub hand_over: HandOver,
+    /// Whether a member on this server was adopted, this one or an earlier one.
+    pub was_adopted: bool,
+    pub installation: OtherInstallation,
+    /// The state of its foreign service, if one of that name exists.
+    pub foreign_service: Option<ForeignService>,
+    /// Whether it was stopped when no other member of its cluster was left, with its data in place.
+    pub resting: bool,
+    /// Whether its delete left it running, since its cluster may stay.
+    pub left_running: bool,
+    /// The other data directory that its files are for, if that has a member's data.
+    pub elsewhere: Option<String>,
+    /// Whether the service starts at boot.
+    pub enabled: bool,
+    /// Whether root does not find `etcdctl-<cluster>`, and a folder could have it.
+    pub lacks_command: bool,
+    pub leader_timer_fault: Option<Kind>,
+    /// Whether the binary has no `etcdctl` next to it.
+    pub lacks_etcdctl: bool,
+    pub reconnect: ObservedReconnect,
+    /// The file that the running process was started from.
+    pub executable: Option<String>,
+    /// Whether the file of the process was replaced since it was started.
+    pub replaced: bool,
+    /// The version that runs then, as the member itself says.
+    pub running: Option<String>,
+    /// The version that a member which does not run ran last.
+    pub last: Option<String>,
+    /// The member ID in its data. Of a running member, only [`Look::data_id`] reads it.
+    pub data_id: Option<u64>,
+    /// Another process that has one of the member's ports.
+    pub port_taken: Option<(u16, String)>,
+    /// Whether it runs, and no connection to its peer port is open. Only [`Look::callers`] finds that out.
+    pub is_undialled: bool,
+    /// SHA-256 of the files that were asked for, by path.
+    pub files: BTreeMap<String, String>,
+    /// The processor, as `uname -m` says.
+    pub machine: String,
+    /// Where the binary is, links followed.
+    pub binary_path: Option<String>,
+    /// The version that the binary says it is; empty where the path is there and is no etcd.
+    pub binary: Option<String>,
+    /// The SHA-256 of the binary.
+    pub binary_sum: Option<String>,
+    /// The SHA-256 of what the process runs, where that was started from the binary's place.
+    pub running_sum: Option<String>,
+    /// The path, owner and mode of a program or parent folder that users other than root can change.
+    pub loose: Option<String>,
+    /// Whether the provider's binaries go to their second place on this server.
+    pub other_place: bool,
+    /// A path that the member's user needs and can't use, with the remedy.
+    pub closed: Option<String>,
+    /// The same for the member's own directories.
+    pub other_owner: Option<String>,
+    pub reset_at_boot: Option<tmpfiles::Reset>,
+    /// Whether the binary is a script.
+    pub script: bool,
+    pub configuration: Option<String>,
+    /// Certificates in PEM, by file name without ending.
+    pub certificates: BTreeMap<String, String>,
+    /// A certificate to talk to etcd with, where it was asked for.
+    pub lent: Option<Lent>,
+}
+
+/// A process of the member's service, told from its next one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Process {
+    pid: String,
+    restarts: u32,
+}
+
+impl Process {
+    /// Reads systemd's properties of the process; `None` if there is no process.
+    pub(crate) fn of(output: &Output) -> Option<Self> {
+        let unit = ServiceState::of(output);
+        Some(Self {
+            pid: unit.process()?.to_owned(),
+            restarts: unit.restarts()?,
+        })
+    }
+}
+
+/// The service that ran the member before this provider did.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ForeignService {
+    pub runs: bool,
+}
+
+impl Seen {
+    /// Whether its foreign service runs it still.
+    pub(crate) fn foreign_runs(&self) -> bool {
+        self.foreign_service.is_some_and(|foreign_service| foreign_service.runs)
+    }
+
+    /// Fills in the binary and the processor from `before`, if this observation skipped them.
+    pub(crate) fn after(self, before: &Seen) -> Self {
+        Self {
+            lacks_etcdctl: self.lacks_etcdctl || (self.binary_path.is_none() && before.lacks_etcdctl),
+            binary_path: self.binary_path.or_else(|| before.binary_path.clone()),
+            binary: self.binary.or_else(|| before.binary.clone()),
+            binary_sum: self.binary_sum.or_else(|| before.binary_sum.clone()),
+            other_place: self.other_place || before.other_place,
+            loose: self.loose.or_else(|| before.loose.clone()),
+            ..self
+        }
+    }
+
+    /// The peer URL in its configuration file, as this provider writes it.
+    pub(super) fn advertised(&self) -> Option<&str> {
+        let mut lines = self.configuration.as_deref()?.lines();
+        let url = lines.find_map(|line| line.strip_prefix("initial-advertise-peer-urls:"))?;
+        Some(url.trim().trim_matches('"'))
+    }
+
+    /// The data directory in its configuration file.
+    pub(crate) fn configured_data_dir(&self) -> Option<String> {
+        let options = yaml::options(self.configuration.as_deref()?).ok()?;
+        Some(options.get("data-dir")?.as_str()?.to_owned())
+    }
+
+    /// Whether nothing of the member is there.
+    pub(crate) fn is_nothing(&self) -> bool {
+        let taken_over = self.token.is_some() || !self.foreign_runs();
+        let no_data = self.data == Data::Empty && self.unmounted.is_none();
+        no_data && self.configuration.is_none() && self.service == Service::Stopped && taken_over
+    }
+
+    /// Whether the file with the token is empty, or has only the start of this one.
+    pub(crate) fn has_damaged(&self, token: &str) -> bool {
+        self.token
+            .as_deref()
+            .is_some_and(|text| is_damaged_token(text, self.token_is_whole, token))
+    }
+
+    /// Whether it has a member's data and no token, as a new machine with the volume of an old one.
+    pub(super) fn is_returned(&self) -> bool {
+        self.token.is_none() && self.data == Data::Member && self.service != Service::Running
+    }
+
+    /// The minor version of etcd that a member which does not run ran last.
+    pub(super) fn last_minor(&self) -> Option<u64> {
+        let last = Version::parse(self.last.as_deref()?).ok()?;
+        Some(last.number().1)
+    }
+
+    /// The file that the process was started from, if that is not `wanted`. One that was replaced since is it still.
+    pub(super) fn other_executable(&self, wanted: &str) -> Option<&str> {
+        let started_from = self.executable.as_deref()?.trim_end_matches(" (deleted)");
+        (started_from != wanted).then_some(started_from)
+    }
+}
+
+/// The part of the attribute `snapshots` that an error is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setting {
+    All,
+    Schedule,
+    Directory,
+    Bucket,
+}
+
+/// The timer for snapshots, as the server has it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SeenScheduled {
+    pub timer_fault: Option<Kind>,
+    pub directory: bool,
+    /// A mount point for the directory, at which nothing is mounted.
+    pub unmounted: Option<String>,
+    /// An obstacle on this server: its setting, and the reason.
+    pub wrong: Option<(Setting, String)>,
+}
+
+impl SeenScheduled {
+    /// Parses the output of the observing script.
+    pub(crate) fn of(output: &Output) -> Self {
+        let obstacle = |answer, at| Some((at, output.value(answer)?.to_owned()));
+        let wrong = obstacle("snapshots.schedule", Setting::Schedule)
+            .or_else(|| obstacle("snapshots.directory", Setting::Directory))
+            .or_else(|| obstacle("snapshots.tools", Setting::All));
+        Self {
+            timer_fault: timer_fault(ServiceState::of_timer(output)),
+            directory: output.value("snapshots") == Some("there"),
+            unmounted: (output.value("snapshots.unmounted").filter(|point| !point.is_empty())).map(said::one_line),
+            wrong,
+        }
+    }
+}
+
+/// Why a timer does not run, now or after a boot.
+fn timer_fault(timer: ServiceState<'_>) -> Option<Kind> {
+    match timer.is_active() {
+        true => (!timer.is_enabled()).then_some(Kind::NotEnabled),
+        false => Some(Kind::Stopped),
+    }
+}
+
+/// Whether the member's process was started a moment ago.
+fn young(output: &Output) -> bool {
+    let started = ServiceState::of(output).started_at();
+    let now = output.value("uptime").and_then(|text| text.parse::<f64>().ok());
+    started.zip(now).is_some_and(|(started, now)| now - started < YOUNG)
+}
+
+/// Whether systemd starts the member's process again and again. It has done so several times, and the next process is due or young.
+fn ends_again(output: &Output) -> bool {
+    let unit = ServiceState::of(output);
+    unit.was_restarted_often() && (unit.is_starting() || young(output))
+}
+
+/// Parses the output of the observing script.
+pub(crate) fn seen(output: &Output) -> Seen {
+    let text = |key: &str| output.value(key).map(str::to_owned);
+    let (own, former) = (ServiceState::of(output), ServiceState::of_foreign(output));
+    let service = if own.runs() {
+        Service::Running
+    } else if own.has_failed() {
+        Service::Failed
+    } else {
+        Service::Stopped
+    };
+    let sum = |key: &str| Some(Sha256Sum::parse(output.value(key)?).ok()?.as_str().to_owned());
+    let mut seen = Seen {
+        permit: text("permit"),
+        permit_peers: text("permit-peers"),
+        restore: Order::read(|key| output.value(&format!("restore.{key}")).map(str::to_owned)),
+        restored: restoring::made_for(output).map(str::to_owned),
+        token: text("token"),
+        token_is_whole: output.value("token-incomplete").is_none(),
+        ids: output.value("log-head").and_then(|head| {
+            Some(Ids {
+                cluster: wal::cluster_id_of_hex(head)?,
+                member: wal::member_id_of_hex(head)?,
+            })
+        }),
+        unmounted: missing_mount::read(output),
+        disk_inside: mounted::disk_inside(output),
+        object: output.value("object").and_then(Incarnation::parse),
+        data: match output.value("data") {
+            Some("member") => Data::Member,
+            Some("other") => Data::Other,
+            Some("deleted") if service == Service::Running && missing_mount::read(output).is_none() => Data::Deleted,
+            _ => Data::Empty,
+        },
+        service,
+        ends_again: ends_again(output),
+        young: young(output),
+        process: Process::of(output),
+        restart_pending: output.value("restart-pending").is_some() || own.is_unsupervised(),
+        tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
+        scheduled: SeenScheduled::of(output),
+        leader_timer_fault: timer_fault(ServiceState::of_leader_timer(output)),
+        lacks_etcdctl: output.value("lacks-etcdctl").is_some(),
+        reconnect: ObservedReconnect::read(output),
+        adopting: output.value("adopting").is_some(),
+        hand_over: HandOver::of(output),
+        was_adopted: output.value("former-data").is_some(),
+        installation: OtherInstallation {
+            package: output.value("package").is_some(),
+            data_dir: text("former-data").filter(|folder| former.is_loaded() && !folder.is_empty()),
+        },
+        foreign_service: former.is_loaded().then(|| ForeignService {
+            runs: former.process().is_some(),
+        }),
+        resting: output.value("resting").is_some(),
+        left_running: output.value("object").is_some_and(was_left_running),
+        elsewhere: text("elsewhere"),
+        enabled: own.is_enabled(),
+        lacks_command: output.value("lacks-command").is_some(),
+        executable: text("executable"),
+        replaced: output.value("replaced").is_some(),
+        running: None,
+        last: text("last").filter(|version| !version.is_empty()),
+        data_id: output.value("log-head").and_then(wal::member_id_of_hex),
+        port_taken: ports::read(output).into_iter().next(),
+        is_undialled: output.value("undialled").is_some(),
+        files: output
+            .values("file")
+            .filter_map(|line| line.split_once(' '))
+            // A damaged key counts as missing, and so is issued again.
+            .filter(|(_, path)| !certificates::is_damaged_key(output, path))
+            .map(|(sum, path)| (path.to_owned(), sum.to_owned()))
+            .collect(),
+        machine: text("machine").unwrap_or_default(),
+        binary_path: text("binary-path"),
+        binary: text("binary"),
+        binary_sum: sum("binary-sum"),
+        running_sum: sum("running-sum"),
+        other_place: output.value("binary-other-place").is_some(),
+        closed: text("closed"),
+        other_owner: text("other-owner"),
+        reset_at_boot: tmpfiles::Reset::read(output),
+        script: output.value("binary-script").is_some(),
+        loose: text("binary-loose").filter(|loose| !loose.is_empty()),
+        configuration: output.text("config").map(str::to_owned),
+        certificates: certificates::read(output),
+        lent: Lent::of(output),
+    };
+    // A process of another place is told by that, and may be about to become etcd.
+    if seen
+        .binary_path
+        .as_deref()
+        .is_none_or(|path| seen.other_executable(path).is_some())
+    {
+        seen.running_sum = None;
+    }
+    seen
+}
