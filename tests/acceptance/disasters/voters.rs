@@ -85,14 +85,18 @@ fn an_imported_survivor_is_recovered_without_the_voters_that_its_state_lacks() -
 fn a_member_that_missed_a_shrinking_is_no_survivor_beside_a_stopped_one() -> Result<()> {
     let lab = Builder::standard(&prefix("old-list")).up()?;
     let terraform = with_a_key(&lab, &["a1", "a2", "b1", "b2", "c1"])?;
-    lab.power_off("a1")?;
+    let cut = "add table inet cut; add chain inet cut in { type filter hook input priority 0; }; add rule inet cut in tcp dport 2380 drop; \
+               add rule inet cut in tcp sport 2380 drop";
+    on(&lab, "a1", &format!("nft '{cut}'"))?;
+    lab.stop_sshd("a1")?;
     terraform.judge.accept("server-not-written");
     terraform.write("main.tf", &Configuration::new(&lab, &THREE, VERSION)?.render())?;
     terraform.apply()?;
     ctl(&lab, "b1", "put later yes")?;
     lab.power_off_together(&["a2", "b2", "c1"])?;
     on(&lab, "b1", "systemctl stop etcd-main")?;
-    lab.power_on("a1")?;
+    lab.start_sshd("a1")?;
+    on(&lab, "a1", "nft delete table inet cut")?;
     eventually("a1 gives its old list", || {
         Ok(ctl(&lab, "a1", "member list --consistency=s")?.lines().count() == 5)
     })?;
