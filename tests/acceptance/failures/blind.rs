@@ -28,7 +28,7 @@ fn said(text: &str, what: &str) -> usize {
 
 /// Without the advice against an old etcd.
 fn warnings(text: &str) -> usize {
-    said(text, "Warning:") - said(text, "Warning: Consider a different version")
+    said(text, "Warning:") - said(text, "Warning: This version of etcd")
 }
 
 fn fails_once(terraform: &Terraform, what: &str) -> Result<String> {

@@ -66,7 +66,7 @@ fn a_dead_server_is_taken_out() -> Result<()> {
     let without = Configuration::new(&lab, &["a1", "c1"], VERSION)?;
     let (took, said) = apply(&scene, &without, &[])?;
     ensure!(
-        said.stdout.contains("Server b1 was left as it is"),
+        said.stdout.contains("The member's files stay on server b1"),
         "not said: {}",
         said.stdout
     );
@@ -400,7 +400,7 @@ fn a_whole_cluster_is_taken_down_at_once() -> Result<()> {
     let begun = Instant::now();
     let said = scene.terraform.destroy()?;
     eprintln!("five destroyed, of which one was dead, in {:.1?}", begun.elapsed());
-    ensure!(said.contains("Server b2 was left as it is"), "{said}");
+    ensure!(said.contains("The member's files stay on server b2"), "{said}");
     for host in ["a1", "a2", "b1", "c1"] {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");

@@ -87,7 +87,7 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
         .collect::<Vec<_>>()
         .join(" ")
         .replace(" │ ", " ");
-    for word in ["was left as it is", "revoked = [", "tls.ca_rotation"]
+    for word in ["files stay on server", "revoked = [", "tls.ca_rotation"]
         .into_iter()
         .chain(serials.iter().map(String::as_str))
     {

@@ -84,7 +84,7 @@ fn while_everything_is_destroyed() -> Result<()> {
     let said = said.replace('\n', " ");
     for host in ["b1", "b2"] {
         for words in [
-            format!("Server {host} was left as it is"),
+            format!("The member's files stay on server {host}"),
             format!("Server {host} was not cleaned up"),
         ] {
             ensure!(said.contains(&words), "not said: {words}\n{said}");
