@@ -186,7 +186,10 @@ fn goes_on(name: &str, version: &str, hosts: &[&str]) -> Result<()> {
         warnings == 1 && !plan.contains("similar warning"),
         "{warnings} warnings: {plan}"
     );
-    terraform.write("main.tf", &text(&other))?;
+    let rotating = other.clone().cluster("tls", r#"{ ca_rotation = "1" }"#);
+    terraform.write("main.tf", &text(&rotating))?;
+    terraform.apply()?;
+    terraform.apply()?;
 
     // Lost private state is rebuilt from the configuration, which a destroy doesn't have.
     rewrite(&terraform, hosts.len(), |instance| {
@@ -206,7 +209,9 @@ fn goes_on(name: &str, version: &str, hosts: &[&str]) -> Result<()> {
         refused.stderr
     );
     one_cluster(&lab, hosts)?;
-    terraform.apply()?;
+    // Without the last `cluster`, the plan can't see that the last step of the rotation needs a restart.
+    let applied = terraform.apply()?;
+    ensure!(applied.contains("restarts if the cluster differs"), "{applied}");
     one_cluster(&lab, hosts)?;
     unchanged(&terraform, &[])?;
 

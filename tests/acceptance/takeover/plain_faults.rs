@@ -139,7 +139,10 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         &["Server c1: the service etcd.service does not run."],
     )?;
     lab.exec("c1", "systemctl start etcd")?.ok()?;
-    let before = hosts(&lab)?;
+    // etcd purges old raft snapshots and segments of its log, and allocates the next segment.
+    let is_purged =
+        |line: &str| line.contains("/member/") && [".snap", ".wal", ".tmp"].iter().any(|end| line.contains(end));
+    let before = Fingerprint::take(&lab)?.without(is_purged);
 
     // Imported but not adopted: the provider destroys nothing, and touches no member whose service is stopped.
     terraform.write("main.tf", &whole)?;
@@ -153,9 +156,6 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         !said.success() && said.stderr.contains("was not adopted yet"),
         "{said:?}"
     );
-    // etcd purges old raft snapshots and segments of its log, and allocates the next segment.
-    let is_purged =
-        |line: &str| line.contains("/member/") && [".snap", ".wal", ".tmp"].iter().any(|end| line.contains(end));
     before
         .unchanged_but_for(&lab, is_purged)
         .context("after a refused destroy")?;

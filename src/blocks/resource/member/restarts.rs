@@ -6,6 +6,7 @@ use super::warnings::Warning;
 use super::{decoded, drift, plan};
 use crate::backend::etcd::member::parts::planned_restarts;
 use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::reference::REFERENCE;
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
@@ -63,16 +64,15 @@ impl Effect {
         labels
     }
 
-    /// `may_be_new`: whether the server may be another machine than the one that the refresh saw.
-    fn text(&self, may_be_new: bool) -> String {
+    /// `doubt`: the text for a plan that sees no reason for a restart, and can't rule one out.
+    fn text(&self, doubt: Option<&str>) -> String {
         match (self, self.labels().as_slice()) {
             (Self::JoinsAgain, _) => "joins again".to_owned(),
             (Self::Starts, _) => "starts".to_owned(),
             (_, []) if self.reasons().is_some_and(|reasons| !reasons.is_empty()) => {
                 "restarts if the binary differs".to_owned()
             }
-            (_, []) if may_be_new => "no restart, unless the machine is new".to_owned(),
-            (_, []) => "no restart".to_owned(),
+            (_, []) => doubt.unwrap_or("no restart").to_owned(),
             (_, labels) => format!("restarts: {}", labels.join(", ")),
         }
     }
@@ -89,7 +89,9 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private
     private.restarts = None;
     let before = prior.get(MEMBER.last_change());
     planned.set(MEMBER.last_change(), before.clone());
-    if prior.is_null() || is_unchanged(prior, planned) {
+    // The private state is lost, as after a provider was killed. Nothing was refreshed, and the last `cluster` is unknown.
+    let lacks_cluster = prior.get(REFERENCE.cluster_revision()).is_null();
+    if prior.is_null() || (is_unchanged(prior, planned) && !lacks_cluster) {
         return;
     }
     let number = before
@@ -99,10 +101,17 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private
         planned.set(MEMBER.last_change(), Value::Unknown);
         return;
     }
-    let (effect, may_be_new) = (Effect::of(prior, planned), planned.get(MEMBER.member_id()).is_unknown());
+    let effect = Effect::of(prior, planned);
+    let doubt = if planned.get(MEMBER.member_id()).is_unknown() {
+        Some("no restart, unless the machine is new")
+    } else if lacks_cluster {
+        Some("restarts if the cluster differs")
+    } else {
+        None
+    };
     let reasons = effect
         .reasons()
-        .filter(|_| !may_be_new && !private.has(Note::Unobserved));
+        .filter(|_| doubt.is_none() && !private.has(Note::Unobserved));
     private.restarts = reasons.map(|reasons| {
         reasons
             .into_iter()
@@ -110,7 +119,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private
             .collect()
     });
     let number = number.unwrap_or(0).saturating_add(1);
-    planned.set(MEMBER.last_change(), format!("#{number} {}", effect.text(may_be_new)));
+    planned.set(MEMBER.last_change(), format!("#{number} {}", effect.text(doubt)));
 }
 
 /// The protocol layer fills in the companions of `cluster` after this plan, and they follow from `cluster` itself.
