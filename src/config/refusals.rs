@@ -14,28 +14,40 @@ pub(crate) enum Code {
     AccessNoQuorum,
     AccessOtherCluster,
     AccessCertificateExpired,
+    #[strum(serialize = "action-alarm-stays")]
     ActionAlarmStays,
+    #[strum(serialize = "action-no-successor")]
     ActionNoSuccessor,
     ActionRebootFailed,
     ActionRevisionInFuture,
+    #[strum(serialize = "action-unreached")]
     ActionUnreached,
+    #[strum(serialize = "adoption-access-control")]
     AdoptionAccessControl,
+    #[strum(serialize = "adoption-cluster-unfit")]
     AdoptionClusterUnfit,
+    #[strum(serialize = "adoption-member-unfit")]
     AdoptionMemberUnfit,
     AdoptionMemberUnresponsive,
+    #[strum(serialize = "adoption-unsupported-authority")]
     AdoptionUnsupportedAuthority,
+    #[strum(serialize = "authority-key-mismatch")]
     AuthorityKeyMismatch,
+    #[strum(serialize = "authority-unfit")]
     AuthorityUnfit,
     HostKeyChanged,
     HostKeyUnknown,
     ImportClusterUnusable,
     ImportMemberUnusable,
+    #[strum(serialize = "import-unreached")]
     ImportUnreached,
     KubeconfigMissing,
     ServerDiskNotMounted,
     ServerHasMounts,
     DeleteTimedOut,
+    #[strum(serialize = "server-unreached")]
     ServerUnreached,
+    #[strum(serialize = "snapshot-no-room")]
     SnapshotNoRoom,
 }
 
@@ -67,14 +79,17 @@ pub(crate) enum SharedRefusal<'a> {
         before: &'a str,
         after: &'a str,
     },
+    #[strum(serialize = "authority-swapped")]
     AuthoritySwapped {
         subject: &'a str,
     },
     /// `kind` is the type of the block without `etcd_`.
+    #[strum(serialize = "access-block-moved")]
     AccessBlockMoved {
         kind: &'a str,
         thing: String,
     },
+    #[strum(serialize = "no-tunnels")]
     NoTunnels {
         name: &'a str,
     },
@@ -82,11 +97,13 @@ pub(crate) enum SharedRefusal<'a> {
         name: &'a str,
         error: &'a str,
     },
+    #[strum(serialize = "quorum-unreached")]
     QuorumUnreached {
         cluster: &'a str,
         servers: Vec<&'a str>,
     },
     /// `errors` is by server.
+    #[strum(serialize = "cluster-unreached")]
     ClusterUnreached {
         cluster: &'a str,
         errors: &'a BTreeMap<&'a str, String>,

@@ -23,6 +23,7 @@ pub(crate) enum Warning<'a> {
     BucketNotEncrypted {
         place: &'a str,
     },
+    #[strum(serialize = "plaintext-copies-stay")]
     PlaintextCopiesStay {
         place: &'a str,
     },
@@ -46,6 +47,7 @@ pub(crate) enum Warning<'a> {
         listed: BTreeSet<String>,
         apart: Vec<&'a str>,
     },
+    #[strum(serialize = "alarm")]
     Alarm {
         kind: Kind,
         name: &'a str,
@@ -66,9 +68,11 @@ pub(crate) enum Warning<'a> {
         advice: Option<String>,
     },
     /// A member answers and knows no leader, and the others may have one.
+    #[strum(serialize = "member-cut-off")]
     MemberCutOff {
         server: &'a str,
     },
+    #[strum(serialize = "members-still-run")]
     MembersStillRun {
         what: &'a str,
         server: &'a str,
@@ -84,16 +88,19 @@ pub(crate) enum Warning<'a> {
         what: &'a str,
         servers: &'a [String],
     },
+    #[strum(serialize = "cluster-lost")]
     ClusterLost {
         kind: Kind,
         name: &'a str,
     },
+    #[strum(serialize = "founded-empty")]
     FoundedEmpty {
         kind: Kind,
         cluster: &'a str,
         aside: &'a BTreeMap<String, Vec<String>>,
     },
     /// `leaving` and `coming` list the servers.
+    #[strum(serialize = "few-servers-stay")]
     FewServersStay {
         cluster: &'a str,
         staying: usize,
@@ -105,6 +112,7 @@ pub(crate) enum Warning<'a> {
         what: String,
         error: String,
     },
+    #[strum(serialize = "server-unreached")]
     ServerUnreached {
         name: &'a str,
         what: String,
@@ -119,6 +127,7 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         stopped: &'a [String],
     },
+    #[strum(serialize = "link-keys-due")]
     LinkKeysDue {
         server: &'a str,
     },
@@ -146,6 +155,7 @@ pub(crate) enum Warning<'a> {
         reason: String,
         severity: Severity,
     },
+    #[strum(serialize = "authority-of-unknown-issuer")]
     AuthorityOfUnknownIssuer {
         client: &'a CertificateInfo,
         peer: &'a CertificateInfo,
@@ -159,6 +169,7 @@ pub(crate) enum Warning<'a> {
         relay: &'a str,
         way: String,
     },
+    #[strum(serialize = "earlier-snapshots-stay")]
     EarlierSnapshotsStay {
         file: &'a str,
         count: usize,

@@ -14,6 +14,7 @@ pub enum Severity {
 pub(crate) enum ProtocolCode {
     #[strum(serialize = "private-state-missing")]
     NotRemembered,
+    #[strum(serialize = "messages-left-out")]
     MessagesLeftOut,
     TextWithheld,
 }

@@ -5,10 +5,12 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "access-")]
 pub(crate) enum Warning<'a> {
+    #[strum(serialize = "not-observed")]
     NotObserved {
         what: &'a str,
         why: String,
     },
+    #[strum(serialize = "not-refreshed")]
     NotRefreshed {
         cluster: &'a str,
         why: String,
@@ -18,11 +20,13 @@ pub(crate) enum Warning<'a> {
         what: &'a str,
         why: String,
     },
+    #[strum(serialize = "may-remain")]
     MayRemain {
         what: &'a str,
         why: String,
         command: String,
     },
+    #[strum(serialize = "values-withheld")]
     ValuesWithheld {
         count: usize,
         first: &'a str,
@@ -31,18 +35,22 @@ pub(crate) enum Warning<'a> {
         kind: &'a str,
         thing: String,
     },
+    #[strum(serialize = "name-unknown")]
     NameUnknown {
         thing: String,
     },
+    #[strum(serialize = "key-taken")]
     KeyTaken {
         key: &'a str,
     },
+    #[strum(serialize = "key-differs")]
     KeyDiffers {
         key: &'a str,
     },
     KeyNotWritten {
         key: &'a str,
     },
+    #[strum(serialize = "permission-not-text")]
     PermissionNotText {
         cluster: &'a str,
         role: &'a str,

@@ -9,9 +9,12 @@ use crate::plugin::value::Value;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "older-state-")]
 pub(crate) enum OlderState {
+    #[strum(serialize = "token")]
     Token(Vec<String>),
+    #[strum(serialize = "authorities")]
     Authorities(Vec<String>),
     /// The rules of a k3s cluster would lose these voters.
+    #[strum(serialize = "voters")]
     Voters(Vec<String>),
 }
 

@@ -122,14 +122,19 @@ pub struct PrivateState {
 struct Written {
     version: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "object")]
     object: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "thing")]
     thing: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "run")]
     run: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "restarts")]
     restarts: Option<BTreeSet<String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "notes")]
     notes: Vec<String>,
 }
 
@@ -227,6 +232,7 @@ impl PrivateState {
 pub struct ClusterPrivateState {
     version: u32,
     /// The servers that could not be reached when their view of the others changed.
+    #[serde(rename = "unwritten")]
     pub unwritten: BTreeSet<String>,
     /// As [`Note::AllowsUnreachable`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -236,9 +242,11 @@ pub struct ClusterPrivateState {
     pub raised_revision: Option<i64>,
     /// The servers that updates have removed from the cluster.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(rename = "removed")]
     pub removed: BTreeSet<String>,
     /// The servers of an adopted cluster that await no adoption. A machine from the old image has the old service all the same.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(rename = "adopted")]
     pub adopted: BTreeSet<String>,
 }
 

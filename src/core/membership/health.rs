@@ -197,8 +197,10 @@ pub enum Problem {
     #[strum(serialize = "unreachable")]
     Unreached(String, String),
     /// A member's service does not run: its state, and the command for its log.
+    #[strum(serialize = "stopped")]
     Stopped(String, String, String),
     /// Another process has a port of a member that does not run.
+    #[strum(serialize = "port-taken")]
     PortTaken(String, u16, String),
     /// A disk is slow: milliseconds for a synchronous write.
     SlowDisk(String, f64),
@@ -217,8 +219,10 @@ pub enum Problem {
     Foreign(String),
     Alarm(String, String),
     /// An alarm is raised by one that no server runs, so that no server's member has it.
+    #[strum(serialize = "alarm-elsewhere")]
     AlarmElsewhere(String, String),
     /// A backend is nearly full: percent.
+    #[strum(serialize = "nearly-full")]
     NearlyFull(String, u64),
     /// The members hold different data. The text names the sides.
     DataDiffers(String),

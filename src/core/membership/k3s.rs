@@ -65,6 +65,7 @@ pub enum Seen {
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
 pub enum K3sRefusal {
+    #[strum(serialize = "unreached")]
     Unreached(String),
     OtherCluster {
         name: String,
@@ -89,8 +90,10 @@ pub enum K3sRefusal {
     #[strum(serialize = "member-removed")]
     Removed,
     /// No server has data or the founding permit.
+    #[strum(serialize = "no-permit")]
     NoPermit,
     /// The cluster has not written its ID and its translation there.
+    #[strum(serialize = "unprepared")]
     Unprepared,
 }
 

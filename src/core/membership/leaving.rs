@@ -87,6 +87,7 @@ pub enum LeavingRefusal {
     #[strum(serialize = "last-member")]
     LastOne,
     /// It is to be replaced, and no other server of its cluster runs.
+    #[strum(serialize = "last-server")]
     LastServer,
     /// It is the last one, and the members of these servers are to be there, and have not joined yet.
     #[strum(serialize = "successors-pending")]

@@ -21,6 +21,7 @@ pub enum RebootRefusal {
     )]
     SharedMachine(String),
     #[error("its etcd member is not set to start at boot. Run `terraform apply`, then invoke this action again")]
+    #[strum(serialize = "not-enabled")]
     NotEnabled,
     #[error("its member's data is in memory (tmpfs), and a reboot would delete it. Move `data_dir` to a disk first")]
     DataInMemory,
@@ -29,6 +30,7 @@ pub enum RebootRefusal {
          across networks, and the cluster would lose quorum. Add or repair a second server that accepts connections from other networks, then invoke \
          this action again"
     )]
+    #[strum(serialize = "only-relay")]
     OnlyRelay,
 }
 

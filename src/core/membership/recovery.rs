@@ -70,15 +70,19 @@ pub enum RecoveryRefusal {
     #[strum(serialize = "lost-server-answers")]
     Answers,
     /// It is not said to be lost, and does not answer.
+    #[strum(serialize = "unreached")]
     Unreached(String),
     /// It is named in `lost`, and neither the state nor a member knows it.
+    #[strum(serialize = "unknown-server")]
     UnknownServer,
+    #[strum(serialize = "unknown-voter-answers")]
     UnknownVoterAnswers,
     AdoptionUnfinished,
     /// Its member knows a leader.
     #[strum(serialize = "leader-exists")]
     Leader,
     /// There is nothing to go on from.
+    #[strum(serialize = "no-data")]
     NoData,
     /// It is to be the survivor, which has to start once.
     SurvivorCannotStart(Cause),
@@ -92,10 +96,13 @@ pub enum RecoveryRefusal {
         remedy: Remedy,
     },
     /// A disk is mounted at this place inside its data.
+    #[strum(serialize = "disk-in-data")]
     DiskInData(String),
     /// The server has new addresses, and its member is still at the old ones. This and the following are for rollbacks.
+    #[strum(serialize = "old-machine-answers")]
     OldMachineAnswers,
     /// It has data of the new cluster, from the snapshot with this checksum.
+    #[strum(serialize = "other-snapshot")]
     OtherSnapshot(Option<String>),
     VersionTooOld {
         minor: u64,
@@ -105,6 +112,7 @@ pub enum RecoveryRefusal {
         quota: u64,
         size: u64,
     },
+    #[strum(serialize = "no-room")]
     NoRoom {
         free: u64,
         needed: u64,

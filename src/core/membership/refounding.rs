@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Planned {
     pub name: String,
     /// Where its servers are, as far as that is known.
+    #[serde(rename = "places")]
     pub places: BTreeSet<String>,
 }
 

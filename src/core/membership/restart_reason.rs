@@ -7,17 +7,23 @@ pub enum RestartReason {
     Version,
     /// etcd's configuration file differs in what etcd reads only when it starts.
     Configuration,
+    #[strum(serialize = "unit")]
     Unit,
+    #[strum(serialize = "authorities")]
     Authorities,
     /// Only a restart closes the connections that were accepted with a revoked certificate.
+    #[strum(serialize = "revocations")]
     Revocations,
     /// The process runs another binary than the desired one.
+    #[strum(serialize = "process")]
     Process,
     /// The binary comes from another place or is installed again, and may turn out to differ.
+    #[strum(serialize = "binary")]
     Binary,
     /// The previous service still runs the member.
     Adoption,
     /// An apply has written the files, and was interrupted before the restart.
+    #[strum(serialize = "pending")]
     Pending,
 }
 

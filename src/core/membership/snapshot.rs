@@ -21,10 +21,12 @@ pub struct Candidate {
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "snapshot-")]
 pub enum SnapshotRefusal {
+    #[strum(serialize = "no-member-answers")]
     NoMemberAnswers,
     /// No member that answers knows a leader, so their data may be stale.
     NoQuorum(Vec<String>),
     /// All that answer have corrupt data.
+    #[strum(serialize = "corrupt")]
     Corrupt(Vec<String>),
     /// The one that was asked for does not answer.
     #[strum(serialize = "member-unresponsive")]

@@ -126,6 +126,7 @@ pub enum Untouched {
     Lock(String),
     /// The member list has the server again.
     #[error("a different Terraform run has added the server's member to the cluster again")]
+    #[strum(serialize = "listed-again")]
     ListedAgain,
 }
 

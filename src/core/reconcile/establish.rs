@@ -181,7 +181,9 @@ pub enum Obstacle {
     #[strum(serialize = "servers-misplaced")]
     Misplaced(BTreeMap<String, Vec<Misplaced>>),
     /// The cluster can't be founded.
+    #[strum(serialize = "founding")]
     Founding(BTreeMap<String, Vec<founding::FoundingRefusal>>),
+    #[strum(serialize = "vacating")]
     Vacating(BTreeMap<String, vacating::VacatingRefusal>),
     /// The previous members of [`Change::renewed`] are still listed.
     #[strum(serialize = "previous-member-listed")]
@@ -189,6 +191,7 @@ pub enum Obstacle {
     /// These servers get the addresses of empty machines, while their old machines run members that the quorum needs.
     QuorumOnOldMachines(BTreeSet<String>),
     /// The members of these servers don't listen yet where their peers are to dial them.
+    #[strum(serialize = "listeners-first")]
     ListenersFirst(BTreeSet<String>),
     /// A path that works is to be replaced by one that does not.
     NewPathClosed(Verdict),

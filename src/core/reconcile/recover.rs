@@ -31,6 +31,7 @@ pub enum Obstacle {
     /// Rules forbid it. This step changed nothing.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
     /// These members may still run. The survivor's data was not touched.
+    #[strum(serialize = "not-fenced")]
     NotFenced(BTreeMap<String, Failure>),
     /// The snapshot of a rollback could not be restored. No member was stopped.
     #[strum(serialize = "snapshot-not-restored")]

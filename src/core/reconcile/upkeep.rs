@@ -30,6 +30,7 @@ pub enum Obstacle<E> {
     #[strum(serialize = "interrupted")]
     Stopped,
     /// A rule forbids the restart of this server's member.
+    #[strum(serialize = "refused")]
     Refused {
         server: String,
         refusal: MemberRefusal,

@@ -40,6 +40,7 @@ pub enum FailureDomainWarning {
         voters: usize,
     },
     /// Members of different networks reach each other through so few servers that the quorum is lost with these.
+    #[strum(serialize = "few-relays")]
     FewRelays {
         /// How many servers take links.
         relays: usize,

@@ -26,6 +26,7 @@ pub(crate) enum Finding<'a> {
     ConnectionsNotVerified {
         servers: &'a [String],
     },
+    #[strum(serialize = "members-differ")]
     MembersDiffer {
         name: &'a str,
         found: String,

@@ -37,6 +37,7 @@ impl Event {
 pub(crate) enum Subject {
     /// A new or founded cluster of this type of block. Notes on clusters that share a server are about the same subject.
     Cluster {
+        #[serde(rename = "block")]
         block: String,
         cluster: Planned,
     },
@@ -48,12 +49,15 @@ pub(crate) enum Subject {
     /// A key, a user, a role or access control.
     Stored {
         kind: String,
+        #[serde(rename = "token")]
         token: String,
         name: String,
     },
     /// A thing that an import may have put at two addresses, by its name in [`crate::fleet::newest`].
     Twins {
+        #[serde(rename = "thing")]
         thing: String,
+        #[serde(rename = "imported_stays")]
         imported_stays: bool,
     },
     /// An object of Terraform's, by its identity.
@@ -95,8 +99,10 @@ impl Subject {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Note {
+    #[serde(rename = "process")]
     process: u32,
     /// Whether the process had refreshed resources.
+    #[serde(rename = "refreshed")]
     refreshed: bool,
     subject: Subject,
     event: Event,

@@ -6,13 +6,11 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "tunnel-")]
 pub(crate) enum Warning<'a> {
-    Unanswered {
-        why: String,
-    },
+    #[strum(serialize = "unanswered")]
+    Unanswered { why: String },
     /// Without TLS nothing but the place keeps others out.
-    OpenToAll {
-        cluster: &'a str,
-    },
+    #[strum(serialize = "open-to-all")]
+    OpenToAll { cluster: &'a str },
 }
 
 impl From<Warning<'_>> for Diagnostic {

@@ -6,7 +6,11 @@ use crate::plugin::diagnostics::{Diagnostic, Severity};
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "list-")]
 pub(crate) enum Warning<'a> {
-    ServerSkipped { name: &'a str, why: String },
+    ServerSkipped {
+        name: &'a str,
+        why: String,
+    },
+    #[strum(serialize = "cluster-not-read")]
     ClusterNotRead(Diagnostic),
 }
 

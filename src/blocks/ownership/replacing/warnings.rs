@@ -11,8 +11,11 @@ const GUIDE: &str = "See \"Replace machines\" in the guide \"Add, remove and rep
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "machines-")]
 pub(crate) enum Finding<'a> {
+    #[strum(serialize = "may-be-replaced")]
     MayBeReplaced { cluster: &'a str, risk: Risk },
+    #[strum(serialize = "protected")]
     Protected { cluster: &'a str, risk: Risk },
+    #[strum(serialize = "are-new")]
     AreNew { cluster: &'a str, servers: Vec<&'a str> },
 }
 

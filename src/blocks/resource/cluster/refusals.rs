@@ -26,6 +26,7 @@ pub(crate) enum ClusterRefusal<'a> {
     AdvertisedPublicWithoutTls {
         is_found: bool,
     },
+    #[strum(serialize = "certificate-in-use")]
     CertificateInUse {
         cluster: &'a str,
         server: &'a str,
@@ -39,9 +40,11 @@ pub(crate) enum ClusterRefusal<'a> {
         name: &'a str,
         directory: &'a str,
     },
+    #[strum(serialize = "recovery-survivor-missing")]
     RecoverySurvivorMissing {
         survivor: &'a str,
     },
+    #[strum(serialize = "recovery-lost-server-stays")]
     RecoveryLostServerStays {
         name: &'a str,
     },
@@ -49,10 +52,12 @@ pub(crate) enum ClusterRefusal<'a> {
         survivor: &'a str,
         phrase: &'a str,
     },
+    #[strum(serialize = "recovery-no-cluster")]
     RecoveryNoCluster,
     RecoveryUnknownServer {
         name: &'a str,
     },
+    #[strum(serialize = "recovery-leaving-server-unnamed")]
     RecoveryLeavingServerUnnamed {
         name: &'a str,
     },
@@ -61,6 +66,7 @@ pub(crate) enum ClusterRefusal<'a> {
     RollbackLossNotAccepted {
         phrase: &'a str,
     },
+    #[strum(serialize = "rollback-unknown")]
     RollbackUnknown,
 }
 

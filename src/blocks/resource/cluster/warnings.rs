@@ -10,14 +10,17 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
+    #[strum(serialize = "revision-not-bumped")]
     RevisionNotBumped,
     WithoutTls,
+    #[strum(serialize = "tls-sets-nothing")]
     TlsSetsNothing,
     LeaderNetworkUnknown {
         network: &'a str,
     },
     #[strum(serialize = "all-members-restart")]
     AllRestarted,
+    #[strum(serialize = "authorities-replaced")]
     AuthoritiesReplaced {
         step: u8,
     },
@@ -53,6 +56,7 @@ pub(crate) enum Warning<'a> {
         revision: i64,
     },
     /// The consent has the token `named`, and the state has `token`.
+    #[strum(serialize = "rollback-inert")]
     RollbackInert {
         named: &'a str,
         token: &'a str,
@@ -61,12 +65,14 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         file: &'a str,
     },
+    #[strum(serialize = "restore-not-bumped")]
     RestoreNotBumped,
     ClusterRecovered {
         cluster: &'a str,
         survivor: &'a str,
     },
     /// `lost` is `None` if the lost servers alone are no quorum.
+    #[strum(serialize = "recovery-leaves-quorum")]
     RecoveryLeavesQuorum {
         cluster: &'a str,
         lost: Option<Vec<&'a str>>,
@@ -76,6 +82,7 @@ pub(crate) enum Warning<'a> {
         in_doubt: bool,
         why: &'a str,
     },
+    #[strum(serialize = "server-not-cleared")]
     ServerNotCleared {
         cluster: &'a str,
         name: &'a str,
@@ -93,6 +100,7 @@ pub(crate) enum Warning<'a> {
         name: &'a str,
         directory: &'a str,
     },
+    #[strum(serialize = "authority-keys-unknown")]
     AuthorityKeysUnknown {
         cluster: &'a str,
         foreign: bool,
@@ -106,6 +114,7 @@ pub(crate) enum Warning<'a> {
         lines: Vec<String>,
     },
     /// Each server with the address and port at which it can be reached from outside.
+    #[strum(serialize = "plain-port-opens")]
     PlainPortOpens {
         listeners: Vec<String>,
     },
@@ -113,6 +122,7 @@ pub(crate) enum Warning<'a> {
         options: Vec<&'a str>,
     },
     /// The URLs that the members advertise now.
+    #[strum(serialize = "advertised-kind-changes")]
     AdvertisedKindChanges {
         urls: Vec<&'a str>,
     },

@@ -8,6 +8,7 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
+    #[strum(serialize = "even-servers")]
     EvenServers {
         voters: usize,
     },
@@ -36,6 +37,7 @@ pub(crate) enum Warning<'a> {
         name: &'a str,
         why: &'a str,
     },
+    #[strum(serialize = "server-not-cleared")]
     ServerNotCleared {
         name: &'a str,
         command: String,

@@ -8,13 +8,11 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
 pub(crate) enum K3sServerRefusal<'a> {
-    DualStack {
-        option: &'a str,
-    },
-    FixedOptionChanged {
-        server: &'a str,
-        one: &'a Difference,
-    },
+    #[strum(serialize = "dual-stack")]
+    DualStack { option: &'a str },
+    #[strum(serialize = "fixed-option-changed")]
+    FixedOptionChanged { server: &'a str, one: &'a Difference },
+    #[strum(serialize = "options-differ")]
     OptionsDiffer {
         server: &'a str,
         other: &'a str,

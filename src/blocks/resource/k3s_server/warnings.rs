@@ -62,19 +62,23 @@ pub(crate) enum Warning<'a> {
     SecretsNotEncrypted {
         server: &'a str,
     },
+    #[strum(serialize = "program-writable")]
     ProgramWritable {
         server: &'a str,
         loose: &'a str,
     },
+    #[strum(serialize = "program-replaced")]
     ProgramReplaced {
         name: &'a str,
         binary: &'a str,
         from_host: bool,
     },
+    #[strum(serialize = "member-not-changed")]
     MemberNotChanged {
         server: &'a str,
         error: String,
     },
+    #[strum(serialize = "server-left-behind")]
     ServerLeftBehind {
         server: &'a str,
         command: String,

@@ -17,10 +17,12 @@ pub(crate) enum MemberBlockRefusal<'a> {
         before: Version,
         after: Version,
     },
+    #[strum(serialize = "adoption-data-unplaced")]
     AdoptionDataUnplaced {
         server: &'a str,
         why: String,
     },
+    #[strum(serialize = "adoption-folder-unfit")]
     AdoptionFolderUnfit {
         server: &'a str,
         commands: Vec<String>,
@@ -42,12 +44,14 @@ pub(crate) enum MemberBlockRefusal<'a> {
     CipherSuitesUnusable {
         line: String,
     },
+    #[strum(serialize = "version-revocation-unknown")]
     VersionRevocationUnknown,
     VersionOlderThanSnapshot {
         version: Version,
         needs: u64,
     },
     /// Both are in bytes.
+    #[strum(serialize = "quota-below-size")]
     QuotaBelowSize {
         quota: u64,
         size: u64,
@@ -57,14 +61,17 @@ pub(crate) enum MemberBlockRefusal<'a> {
         server: &'a str,
         sources: Vec<&'a str>,
     },
+    #[strum(serialize = "version-unsupported-server")]
     VersionUnsupportedServer {
         name: &'a str,
         why: &'a str,
     },
+    #[strum(serialize = "leaving-not-adopted")]
     LeavingNotAdopted {
         name: &'a str,
         service: &'a str,
     },
+    #[strum(serialize = "leaving-not-lost")]
     LeavingNotLost {
         name: &'a str,
     },

@@ -12,17 +12,20 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
+    #[strum(serialize = "member-locked-out")]
     MemberLockedOut {
         server: &'a str,
         why: String,
     },
     #[strum(serialize = "v2-keys-lost")]
     V2KeysLost,
+    #[strum(serialize = "folder-reset-at-boot")]
     FolderResetAtBoot {
         server: &'a str,
         reset: crate::host::tmpfiles::Reset,
     },
     /// Both servers have their round trips to a majority. `networks` is `None` if the cluster has leader networks already.
+    #[strum(serialize = "leader-far")]
     LeaderFar {
         cluster: &'a str,
         leader: (&'a str, u32),
@@ -45,6 +48,7 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         point: &'a str,
     },
+    #[strum(serialize = "rollback-not-bumped")]
     RollbackNotBumped {
         version: Version,
     },
@@ -96,6 +100,7 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         target: u64,
     },
+    #[strum(serialize = "founded-beside-snapshots")]
     FoundedBesideSnapshots {
         cluster: &'a str,
         file: &'a str,
@@ -131,10 +136,12 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         error: String,
     },
+    #[strum(serialize = "member-not-changed")]
     MemberNotChanged {
         server: &'a str,
         error: String,
     },
+    #[strum(serialize = "others-not-verified")]
     OthersNotVerified {
         server: &'a str,
         others: &'a [String],
@@ -144,9 +151,11 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         left: &'a [String],
     },
+    #[strum(serialize = "member-forgotten")]
     MemberForgotten {
         name: &'a str,
     },
+    #[strum(serialize = "server-left-behind")]
     ServerLeftBehind {
         name: &'a str,
         was_last: bool,

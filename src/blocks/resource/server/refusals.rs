@@ -9,11 +9,13 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "server-")]
 pub(crate) enum ServerRefusal<'a> {
+    #[strum(serialize = "address-missing")]
     AddressMissing {
         name: &'a str,
         address: &'a str,
         found: &'a [IpAddr],
     },
+    #[strum(serialize = "init-unsupported")]
     InitUnsupported {
         summary: String,
         detail: String,
@@ -22,6 +24,7 @@ pub(crate) enum ServerRefusal<'a> {
         name: &'a str,
         within: Duration,
     },
+    #[strum(serialize = "lockout")]
     Lockout {
         port: u16,
     },

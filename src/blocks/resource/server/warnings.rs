@@ -7,6 +7,7 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     ServerNotObserved(Diagnostic),
+    #[strum(serialize = "no-tunnels")]
     NoTunnels(Diagnostic),
     HostKeyNotChecked {
         name: &'a str,
@@ -16,6 +17,7 @@ pub(crate) enum Warning<'a> {
         name: &'a str,
         cause: String,
     },
+    #[strum(serialize = "machine-not-checked")]
     MachineNotChecked {
         name: &'a str,
         error: String,
@@ -24,6 +26,7 @@ pub(crate) enum Warning<'a> {
         name: &'a str,
     },
     SshLinkIgnored,
+    #[strum(serialize = "server-port-closed")]
     ServerPortClosed {
         name: &'a str,
         address: String,

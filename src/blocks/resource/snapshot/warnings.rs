@@ -6,17 +6,11 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case", prefix = "snapshot-")]
 pub(crate) enum Warning<'a> {
     #[strum(serialize = "file-not-deleted")]
-    FileStays {
-        file: &'a str,
-    },
-    NotProtected {
-        file: &'a str,
-        error: std::io::Error,
-    },
-    NotChecked {
-        file: &'a str,
-        error: std::io::Error,
-    },
+    FileStays { file: &'a str },
+    #[strum(serialize = "not-protected")]
+    NotProtected { file: &'a str, error: std::io::Error },
+    #[strum(serialize = "not-checked")]
+    NotChecked { file: &'a str, error: std::io::Error },
 }
 
 impl From<Warning<'_>> for Diagnostic {

@@ -9,10 +9,13 @@ use crate::core::membership::{quorum, unmounted};
 #[strum(serialize_all = "kebab-case", prefix = "founding-")]
 pub enum FoundingRefusal {
     K3s(K3sRefusal),
+    #[strum(serialize = "unreached")]
     Unreached(String),
     /// It holds data of this cluster, and this run has not founded anything yet.
+    #[strum(serialize = "holds-data")]
     HoldsData(String),
     /// It holds data, and nothing on it says of which cluster.
+    #[strum(serialize = "holds-unknown-data")]
     HoldsUnknownData(String),
     /// Nothing is mounted at this mount point, which is for its data.
     #[strum(serialize = "disk-not-mounted")]
@@ -20,6 +23,7 @@ pub enum FoundingRefusal {
     /// It belongs to a cluster of this name with another token.
     OtherCluster(String),
     /// Another process has a port of the member.
+    #[strum(serialize = "port-taken")]
     PortTaken(u16, String),
     /// Some founders have started and are no quorum. Other servers are wanted than those that found the cluster, or other peer ports.
     #[strum(serialize = "incomplete")]

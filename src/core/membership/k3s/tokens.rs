@@ -47,12 +47,14 @@ pub enum Mismatch {
          `token_wo`, and apply. The new token is in /var/lib/rancher/k3s/server/token on that server. If the rotation failed, write the previous token \
          into that file"
     )]
+    #[strum(serialize = "rotated")]
     Rotated(String),
     /// An earlier apply has replaced it.
     #[error(
         "An earlier apply replaced this token on server {0}. This step changed nothing. Put the new token back into the configuration. If the rotation had \
          failed, delete /etc/etcd-k3s/*/former-token on all servers"
     )]
+    #[strum(serialize = "replaced")]
     Replaced(String),
     /// The cluster does not know it.
     #[error(
@@ -60,6 +62,7 @@ pub enum Mismatch {
          configuration, or run `k3s token rotate` on one server first. If this cluster is empty, and is only there for a restore, run \
          `terraform destroy`, and apply again"
     )]
+    #[strum(serialize = "not-rotated")]
     NotRotated,
 }
 

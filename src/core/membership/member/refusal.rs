@@ -21,24 +21,30 @@ pub enum MemberRefusal {
     #[strum(serialize = "disk-not-mounted")]
     Unmounted(String),
     /// A disk is mounted at this place inside data that would be renamed.
+    #[strum(serialize = "disk-in-data")]
     DiskInData(String),
     /// There is data without a token. Its IDs are not the expected ones, and no quorum can say whose they are.
     #[strum(serialize = "data-unrecognised")]
     Unrecognised,
     /// The server has the member's data, and another machine runs the member.
+    #[strum(serialize = "runs-elsewhere")]
     RunsElsewhere,
     /// There is a member's data whose IDs can't be read, and the file with its cluster's token is gone or damaged.
     #[strum(serialize = "token-missing")]
     TokenGone,
     /// Its data is in another directory. With an empty one, or older data, it would not go on from that.
+    #[strum(serialize = "data-elsewhere")]
     DataElsewhere(String),
     /// The server belongs to a cluster of this name with another token.
     OtherCluster(String),
     /// Another process has the port.
+    #[strum(serialize = "port-taken")]
     PortTaken(u16, String),
     /// It has no permit and no data, and there is no cluster that it could join.
+    #[strum(serialize = "no-cluster")]
     NoCluster,
     /// The same, and no other server has data either.
+    #[strum(serialize = "cluster-lost")]
     ClusterLost,
     /// Its data is lost, and without it too few of the others are healthy to take it out of the cluster.
     #[strum(serialize = "replacement-unsafe")]
@@ -53,6 +59,7 @@ pub enum MemberRefusal {
         healthy: usize,
     },
     /// It is to join, and no other member is listed at the peer URL of its server.
+    #[strum(serialize = "join-unreachable")]
     JoinUnreachable,
     UnstartedVoter(u64),
     /// It is to join, and the members of these servers don't listen yet where it dials them.

@@ -10,15 +10,13 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     /// `lines` are those of `config`, each after a line break.
-    AdoptionOptionsLeftOut {
-        server: &'a str,
-        lines: String,
-    },
+    AdoptionOptionsLeftOut { server: &'a str, lines: String },
     AdoptionOpensPorts {
         server: &'a str,
         listeners: Vec<SocketAddr>,
     },
     /// `is_there`: the member runs with that data directory, and is not about to be adopted.
+    #[strum(serialize = "data-of-other-installation")]
     DataOfOtherInstallation {
         server: &'a str,
         cluster: &'a str,
@@ -26,14 +24,14 @@ pub(crate) enum Warning<'a> {
         is_package: bool,
         is_there: bool,
     },
-    BinaryOfPackage {
-        server: &'a str,
-    },
+    #[strum(serialize = "binary-of-package")]
+    BinaryOfPackage { server: &'a str },
     AdoptionClosesListeners {
         server: &'a str,
         closed: Vec<SocketAddr>,
         remaining: Vec<SocketAddr>,
     },
+    #[strum(serialize = "adoption-first-steps")]
     AdoptionFirstSteps {
         /// The old and the new data directory, if they differ.
         moves: Option<(&'a str, &'a str)>,
