@@ -291,7 +291,7 @@ fn changes_of_files_outlast_a_power_cut() {
         "host/files.sh",
         "host/privilege.sh",
         "etcd/put_away.rs",
-        "core/membership/founding/refusal.rs",
+        "core/membership/bootstrap/refusal.rs",
         "core/membership/disk_inside.rs",
     ];
     for (name, lines) in scripts() {

@@ -94,7 +94,7 @@ pub(crate) enum Warning<'a> {
         name: &'a str,
     },
     #[strum(serialize = "founded-empty")]
-    FoundedEmpty {
+    BootstrappedWithoutEarlierData {
         kind: Kind,
         cluster: &'a str,
         aside: &'a BTreeMap<String, Vec<String>>,
@@ -355,7 +355,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("No server has data of the {} {name}", kind.cluster());
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            Warning::FoundedEmpty { kind, cluster, aside } => {
+            Warning::BootstrappedWithoutEarlierData { kind, cluster, aside } => {
                 let places = aside
                     .iter()
                     .map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));

@@ -30,7 +30,7 @@ pub async fn member_at(
         .filter_map(|name| Some((name.clone(), ServerName::try_from(name.clone()).ok()?)));
     let naming = Naming {
         names: parsed.collect(),
-        found: Arc::clone(&found),
+        matched_name: Arc::clone(&found),
     };
     let verifier = verifier(authority_pem, naming)?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -54,13 +54,13 @@ pub async fn member_at(
 /// Notes for which of several names a certificate is, and takes none.
 struct Naming {
     names: Vec<(String, ServerName<'static>)>,
-    found: Arc<Mutex<Option<String>>>,
+    matched_name: Arc<Mutex<Option<String>>>,
 }
 
 impl Names for Naming {
     fn decide(&self, _: &ServerName<'_>, is_for: &IsFor<'_>) -> Result<ServerCertVerified, rustls::Error> {
         let found = self.names.iter().find(|(_, name)| is_for(name).is_ok());
-        *self.found.lock().unwrap_or_else(PoisonError::into_inner) = found.map(|(name, _)| name.clone());
+        *self.matched_name.lock().unwrap_or_else(PoisonError::into_inner) = found.map(|(name, _)| name.clone());
         // Nothing is ever sent there.
         Err(rustls::Error::General("seen".to_owned()))
     }

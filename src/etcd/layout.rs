@@ -238,13 +238,13 @@ impl Layout {
 
     /// The configuration for a founder's first start: peers by name, and the state `new`. `root:<group>`, 0640.
     #[must_use]
-    pub fn founding_file(&self) -> ServerPath {
+    pub fn bootstrap_config_file(&self) -> ServerPath {
         self.etc.join("founding.yaml")
     }
 
     /// When the cluster was founded empty, in RFC 3339. Snapshots from before are those of an earlier cluster. `root:<group>`, 0644.
     #[must_use]
-    pub fn founded_empty_file(&self) -> ServerPath {
+    pub fn bootstrapped_empty_at_file(&self) -> ServerPath {
         self.etc.join("founded-empty")
     }
 
@@ -268,7 +268,7 @@ impl Layout {
 
     /// The token of a cluster that was founded, and whose member here was one of a quorum. It outlives the data. `root`, 0600.
     #[must_use]
-    pub fn founded(&self) -> ServerPath {
+    pub fn bootstrapped_marker(&self) -> ServerPath {
         self.etc.join("founded")
     }
 

@@ -58,12 +58,12 @@ pub enum SnapshotError {
     Cut { path: String, size: u64 },
     /// It was changed since it was taken.
     #[error(
-        "{path} is damaged: its checksum is {found}, but the checksum stored in the file is {wanted}. Copy the file again from its source"
+        "{path} is damaged: its checksum is {computed_checksum}, but the checksum stored in the file is {wanted}. Copy the file again from its source"
     )]
     Damaged {
         path: String,
         wanted: String,
-        found: String,
+        computed_checksum: String,
     },
 }
 
@@ -134,7 +134,7 @@ impl Checking {
             return Err(SnapshotError::Damaged {
                 path: path.to_owned(),
                 wanted: HEXLOWER.encode(&self.tail),
-                found: HEXLOWER.encode(found.as_ref()),
+                computed_checksum: HEXLOWER.encode(found.as_ref()),
             });
         }
         Ok((size, HEXLOWER.encode(self.file_hash.finish().as_ref())))

@@ -45,7 +45,7 @@ impl From<ConnectError> for LoginFailure {
 
 /// Handshake and authentication over `socket`, within `time` for each answer. `seen_before` is the key that this machine showed earlier
 /// in this process: it may not change.
-pub(super) fn establish(
+pub(super) fn handshake_and_authenticate(
     target: &Target,
     socket: Socket,
     time: Duration,

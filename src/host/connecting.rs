@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::authentication::{LoginFailure, Shown, establish};
+use super::authentication::{LoginFailure, Shown, handshake_and_authenticate};
 use super::errors::ConnectError;
 use super::known_hosts::HostKey;
 use super::methods::{Offer, Reading};
@@ -202,7 +202,9 @@ pub(super) async fn log_in(
     let watched = wire.try_clone().map_err(broken)?;
     let time = until.saturating_duration_since(asked).max(Duration::from_millis(1));
     let owned = target.clone();
-    let thread = tokio::task::spawn_blocking(move || establish(&owned, wire.socket, time, seen_before.as_ref()));
+    let thread = tokio::task::spawn_blocking(move || {
+        handshake_and_authenticate(&owned, wire.socket, time, seen_before.as_ref())
+    });
     let timed_out = || ConnectError::TimedOut {
         server: server.clone(),
         step: "performing the SSH handshake and authenticating",

@@ -14,7 +14,7 @@ use super::value::Value;
 
 pub use action::{Action, Progress};
 pub use ephemeral::{Ephemeral, Opened, Renewed};
-pub use list::{Findings, Found, List, ListRequest};
+pub use list::{Findings, List, ListRequest, ListResult};
 
 #[derive(Clone, Debug, Default)]
 pub struct Context {

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flaw_is_found() {
+    fn each_kind_of_unsafe_text_is_detected() {
         assert_eq!(as_text(b"\xff"), Err(Flaw::NotUtf8));
         for text in ["e\u{301}", "\u{212b}", &format!("q{}", "\u{301}".repeat(31))] {
             assert_eq!(as_text(text.as_bytes()), Err(Flaw::NotNormalized), "{text:?}");

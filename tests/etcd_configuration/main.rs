@@ -133,12 +133,12 @@ fn until_healthy(binaries: &Path, folder: &Path, port: u16, log: &Path, member: 
 #[test]
 fn etcd_starts_from_the_rendered_files() {
     for (version, path) in binaries() {
-        found_and_restart(&version, &path);
+        bootstrap_and_restart(&version, &path);
         eprintln!("etcd {version}: founded from the name form, restarted from the asymmetric form");
     }
 }
 
-fn found_and_restart(version: &Version, binaries: &Path) {
+fn bootstrap_and_restart(version: &Version, binaries: &Path) {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path();
     let cluster = ClusterName::parse("main").unwrap();

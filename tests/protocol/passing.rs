@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use terraform_provider_etcd::plugin::block::{
-    Action, Context, Deferral, Ephemeral, Findings, Found, List, ListRequest, Opened, Progress, Renewed,
+    Action, Context, Deferral, Ephemeral, Findings, List, ListRequest, ListResult, Opened, Progress, Renewed,
 };
 use terraform_provider_etcd::plugin::diagnostics::{Diagnostic, Diagnostics};
 use terraform_provider_etcd::plugin::path::Path;
@@ -187,11 +187,11 @@ impl List for Shelf {
                 ("size", 5.into()),
                 ("id", "found".into()),
             ]);
-            findings.add(Found {
+            findings.add(ListResult {
                 identity: Value::object([("name", name.as_str().into())]),
                 display_name: format!("Thing {name}"),
                 resource: request.with_resource.then_some(resource),
-                ..Found::default()
+                ..ListResult::default()
             });
         }
         match shelf {

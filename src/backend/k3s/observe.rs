@@ -94,7 +94,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
             id: output.value("id").map(str::to_owned),
             name: said::name(output.value("name").unwrap_or_default()),
             permit: output.value("permit").is_some(),
-            founded: output.value("founded").is_some_and(|id| id == cluster.id())
+            has_bootstrapped_marker: output.value("founded").is_some_and(|id| id == cluster.id())
                 || output.value("founded-damaged").is_some(),
             unmounted: missing_mount::read(output).filter(|_| cluster.datastore.is_none()),
             data,

@@ -45,11 +45,11 @@ pub async fn take_over(
 ) -> ImportResponse {
     ImportResponse {
         private: PrivateState::default().with(Note::Imported).write(),
-        ..found(connections, what, request, named).await.into()
+        ..imported_state(connections, what, request, named).await.into()
     }
 }
 
-async fn found(
+async fn imported_state(
     connections: &Connections,
     what: &'static str,
     request: &ImportRequest,

@@ -25,15 +25,15 @@ use crate::plugin::value::Value;
 const K3S: Fragment = Fragment::steps(include_str!("k3s.sh"), &[PROBES]);
 
 /// A cluster as read from its servers.
-pub(crate) struct Found {
+pub(crate) struct ImportedK3sCluster {
     /// The attributes that `etcd_k3s_cluster` has and `etcd_k3s_server.cluster` takes from it.
     pub cluster: Value,
-    pub servers: BTreeMap<String, FoundServer>,
+    pub servers: BTreeMap<String, ImportedK3sServer>,
 }
 
 /// A k3s server as read from its machine.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FoundServer {
+pub(crate) struct ImportedK3sServer {
     keys: ShownKeys,
     id: Option<String>,
     address: Option<Ipv4Addr>,
@@ -51,7 +51,7 @@ pub(crate) struct FoundServer {
     pub join_token: Option<Secret>,
 }
 
-impl FoundServer {
+impl ImportedK3sServer {
     fn option(&self, name: &str) -> Option<String> {
         let options = yaml::options(self.options.as_ref()?).ok()?;
         options.get(name)?.as_str().map(str::to_owned)
@@ -68,7 +68,7 @@ impl FoundServer {
 ///
 /// # Errors
 /// If it can't be imported.
-pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Found, Diagnostics> {
+pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<ImportedK3sCluster, Diagnostics> {
     let name = &given.cluster;
     if given.adopted_from.is_some() {
         let problem = "The import has adopted_from, but the provider can't adopt a k3s that was installed by other means. This step changed nothing on any \
@@ -83,7 +83,7 @@ pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Fou
         let output = host.run_checked(&script).await?;
         let value = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let secret = |key: &str| output.text(key).map(|text| Secret::new(text.trim()));
-        Ok(FoundServer {
+        Ok(ImportedK3sServer {
             keys: ShownKeys::with_machine(&host).await?,
             id: value("id"),
             address: value("address").and_then(|address| address.parse().ok()),
@@ -100,11 +100,11 @@ pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Fou
     .await?;
     let cluster = together(name, &given.servers, &servers)
         .map_err(|problem| hindered(Code::ImportClusterUnusable, name, &problem))?;
-    Ok(Found { cluster, servers })
+    Ok(ImportedK3sCluster { cluster, servers })
 }
 
 /// Combines the servers' answers. The error says why they are not one cluster.
-fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) -> Result<Value, String> {
+fn together(name: &str, given: &Value, servers: &BTreeMap<String, ImportedK3sServer>) -> Result<Value, String> {
     let ids: BTreeSet<&String> = servers.values().filter_map(|server| server.id.as_ref()).collect();
     let names = || servers.keys().cloned().collect::<Vec<_>>().join(", ");
     let id = match ids.into_iter().collect::<Vec<_>>()[..] {
@@ -152,7 +152,7 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
         }
     }
     let service = servers.values().find_map(|server| server.service.clone());
-    let agent_token = |server: &FoundServer| {
+    let agent_token = |server: &ImportedK3sServer| {
         let id = server.option("agent-token-file")?.strip_prefix(AGENT_TOKEN)?.to_owned();
         Some((server.agent_token.as_ref()?.expose().to_owned(), id))
     };
@@ -211,12 +211,12 @@ mod tests {
         Value::object([("a1", server("10.0.0.11")), ("b1", server("10.0.0.11"))])
     }
 
-    fn server(id: &str, address: &str) -> FoundServer {
-        FoundServer {
+    fn server(id: &str, address: &str) -> ImportedK3sServer {
+        ImportedK3sServer {
             id: Some(id.to_owned()),
             token: Some(Secret::new("secret")),
             options: Some(format!("node-ip: \"{address}\"\n")),
-            ..FoundServer::default()
+            ..ImportedK3sServer::default()
         }
     }
 
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn servers_that_make_no_cluster_are_refused() {
-        let none = BTreeMap::from([("a1".to_owned(), FoundServer::default())]);
+        let none = BTreeMap::from([("a1".to_owned(), ImportedK3sServer::default())]);
         assert!(
             together("main", &given(), &none)
                 .unwrap_err()

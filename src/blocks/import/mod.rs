@@ -35,17 +35,17 @@ const READ: Duration = Duration::from_secs(20);
 const READ_BACK: Fragment = Fragment::steps(include_str!("read_back.sh"), &[program::SCRIPT]);
 
 /// A cluster as read from its servers.
-pub(crate) struct Found {
+pub(crate) struct ImportedCluster {
     /// The attributes that `etcd_cluster` has and `etcd_member.cluster` takes from it.
     pub cluster: Value,
-    pub members: BTreeMap<String, FoundMember>,
+    pub members: BTreeMap<String, ImportedMember>,
     /// Whether the members advertise client URLs of a kind that the provider does not have.
     pub advertises_otherwise: bool,
 }
 
-impl Found {
+impl ImportedCluster {
     /// Reads `advertise_to_clients` from the members' client URLs.
-    fn new(mut cluster: Value, members: BTreeMap<String, FoundMember>) -> Self {
+    fn new(mut cluster: Value, members: BTreeMap<String, ImportedMember>) -> Self {
         let urls = members
             .iter()
             .filter_map(|(server, member)| Some((server.as_str(), member.client_url.as_deref()?)));
@@ -65,15 +65,15 @@ impl Found {
 
 /// A member as read from its server.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FoundMember {
+pub(crate) struct ImportedMember {
     /// Its host key and that of its bastion, as `etcd_server` pins them.
     keys: ShownKeys,
     token: Option<String>,
     /// The object of Terraform's that it belongs to.
     pub object: Option<Incarnation>,
     pub configuration: Option<String>,
-    founding: Option<String>,
-    pub founded_empty_at: Option<String>,
+    bootstrap_configuration: Option<String>,
+    pub bootstrapped_empty_at: Option<String>,
     leader_networks: Option<BTreeSet<String>>,
     authorities: BTreeMap<&'static str, String>,
     /// The executable that the service starts.
@@ -103,7 +103,7 @@ pub(crate) struct FoundMember {
 ///
 /// # Errors
 /// If it can't be imported.
-pub(crate) async fn find(connections: &Connections, given: &given::Given) -> Result<Found, Diagnostics> {
+pub(crate) async fn find(connections: &Connections, given: &given::Given) -> Result<ImportedCluster, Diagnostics> {
     match &given.adopted_from {
         Some(service) => foreign::look(connections, given, service).await,
         None => read_back(connections, &given.cluster, &given.servers).await,
@@ -186,7 +186,7 @@ fn snapshots(schedule: Option<&str>, keep: Option<&str>, directory: Option<&str>
 }
 
 /// Asks all servers of a cluster of this provider's.
-async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Result<Found, Diagnostics> {
+async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Result<ImportedCluster, Diagnostics> {
     let members = ask_all(connections, name, servers, |host| async move {
         let script = Script::new("reading back what the server knows of the cluster")
             .set("cluster", name)
@@ -195,15 +195,15 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
         let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let decoded = |key: &str| output.text(key).map(str::to_owned);
         let authority = |kind: &'static str| Some((kind, decoded(kind)?));
-        Ok(FoundMember {
+        Ok(ImportedMember {
             keys: ShownKeys::with_machine(&host).await?,
             token: text("token"),
             object: output.value("object").and_then(imported),
             configuration: decoded("config"),
             client_url: decoded("config")
                 .and_then(|text| Some(options(&text).get("advertise-client-urls")?.as_str()?.to_owned())),
-            founding: decoded("founding"),
-            founded_empty_at: text("founded-empty")
+            bootstrap_configuration: decoded("founding"),
+            bootstrapped_empty_at: text("founded-empty")
                 .filter(|time| crate::config::model::cluster::time_of(time).is_some()),
             authorities: ["peer-ca", "client-ca"].into_iter().filter_map(authority).collect(),
             leader_networks: text("leader-networks").and_then(|json| serde_json::from_str(&json).ok()),
@@ -215,13 +215,13 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
                 output.value("snapshots.keep"),
                 output.value("snapshots.directory"),
             ),
-            ..FoundMember::default()
+            ..ImportedMember::default()
         })
     })
     .await?;
     let cluster =
         together(name, servers, &members).map_err(|problem| hindered(Code::ImportClusterUnusable, name, &problem))?;
-    Ok(Found::new(cluster, members))
+    Ok(ImportedCluster::new(cluster, members))
 }
 
 /// The one error that an import has.
@@ -235,7 +235,7 @@ pub(crate) fn hindered(code: Code, what: &str, problem: &str) -> Diagnostics {
 }
 
 /// Combines the servers' answers. The error says why they are not one cluster.
-fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>) -> Result<Value, String> {
+fn together(name: &str, servers: &Value, members: &BTreeMap<String, ImportedMember>) -> Result<Value, String> {
     let tokens: BTreeSet<&String> = members.values().filter_map(|member| member.token.as_ref()).collect();
     let names = || members.keys().cloned().collect::<Vec<_>>().join(", ");
     let token = match tokens.into_iter().collect::<Vec<_>>()[..] {
@@ -321,7 +321,7 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
     // An adopted cluster has no founders.
     let founders = match adopted_from {
         Some(_) => Vec::new(),
-        None => founders(members).into_iter().map(Value::from).collect(),
+        None => initial_members(members).into_iter().map(Value::from).collect(),
     };
     let servers = with_keys(servers, members.iter().map(|(server, member)| (server, &member.keys)));
     let leader_networks = members.values().find_map(|member| member.leader_networks.clone());
@@ -337,7 +337,7 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
         founders,
         founded_empty_at: members
             .values()
-            .filter_map(|member| member.founded_empty_at.clone())
+            .filter_map(|member| member.bootstrapped_empty_at.clone())
             .max(),
         certificate_authorities: authorities,
         adopted_from
@@ -345,10 +345,10 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
 }
 
 /// The founders according to the founding configuration, or else all members.
-fn founders(members: &BTreeMap<String, FoundMember>) -> Vec<String> {
+fn initial_members(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
     let founding = members
         .values()
-        .find_map(|member| member.founding.as_ref())
+        .find_map(|member| member.bootstrap_configuration.as_ref())
         .map(|text| options(text));
     let founding = founding
         .as_ref()

@@ -1,7 +1,7 @@
 use super::*;
 
-fn member(token: Option<&str>, peer_url: &str) -> FoundMember {
-    FoundMember {
+fn member(token: Option<&str>, peer_url: &str) -> ImportedMember {
+    ImportedMember {
         keys: ShownKeys {
             machine: None,
             server: "ssh-ed25519 AAAA".into(),
@@ -11,7 +11,7 @@ fn member(token: Option<&str>, peer_url: &str) -> FoundMember {
         configuration: Some(format!(
             "initial-advertise-peer-urls: \"{peer_url}\"\nheartbeat-interval: 150\nelection-timeout: 1500\n"
         )),
-        ..FoundMember::default()
+        ..ImportedMember::default()
     }
 }
 
@@ -28,7 +28,8 @@ fn the_servers_answers_make_the_cluster() {
     a1.authorities = BTreeMap::from([("peer-ca", "PEER".to_owned()), ("client-ca", "CLIENT".to_owned())]);
     // b1 joined later: it has no founding configuration.
     let b1 = member(Some("t"), "https://b1.corp.example:2380");
-    a1.founding = Some("initial-cluster: \"a2=https://a2.corp.example:2380,a1=https://a1.corp.example:2380\"\n".into());
+    a1.bootstrap_configuration =
+        Some("initial-cluster: \"a2=https://a2.corp.example:2380,a1=https://a1.corp.example:2380\"\n".into());
     let members = BTreeMap::from([("a1".to_owned(), a1), ("b1".to_owned(), b1)]);
     let cluster = together("main", &servers(&["a1", "b1"]), &members).unwrap();
     assert_eq!(cluster.get("domain").as_str(), Some("corp.example"));
@@ -49,7 +50,7 @@ fn the_servers_answers_make_the_cluster() {
 
 #[test]
 fn servers_that_make_no_cluster_are_refused_with_a_reason() {
-    let said = |members: [(&str, FoundMember); 2]| {
+    let said = |members: [(&str, ImportedMember); 2]| {
         let members = members.map(|(name, member)| (name.to_owned(), member));
         together("main", &servers(&["a1", "b1"]), &members.into()).unwrap_err()
     };
@@ -60,7 +61,7 @@ fn servers_that_make_no_cluster_are_refused_with_a_reason() {
     assert!(two.contains("a1 has t, b1 has u"), "{two}");
     let literal = said([
         ("a1", member(Some("t"), "https://10.0.0.11:2380")),
-        ("b1", FoundMember::default()),
+        ("b1", ImportedMember::default()),
     ]);
     assert!(
         literal.contains("has the peer URL \"https://10.0.0.11:2380\""),

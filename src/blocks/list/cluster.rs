@@ -13,7 +13,7 @@ use crate::backend::etcd::cluster::servers::clusters_on;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::identity::IDENTITY;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Context, Findings, Found, ImportRequest, List, ListRequest, Resource};
+use crate::plugin::block::{Context, Findings, ImportRequest, List, ListRequest, ListResult, Resource};
 use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -121,10 +121,10 @@ impl List for Clusters {
                 servers,
                 adopted_from: Value::Null
             });
-            let mut found = Found {
+            let mut found = ListResult {
                 identity: identity.clone(),
                 display_name: format!("{cluster} on {names}"),
-                ..Found::default()
+                ..ListResult::default()
             };
             if request.with_resource {
                 let import = ImportRequest { id: None, identity };

@@ -11,7 +11,7 @@ use crate::plugin::field::Field;
 
 /// Says where data of a previous cluster lies, before an empty one is founded. `aside` has the folders by their servers.
 pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>>) -> Option<Diagnostic> {
-    (!aside.is_empty()).then(|| Warning::FoundedEmpty { kind, cluster, aside }.into())
+    (!aside.is_empty()).then(|| Warning::BootstrappedWithoutEarlierData { kind, cluster, aside }.into())
 }
 
 /// Advice on keeping the cluster that is already on the servers.

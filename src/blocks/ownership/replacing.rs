@@ -4,7 +4,7 @@ pub(crate) mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::founded::is_founded;
+use super::bootstrapped::is_bootstrapped_in_state;
 use crate::config::model::server::{has_another_instance_id, places};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
@@ -114,7 +114,7 @@ pub fn note_machines<'a>(
         }
     }
     session.seen.note_absent(absent);
-    if servers.is_empty() || !is_founded(state) || session.seen.is_all_data_gone() {
+    if servers.is_empty() || !is_bootstrapped_in_state(state) || session.seen.is_all_data_gone() {
         return Diagnostics::new();
     }
     let cluster = state.known(CLUSTER.name()).unwrap_or_default();

@@ -7,7 +7,7 @@ use crate::config::kind::Kind;
 use crate::config::model::server::{ServerModel, place_of};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::preflight::{Severity, Verdict, table};
-use crate::core::reconcile::establish::Obstacle;
+use crate::core::reconcile::cluster::Obstacle;
 use crate::plugin::diagnostics::Diagnostic;
 
 type Servers = BTreeMap<String, ServerModel>;

@@ -63,7 +63,7 @@ impl ClusterModel {
     }
 
     /// The servers that found it, or did.
-    pub fn founders(&self) -> BTreeSet<String> {
+    pub fn initial_members(&self) -> BTreeSet<String> {
         let named = self.founders.as_ref().map(|names| names.iter().cloned().collect());
         named.unwrap_or_else(|| self.servers.keys().cloned().collect())
     }

@@ -2,9 +2,9 @@
 
 pub mod another_server;
 pub mod authority_checks;
+pub mod bootstrap_phase;
 pub mod cluster;
 pub(crate) mod flows;
-pub mod founding;
 pub mod k3s;
 pub mod keys;
 pub mod mocked;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::founding::STRANDED;
+use super::bootstrap_phase::STRANDED;
 use super::server::{is_elsewhere, is_reached_otherwise};
 use crate::config::schema::cluster::CLUSTER;
 pub use crate::config::schema::cluster::PreflightModel;

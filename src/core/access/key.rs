@@ -2,7 +2,7 @@
 
 /// The key in etcd, compared with the value that the resource wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum ObservedKey {
     Missing,
     Same,
     Different,
@@ -53,8 +53,8 @@ pub enum Step {
 
 /// A value is overwritten only if the plan showed that, or if a snapshot brought back a value that Terraform itself had written.
 #[must_use]
-pub fn step(occasion: Occasion, found: Found, owner: Owner) -> Step {
-    use {Found::*, Occasion::*};
+pub fn step(occasion: Occasion, found: ObservedKey, owner: Owner) -> Step {
+    use {ObservedKey::*, Occasion::*};
     match (occasion, found, owner) {
         // The other owner's delete has just taken the key and the note.
         (Retake, Missing, Owner::Unknown) => Step::Write,
@@ -87,13 +87,13 @@ mod tests {
     #[test]
     fn a_create_overwrites_only_what_terraform_wrote() {
         let steps = |found| OWNERS.map(|owner| step(Occasion::Create, found, owner));
-        assert_eq!(steps(Found::Missing), [Write; 6]);
+        assert_eq!(steps(ObservedKey::Missing), [Write; 6]);
         assert_eq!(
-            steps(Found::Same),
+            steps(ObservedKey::Same),
             [RefuseForeign, Claim, Claim, Claim, RefuseTwice, Claim]
         );
         assert_eq!(
-            steps(Found::Different),
+            steps(ObservedKey::Different),
             [RefuseForeign, Write, Write, Claim, RefuseTwice, RefuseForeign]
         );
     }
@@ -102,14 +102,17 @@ mod tests {
     fn an_update_overwrites_only_what_the_plan_showed() {
         for owner in OWNERS {
             for occasion in [Occasion::OtherData, Occasion::Retake] {
-                for found in [Found::Same, Found::Different] {
+                for found in [ObservedKey::Same, ObservedKey::Different] {
                     assert_ne!(step(occasion, found, owner), Write);
                 }
             }
-            assert_eq!(step(Occasion::OtherData, Found::Missing, owner), Write);
-            let is_written = step(Occasion::NewValue, Found::Different, owner) == Write;
+            assert_eq!(step(Occasion::OtherData, ObservedKey::Missing, owner), Write);
+            let is_written = step(Occasion::NewValue, ObservedKey::Different, owner) == Write;
             assert_eq!(is_written, owner != Owner::OtherBlock);
         }
-        assert_eq!(step(Occasion::Retake, Found::Different, Owner::OtherResource), Claim);
+        assert_eq!(
+            step(Occasion::Retake, ObservedKey::Different, Owner::OtherResource),
+            Claim
+        );
     }
 }

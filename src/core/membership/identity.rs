@@ -27,12 +27,12 @@ impl fmt::Display for ClusterId {
 }
 
 /// The ID of a founding member with one peer URL.
-pub fn founding_member_id(peer_url: &str, token: &str) -> MemberId {
+pub fn initial_member_id(peer_url: &str, token: &str) -> MemberId {
     MemberId(first_eight(Sha1::new().chain_update(peer_url).chain_update(token)))
 }
 
 /// The ID of the cluster that these members found.
-pub fn founding_cluster_id(members: &[MemberId]) -> ClusterId {
+pub fn initial_cluster_id(members: &[MemberId]) -> ClusterId {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();
     ClusterId(first_eight(
@@ -55,8 +55,8 @@ mod tests {
     /// default=http://localhost:2380 --initial-cluster-token etcd-cluster`: etcd's well-known defaults.
     #[test]
     fn the_defaults_of_etcd_give_its_well_known_ids() {
-        let member = founding_member_id("http://localhost:2380", "etcd-cluster");
+        let member = initial_member_id("http://localhost:2380", "etcd-cluster");
         assert_eq!(member.to_string(), "8e9e05c52164694d");
-        assert_eq!(founding_cluster_id(&[member]).to_string(), "cdf818194e3a8c32");
+        assert_eq!(initial_cluster_id(&[member]).to_string(), "cdf818194e3a8c32");
     }
 }

@@ -26,7 +26,7 @@ pub enum Existence {
     /// Another service runs its members.
     Foreign,
     /// It was founded, or may have been.
-    Founded,
+    Bootstrapped,
     /// It was founded, and no server has data.
     Lost,
 }
@@ -52,7 +52,7 @@ impl Intent {
             Existence::Unfounded if asked.snapshot => Self::Restore,
             Existence::Unfounded => Self::Bootstrap,
             Existence::Foreign => Self::Adopt,
-            Existence::Founded => Self::Change,
+            Existence::Bootstrapped => Self::Change,
             Existence::Lost => Self::NotYetKnown,
         }
     }
@@ -73,7 +73,7 @@ mod tests {
                 rollback: false,
                 snapshot,
             };
-            [Unfounded, Foreign, Founded, Lost].map(|cluster| Intent::of(asked, cluster))
+            [Unfounded, Foreign, Bootstrapped, Lost].map(|cluster| Intent::of(asked, cluster))
         };
         assert_eq!(intents(false, false, false), [Bootstrap, Adopt, Change, NotYetKnown]);
         assert_eq!(intents(false, false, true), [Restore, Adopt, Change, NotYetKnown]);

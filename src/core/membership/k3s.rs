@@ -42,7 +42,7 @@ pub struct Holding {
     /// It holds the right to found the cluster.
     pub permit: bool,
     /// Its k3s was ready once, in this cluster. The mark outlives the data.
-    pub founded: bool,
+    pub has_bootstrapped_marker: bool,
     pub data: Data,
     /// k3s runs there, or is being started.
     pub runs: bool,
@@ -149,7 +149,10 @@ impl fmt::Display for K3sRefusal {
 ///
 /// # Errors
 /// The servers that are in the way, and why.
-pub fn found(id: &str, servers: &BTreeMap<String, Seen>) -> Result<String, BTreeMap<String, K3sRefusal>> {
+pub fn choose_bootstrap_server(
+    id: &str,
+    servers: &BTreeMap<String, Seen>,
+) -> Result<String, BTreeMap<String, K3sRefusal>> {
     let mut refused = BTreeMap::new();
     for (name, seen) in servers {
         let refusal = match seen {
@@ -184,13 +187,15 @@ pub fn misfits(id: &str, servers: &BTreeMap<String, Seen>, is_new: bool) -> BTre
 pub fn is_stranded(servers: &BTreeMap<String, Seen>) -> bool {
     servers.values().all(|seen| match seen {
         Seen::Reached(holding) if holding.unmounted.is_some() => false,
-        Seen::Reached(holding) => holding.data == Data::Empty && !holding.permit && !holding.runs && !holding.founded,
+        Seen::Reached(holding) => {
+            holding.data == Data::Empty && !holding.permit && !holding.runs && !holding.has_bootstrapped_marker
+        }
         Seen::Unreached(_) => false,
     })
 }
 
 /// Whether any server holds the cluster's data.
-pub fn is_founded(servers: &BTreeMap<String, Seen>) -> bool {
+pub fn any_server_has_data(servers: &BTreeMap<String, Seen>) -> bool {
     servers
         .values()
         .any(|seen| matches!(seen, Seen::Reached(holding) if matches!(holding.data, Data::Etcd | Data::Removed)))
@@ -198,8 +203,8 @@ pub fn is_founded(servers: &BTreeMap<String, Seen>) -> bool {
 
 /// Whether the cluster was founded, as far as its servers tell: `None` if one of them was not reached, and could make the difference.
 pub fn known(servers: &BTreeMap<String, Seen>) -> Option<bool> {
-    let marked = |seen: &Seen| matches!(seen, Seen::Reached(holding) if holding.founded);
-    if is_founded(servers) || servers.values().any(marked) {
+    let marked = |seen: &Seen| matches!(seen, Seen::Reached(holding) if holding.has_bootstrapped_marker);
+    if any_server_has_data(servers) || servers.values().any(marked) {
         return Some(true);
     }
     let reached = |seen: &Seen| matches!(seen, Seen::Reached(holding) if holding.unmounted.is_none());
@@ -235,7 +240,7 @@ pub enum Start {
     /// Without the data that it has: its member was removed. That data is kept aside first.
     SetAside,
     /// As the first one of its cluster, with the permit that this server holds.
-    Found(String),
+    Bootstrap(String),
     /// Through one of these servers, which hold the cluster's data.
     Join(Vec<String>),
     /// Not yet: the server that founds is being started.
@@ -291,10 +296,10 @@ pub fn start(id: &str, name: &str, servers: &BTreeMap<String, Seen>) -> Start {
         return Start::Refuse(other.clone(), K3sRefusal::Removed);
     }
     if own.permit {
-        return Start::Found(name.to_owned());
+        return Start::Bootstrap(name.to_owned());
     }
     if let Some((other, _)) = reached().find(|(_, holding)| ours(holding) && holding.permit) {
-        return Start::Found(other.clone());
+        return Start::Bootstrap(other.clone());
     }
     // In a cluster that was founded, a k3s without data only tries to join.
     match reached().find(|(_, holding)| holding.runs && known(servers) != Some(true)) {
@@ -350,7 +355,7 @@ pub enum NotNow {
     #[error(
         "server {0} is bootstrapping the cluster, and is not ready yet. Apply again when k3s is ready on that server"
     )]
-    Founding(String),
+    BootstrapInProgress(String),
     /// This server runs with other options, of those that all servers must share.
     #[error("server {0} has different k3s options")]
     Differs(String, Vec<shared::Difference>),

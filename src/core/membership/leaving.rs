@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_that_was_given_up_goes_first() {
+    fn an_abandoned_initial_member_is_removed_first() {
         let mut members = peers(&[true, true, false]);
         members[2].given_up = true;
         assert_eq!(alone("s0", Some(&members), true), Leaving::RemoveGivenUp);

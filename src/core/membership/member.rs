@@ -178,9 +178,9 @@ pub enum Listed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Desired {
     pub token: String,
-    pub founders: usize,
+    pub initial_member_count: usize,
     /// Whether this member is one of them.
-    pub founder: bool,
+    pub is_initial_member: bool,
     /// Whether to see that every directed pair is connected, once it runs.
     pub verify: bool,
     /// The minor version of etcd: 5 for 3.5.
@@ -206,7 +206,7 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
         Step::SetAside
             | Step::RemoveOld
             | Step::Perform(Operation::AddLearner)
-            | Step::Install(Start::Found | Start::Join)
+            | Step::Install(Start::Bootstrap | Start::Join)
     );
     match &observed.disk_inside {
         Some(point) if leads_to_rename => Step::Refuse(MemberRefusal::DiskInData(point.clone())),
@@ -264,11 +264,11 @@ fn step_towards(observed: &Observed, memory: &Memory, desired: &Desired) -> Step
             return Step::Refuse(MemberRefusal::PortTaken(*port, process.clone()));
         }
         return match observed.data {
-            Data::Member if permitted => Step::Install(Start::Found),
+            Data::Member if permitted => Step::Install(Start::Bootstrap),
             Data::Member => resume(observed, memory, desired),
             // With other names than the others have started with it would be of another cluster. One that has a quorum takes it as the
             // voter that it lists.
-            _ if permitted && observed.permit_fits => Step::Install(Start::Found),
+            _ if permitted && observed.permit_fits => Step::Install(Start::Bootstrap),
             _ => join(memory, desired, Step::Perform(Operation::AddLearner)),
         };
     }
@@ -291,18 +291,18 @@ fn step_towards(observed: &Observed, memory: &Memory, desired: &Desired) -> Step
         return Step::Done;
     }
     // A member that was added has a quorum to ask; one that founds may be the first of many.
-    if desired.founder && !memory.has_cluster && memory.answers.is_none() {
-        match memory.founders_started {
-            None => return Step::Perform(Operation::CountFounders),
-            Some(started) if started < quorum(desired.founders) => return Step::Leave,
+    if desired.is_initial_member && !memory.has_cluster && memory.answers.is_none() {
+        match memory.initial_members_started {
+            None => return Step::Perform(Operation::CountStartedInitialMembers),
+            Some(started) if started < quorum(desired.initial_member_count) => return Step::Leave,
             Some(_) => {}
         }
     }
     match memory.answers {
         None => Step::AwaitHealth,
         Some(Answer::Learner) => Step::Promote,
-        Some(Answer::Voter) => match memory.founders_started {
-            Some(started) if started < desired.founders => Step::Done,
+        Some(Answer::Voter) => match memory.initial_members_started {
+            Some(started) if started < desired.initial_member_count => Step::Done,
             _ => Step::Verify,
         },
     }

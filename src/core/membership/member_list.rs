@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_never_voted_is_found_in_order() {
+    fn an_abandoned_voter_is_removed_before_a_leftover_learner() {
         let learner = Entry {
             voter: false,
             ..entry(2, Some("b1"))

@@ -5,7 +5,7 @@
 //! * [`older_state`]: whether a state is older than its cluster.
 //! * [`ordering`]: the order of joins and restarts in one apply.
 //! * [`damage`]: damage to one member's data.
-//! * [`founding`]: whether a cluster may be founded, decided once for all its servers.
+//! * [`bootstrap`]: whether a cluster may be founded, decided once for all its servers.
 //! * [`member`]: the next step of one member.
 //! * [`identity`]: the IDs that etcd will compute, before it does.
 //! * [`incarnation`]: which of several objects of Terraform's a thing belongs to.
@@ -19,7 +19,7 @@
 //! * [`pairs`]: which directed pairs of members are connected.
 //! * [`recovery`]: whether a cluster that lost its quorum may go on from one member's data.
 //! * [`consent`]: the sentence that allows a recovery.
-//! * [`refounding`]: whether a plan makes a cluster in a founded one's place.
+//! * [`rebootstrap`]: whether a plan makes a cluster in a founded one's place.
 //! * [`standing`]: whether a member takes part in its cluster, and why not.
 //! * [`voters`]: who votes in a cluster without a leader.
 //! * [`remedy`]: the ways out of refusals.
@@ -30,11 +30,11 @@
 //! * [`whereabouts`]: which machine answers for which server.
 //! * [`vacating`]: whether a server may leave the map of servers.
 
+pub mod bootstrap;
 pub mod consent;
 pub mod consistency;
 pub mod damage;
 pub mod disk_inside;
-pub mod founding;
 pub mod health;
 pub mod identity;
 pub mod incarnation;
@@ -52,8 +52,8 @@ pub mod pairs;
 pub mod phase;
 pub mod preflight;
 pub mod reboot;
+pub mod rebootstrap;
 pub mod recovery;
-pub mod refounding;
 pub mod remedy;
 pub mod replacing;
 pub mod rerouting;

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     /// Each server as its token and its CAs, a letter each, or `-` for none.
-    fn found(servers: &str) -> Option<&'static str> {
+    fn evidence_kind(servers: &str) -> Option<&'static str> {
         let set = |letters: &str| {
             letters
                 .chars()
@@ -100,7 +100,7 @@ mod tests {
             ("tB tB -", Some("CAs")),
             ("uA uA -", Some("token")),
         ] {
-            assert_eq!(found(servers), wanted, "{servers}");
+            assert_eq!(evidence_kind(servers), wanted, "{servers}");
         }
     }
 }

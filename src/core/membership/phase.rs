@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::founding::{self, Founding};
+use super::bootstrap::{self, BootstrapDecision};
 use super::{k3s, quorum};
 
 /// The attribute `founding`.
@@ -17,7 +17,7 @@ pub enum Phase {
     /// There never was a quorum, and new permits are needed.
     Stranded,
     /// There was a quorum, or nothing can show that there was none.
-    Founded,
+    Bootstrapped,
 }
 
 /// What a refresh concludes from the state and the servers.
@@ -25,7 +25,7 @@ pub enum Phase {
 pub struct Refreshed {
     pub phase: Phase,
     /// Whether the cluster was founded. `None` if servers that were not reached could make the difference.
-    pub founded: Option<bool>,
+    pub is_bootstrapped: Option<bool>,
     /// It was founded, all servers were reached, and none has data.
     pub lost: bool,
 }
@@ -37,17 +37,17 @@ impl Phase {
         self,
         token: &str,
         founders: &BTreeSet<String>,
-        servers: &BTreeMap<String, founding::Seen>,
+        servers: &BTreeMap<String, bootstrap::Seen>,
     ) -> Refreshed {
         let forgotten = self == Self::Prepared && may_have_had_quorum(token, founders, servers.iter());
         let founded = forgotten
             .then_some(true)
-            .or_else(|| founding::known(token, founders, servers));
-        let again = founding::found_again(token, founders, servers, &BTreeMap::new(), false);
-        let empty = |seen: &founding::Seen| matches!(seen, founding::Seen::Reached(one) if one.data.is_none() && one.unmounted.is_none());
+            .or_else(|| bootstrap::known(token, founders, servers));
+        let again = bootstrap::decide_resumed_bootstrap(token, founders, servers, &BTreeMap::new(), false);
+        let empty = |seen: &bootstrap::Seen| matches!(seen, bootstrap::Seen::Reached(one) if one.data.is_none() && one.unmounted.is_none());
         self.next(
             founded,
-            matches!(again, Founding::Permit(_)),
+            matches!(again, BootstrapDecision::Permit(_)),
             servers.values().all(empty),
         )
     }
@@ -69,15 +69,15 @@ impl Phase {
 
     fn next(self, founded: Option<bool>, needs_permits: bool, no_data: bool) -> Refreshed {
         let phase = match (self, founded) {
-            (Self::Founded, _) | (_, Some(true)) => Self::Founded,
+            (Self::Bootstrapped, _) | (_, Some(true)) => Self::Bootstrapped,
             _ if needs_permits => Self::Stranded,
             (phase, None) => phase,
             (_, Some(false)) => Self::Prepared,
         };
-        let is_founded = phase == Self::Founded;
+        let is_founded = phase == Self::Bootstrapped;
         Refreshed {
             phase,
-            founded: is_founded.then_some(true).or(founded),
+            is_bootstrapped: is_founded.then_some(true).or(founded),
             lost: is_founded && no_data,
         }
     }
@@ -87,10 +87,10 @@ impl Phase {
 pub fn may_have_had_quorum<'a>(
     token: &str,
     founders: &BTreeSet<String>,
-    servers: impl Iterator<Item = (&'a String, &'a founding::Seen)>,
+    servers: impl Iterator<Item = (&'a String, &'a bootstrap::Seen)>,
 ) -> bool {
     let may_have_voted = servers.filter(|(name, seen)| match seen {
-        founding::Seen::Reached(one) if founders.contains(*name) => {
+        bootstrap::Seen::Reached(one) if founders.contains(*name) => {
             // An empty token is a damaged file, which a new machine does not have.
             let remembers = one.token.as_deref() == Some(token) || one.token_damaged;
             one.data.is_some() || !(remembers || one.permit)
@@ -103,7 +103,7 @@ pub fn may_have_had_quorum<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use founding::{Holding, Seen};
+    use bootstrap::{Holding, Seen};
 
     fn server(token: bool, permit: bool, data: bool) -> Seen {
         Seen::Reached(Holding {
@@ -130,19 +130,22 @@ mod tests {
         let gone = &Seen::Unreached("gone".to_owned());
         assert_eq!(
             refresh(Phase::Prepared, [member, member, gone]),
-            (Phase::Founded, false)
+            (Phase::Bootstrapped, false)
         );
-        assert_eq!(refresh(Phase::Founded, [blank, blank, gone]), (Phase::Founded, false));
-        assert_eq!(refresh(Phase::Founded, [blank; 3]), (Phase::Founded, true));
+        assert_eq!(
+            refresh(Phase::Bootstrapped, [blank, blank, gone]),
+            (Phase::Bootstrapped, false)
+        );
+        assert_eq!(refresh(Phase::Bootstrapped, [blank; 3]), (Phase::Bootstrapped, true));
     }
 
     #[test]
     fn new_machines_do_not_show_that_there_was_no_quorum() {
         let (blank, waiting) = (&server(false, false, false), &server(true, true, false));
-        assert_eq!(refresh(Phase::Prepared, [blank; 3]), (Phase::Founded, true));
+        assert_eq!(refresh(Phase::Prepared, [blank; 3]), (Phase::Bootstrapped, true));
         assert_eq!(
             refresh(Phase::Prepared, [blank, blank, waiting]),
-            (Phase::Founded, true)
+            (Phase::Bootstrapped, true)
         );
         assert_eq!(
             refresh(Phase::Prepared, [blank, waiting, waiting]),
@@ -166,7 +169,10 @@ mod tests {
             let servers = BTreeMap::from([("a".to_owned(), one), ("b".to_owned(), other)]);
             Phase::Prepared.refresh_k3s("t", &servers).phase
         };
-        assert_eq!(refresh(server(None, false), server(Some("t"), false)), Phase::Founded);
+        assert_eq!(
+            refresh(server(None, false), server(Some("t"), false)),
+            Phase::Bootstrapped
+        );
         assert_eq!(refresh(server(None, false), server(Some("t"), true)), Phase::Prepared);
         assert_eq!(
             refresh(server(Some("t"), false), server(Some("t"), false)),

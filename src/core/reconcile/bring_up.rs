@@ -334,7 +334,7 @@ impl<B: Backend> Run<'_, B> {
         }
         match start {
             Start::Restart | Start::Snapshot => self.may_restart()?,
-            Start::Found | Start::Join => self.began_empty = true,
+            Start::Bootstrap | Start::Join => self.began_empty = true,
             Start::Resume | Start::AsItIs => self.resumes = self.resumes.saturating_add(1),
             Start::No => {}
         }

@@ -10,7 +10,7 @@ use super::turn::Late;
 #[async_trait]
 pub trait Clear: Sync {
     /// Whether the cluster was founded. `None` if the servers that were reached don't say.
-    async fn founded(&self) -> Option<bool>;
+    async fn is_bootstrapped(&self) -> Option<bool>;
     /// Takes away what the cluster has on these servers.
     async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>>;
 }
@@ -132,7 +132,7 @@ pub enum Untouched {
 
 /// Takes the cluster off all of its servers.
 pub async fn clear_all<C: Clear>(backend: &C, servers: &BTreeSet<String>) -> Vec<(String, Left)> {
-    let members = match backend.founded().await {
+    let members = match backend.is_bootstrapped().await {
         Some(false) => Members::Take,
         Some(true) | None => Members::RefuseRunning,
     };

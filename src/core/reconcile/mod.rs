@@ -3,7 +3,7 @@
 
 pub mod bring_up;
 pub mod clear;
-pub mod establish;
+pub mod cluster;
 pub mod leave;
 pub mod limits;
 pub mod list_change;

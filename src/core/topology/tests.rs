@@ -149,7 +149,7 @@ fn an_address_that_changes_is_in_views_by_its_name() {
 }
 
 #[test]
-fn servers_that_look_the_same_are_found_in_each_view() {
+fn servers_with_the_same_endpoint_are_detected_in_each_view() {
     // From a third one: one public address, one port.
     let errors = topology(vec![
         server("a1", "a", "10.0.0.1", "203.0.113.1"),

@@ -22,7 +22,7 @@ impl Machine {
             fs::create_dir_all(folder).unwrap();
         }
         fs::write(layout.config_file(), "existing\n").unwrap();
-        fs::write(layout.founding_file(), "new\n").unwrap();
+        fs::write(layout.bootstrap_config_file(), "new\n").unwrap();
         fs::write(layout.joining_file(), "joining\n").unwrap();
         // The member's user is one that there is, and may go where its data is.
         let text = guard(&layout).replace("\nuser=etcd-main\n", "\nuser=nobody\n");
@@ -102,7 +102,7 @@ fn a_start_for_a_snapshot_happens_once() {
 fn an_empty_configuration_or_program_is_not_started() {
     let machine = Machine::new();
     machine.permit(&machine.layout.etc_dir().join("founding-permit"));
-    fs::write(machine.layout.founding_file(), "").unwrap();
+    fs::write(machine.layout.bootstrap_config_file(), "").unwrap();
     assert!(machine.start().unwrap_err().contains("terraform apply"));
     assert!(machine.has_permit(), "it may still found");
 
@@ -177,7 +177,7 @@ fn a_hosts_file_that_a_power_cut_caught_half_written_is_completed() {
 }
 
 #[test]
-fn a_member_founds_once() {
+fn a_member_bootstraps_only_once() {
     let machine = Machine::new();
     machine.permit(&machine.layout.etc_dir().join("founding-permit"));
     assert_eq!(machine.start().as_deref(), Ok("new"));
@@ -218,7 +218,7 @@ fn a_joining_permit_lets_one_start_join() {
 }
 
 #[test]
-fn a_member_that_may_join_does_not_found() {
+fn a_member_that_may_join_does_not_bootstrap() {
     let machine = Machine::new();
     machine.permit(&machine.layout.joining_permit());
     machine.permit(&machine.layout.etc_dir().join("founding-permit"));
@@ -236,7 +236,7 @@ fn a_log_makes_permits_void() {
 }
 
 #[test]
-fn a_member_does_not_found_before_its_snapshot_is_restored() {
+fn a_member_does_not_bootstrap_before_its_snapshot_is_restored() {
     let machine = Machine::new();
     machine.permit(&machine.layout.etc_dir().join("founding-permit"));
     machine.permit(&machine.layout.etc_dir().join("restore"));
@@ -264,7 +264,7 @@ fn leftovers_of_an_interrupted_start_are_set_aside() {
 }
 
 #[test]
-fn a_permit_that_cannot_be_removed_founds_nothing() {
+fn a_permit_that_cannot_be_removed_allows_no_bootstrap() {
     let machine = Machine::new();
     // A folder can't be removed by rm -f, not even by root.
     fs::create_dir(machine.layout.etc_dir().join("founding-permit")).unwrap();

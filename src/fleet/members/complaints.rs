@@ -161,10 +161,10 @@ impl ClusterComplaints<'_> {
             return None;
         }
         let servers: Vec<String> = self.cluster.servers.keys().cloned().collect();
-        let found = comparison::confirm(self.etcd_client, &servers, self.name, self.kind).await?;
-        let (name, found) = (self.name, found.to_string());
+        let divergence = comparison::confirm(self.etcd_client, &servers, self.name, self.kind).await?;
+        let (name, divergence) = (self.name, divergence.to_string());
         self.claim_message("different data")
-            .then(|| Finding::MembersDiffer { name, found }.into())
+            .then(|| Finding::MembersDiffer { name, divergence }.into())
     }
 
     /// A warning if voters or learners are in no `servers`. Once for a cluster and run.

@@ -29,7 +29,7 @@ pub(crate) enum Finding<'a> {
     #[strum(serialize = "members-differ")]
     MembersDiffer {
         name: &'a str,
-        found: String,
+        divergence: String,
     },
     PeerPortClosed {
         server: &'a str,
@@ -75,8 +75,8 @@ impl From<Finding<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "Some connections were not verified", detail)
             }
-            Finding::MembersDiffer { name, found } => {
-                let detail = format!("An apply neither restarts nor adds a member while {found}.");
+            Finding::MembersDiffer { name, divergence } => {
+                let detail = format!("An apply neither restarts nor adds a member while {divergence}.");
                 Diagnostic::warning(
                     code,
                     format!("The members of the cluster {name} hold different data"),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ambient::clock;
-use crate::core::membership::refounding::Planned;
+use crate::core::membership::rebootstrap::Planned;
 use crate::host::platform;
 
 /// How long a plan may take at most. Notes that are older are deleted.

@@ -16,7 +16,7 @@ use crate::config::model::server::ServerModel;
 pub use crate::config::provider::AuthorityKeys;
 use crate::config::ssh_settings::{ConfigError, Pins, SshConfig};
 use crate::core::membership::k3s::shared::Shared;
-use crate::core::membership::refounding::Clusters;
+use crate::core::membership::rebootstrap::Clusters;
 use crate::core::reconcile::limits::{Limits, Stopped};
 use crate::core::reconcile::session::Session;
 use crate::fleet::newest::Newest;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use crate::config::model::server::{ServerModel, place_of};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::whereabouts::{Machine, Misplaced, Server};
-use crate::core::reconcile::establish::Obstacle;
+use crate::core::reconcile::cluster::Obstacle;
 use crate::core::topology::Topology;
 use crate::host::{Output, interface_addresses, said};
 use crate::plugin::diagnostics::Diagnostic;

@@ -19,7 +19,7 @@ pub struct ListRequest {
 }
 
 #[derive(Default)]
-pub struct Found {
+pub struct ListResult {
     /// Its identity, as the managed resource has it.
     pub identity: Value,
     pub display_name: String,
@@ -30,15 +30,15 @@ pub struct Found {
 }
 
 #[derive(Clone, Debug)]
-pub struct Findings(UnboundedSender<Found>);
+pub struct Findings(UnboundedSender<ListResult>);
 
 impl Findings {
     #[must_use]
-    pub fn new(events: UnboundedSender<Found>) -> Self {
+    pub fn new(events: UnboundedSender<ListResult>) -> Self {
         Self(events)
     }
 
-    pub fn add(&self, found: Found) {
+    pub fn add(&self, found: ListResult) {
         let _ = self.0.send(found);
     }
 }

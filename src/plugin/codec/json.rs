@@ -31,7 +31,7 @@ fn read(json: &Json, r#type: &Type, extra: Extra, path: &Path) -> Result<Value, 
     let mismatch = || CodecError::Mismatch {
         path: Place(path.clone()),
         expected: expectation(r#type),
-        found: json_form(json),
+        actual: json_form(json),
     };
     match (json, r#type) {
         (Json::Null, _) => Ok(Value::Null),

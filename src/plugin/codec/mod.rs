@@ -21,13 +21,13 @@ use super::value::Value;
 /// Why a value can't be read or written. Tells the form, never the value: it may be a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    #[error("{path}: {expected} was expected, but there is {found}")]
+    #[error("{path}: {expected} was expected, but there is {actual}")]
     Mismatch {
         path: Place,
         /// The kind of value that the type requires.
         expected: &'static str,
         /// The kind of value that was found.
-        found: &'static str,
+        actual: &'static str,
     },
     /// There is an attribute that the type doesn't have.
     #[error("{path}: there is no attribute {name:?}")]

@@ -24,10 +24,10 @@ pub(super) fn decode(mut bytes: &[u8], r#type: &Type) -> Result<Value, CodecErro
 }
 
 fn read(raw: &ValueRef<'_>, r#type: &Type, path: &Path) -> Result<Value, CodecError> {
-    let mismatch = |found| CodecError::Mismatch {
+    let mismatch = |actual| CodecError::Mismatch {
         path: Place(path.clone()),
         expected: expectation(r#type),
-        found,
+        actual,
     };
     match (raw, r#type) {
         (ValueRef::Nil, _) => Ok(Value::Null),
@@ -189,7 +189,7 @@ fn write(out: &mut Vec<u8>, value: &Value, r#type: &Type, path: &Path) -> Result
         _ => Err(CodecError::Mismatch {
             path: Place(path.clone()),
             expected: expectation(r#type),
-            found: form(value),
+            actual: form(value),
         }),
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::Service;
 use super::catalog::ResourceEntry;
 use super::streaming::{self, Events};
-use crate::plugin::block::{Findings, Found, ListRequest, Provider};
+use crate::plugin::block::{Findings, ListRequest, ListResult, Provider};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::plan;
 use crate::plugin::proto::tfplugin6::{list_resource, validate_list_resource_config};
@@ -39,7 +39,11 @@ impl Service {
         let (adds, coming) = mpsc::unbounded_channel();
         let resource = self.catalog.resource(&request.type_name).ok();
         let work = async move { service.listed(request, Findings::new(adds)).await };
-        let event = move |found| shows.found(resource.as_deref(), found).unwrap_or_else(only);
+        let event = move |found| {
+            shows
+                .encode_list_result(resource.as_deref(), found)
+                .unwrap_or_else(only)
+        };
         streaming::events(work, coming, event, |diagnostics| {
             (!diagnostics.is_empty()).then(|| only(diagnostics))
         })
@@ -67,7 +71,11 @@ impl Service {
         self.run("ListResource", &name, task).await.unwrap_or_else(Into::into)
     }
 
-    fn found(&self, entry: Option<&ResourceEntry>, found: Found) -> Result<list_resource::Event, Diagnostics> {
+    fn encode_list_result(
+        &self,
+        entry: Option<&ResourceEntry>,
+        found: ListResult,
+    ) -> Result<list_resource::Event, Diagnostics> {
         let Some(entry) = entry else {
             return Err(Diagnostic::error(
                 "The list returned a type that is not a managed resource",

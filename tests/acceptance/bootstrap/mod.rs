@@ -4,6 +4,6 @@ pub(crate) mod binaries;
 mod forming;
 mod own_programs;
 pub(crate) mod preflight;
-pub(crate) mod refounding;
+pub(crate) mod rebootstrap;
 mod refusals;
 mod server;

@@ -369,7 +369,7 @@ fn listeners(lab: &Lab, hosts: &[&str]) -> Result<String> {
 
 /// Two applies directly after each other, the second one with another name: the first one left nothing in the way.
 #[test]
-fn a_refused_founding_ends_what_it_began() -> Result<()> {
+fn a_refused_bootstrap_stops_its_listeners() -> Result<()> {
     let lab = Builder::standard(&prefix("pre-refused")).only(&["a1", "a2"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let base = Configuration::new(&lab, &["a1", "a2"], CHOSEN)?;

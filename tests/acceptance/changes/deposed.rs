@@ -81,7 +81,7 @@ fn members_that_are_created_first_outlive_each_kind_of_kill() -> Result<()> {
 
 fn created_first(name: &str, extent: Extent) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
-    let scene = Scene::found(&lab, &HOSTS)?;
+    let scene = Scene::bootstrap(&lab, &HOSTS)?;
     let terraform = &scene.terraform;
     let before = started(&lab, &HOSTS)?;
     let writer = Writer::start(&lab, &HOSTS)?;
@@ -205,7 +205,7 @@ fn is_as_it_was_with(scene: &Scene<'_>, lab: &Lab, before: &BTreeMap<String, u64
 #[test]
 fn a_tainted_member_is_replaced() -> Result<()> {
     let lab = Builder::standard(&prefix("tainted")).only(&HOSTS).up()?;
-    let scene = Scene::found(&lab, &HOSTS)?;
+    let scene = Scene::bootstrap(&lab, &HOSTS)?;
     let writer = Writer::start(&lab, &HOSTS)?;
     scene.terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
     let said = scene.terraform.run(&APPLY)?.ok()?;
@@ -236,7 +236,7 @@ fn members_whose_block_gets_another_name_at_each_parallelism() -> Result<()> {
 
 fn block_is_renamed(name: &str, extent: Extent) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
-    let scene = Scene::found(&lab, &HOSTS)?;
+    let scene = Scene::bootstrap(&lab, &HOSTS)?;
     let writer = Writer::start(&lab, &HOSTS)?;
     let text = Configuration::new(&lab, &HOSTS, VERSION)?.render();
     let changes = [
@@ -295,7 +295,7 @@ pub(crate) fn apply_with(terraform: &Terraform<'_>, parallelism: u8) -> Result<S
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn access_control_that_is_created_before_it_is_destroyed() -> Result<()> {
     let lab = Builder::standard(&prefix("deposed-auth")).only(&HOSTS).up()?;
-    let scene = Scene::found(&lab, &HOSTS)?;
+    let scene = Scene::bootstrap(&lab, &HOSTS)?;
     let terraform = &scene.terraform;
     equip(&lab, terraform, &HOSTS)?;
     ctl(&lab, "a1", "put motd hello")?;
@@ -352,7 +352,7 @@ fn access_control_that_is_created_before_it_is_destroyed() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_that_is_taken_before_the_former_one_is_destroyed() -> Result<()> {
     let lab = Builder::standard(&prefix("deposed-snap")).only(&["a1"]).up()?;
-    let scene = Scene::found(&lab, &["a1"])?;
+    let scene = Scene::bootstrap(&lab, &["a1"])?;
     let terraform = &scene.terraform;
     let snapshot = "resource \"etcd_snapshot\" \"main\" {\n  cluster = etcd_cluster.main\n  path = \"${path.module}/main.db\"\n  on_destroy = \"delete\"\n  lifecycle { create_before_destroy = true }\n  depends_on = [etcd_member.this]\n}\n";
     let base = Configuration::new(&lab, &["a1"], VERSION)?.render();

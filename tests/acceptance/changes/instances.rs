@@ -91,7 +91,7 @@ pub(crate) fn with_cloud<T>(
     })
 }
 
-fn found<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<Scene<'a>> {
+fn bootstrap_on_instances<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<Scene<'a>> {
     let terraform = Terraform::new(lab, "1.15")?;
     write_instances(lab, &terraform, "one", "")?;
     terraform.configure(&configuration.render())?;
@@ -122,7 +122,7 @@ fn is_whole(scene: &Scene<'_>) -> Result<()> {
 fn a_replaced_instance_gets_its_member_in_the_same_apply() -> Result<()> {
     let lab = Builder::standard(&prefix("instance")).only(&THREE).up()?;
     let protected = Configuration::new(&lab, &THREE, VERSION)?.cluster("deletion_protection", "true");
-    let scene = found(&lab, &from_instances(&lab, protected))?;
+    let scene = bootstrap_on_instances(&lab, &from_instances(&lab, protected))?;
     let applied = apply(&scene, HostKey::Kept, &[&replace("b1")])?.ok()?;
     ensure!(
         applied.warnings.iter().all(|code| code == "version-vulnerable"),
@@ -142,7 +142,7 @@ fn a_replaced_instance_gets_its_member_in_the_same_apply() -> Result<()> {
 fn a_saved_plan_waits_for_a_machine_that_boots_and_warns_of_one_that_does_not() -> Result<()> {
     let lab = Builder::standard(&prefix("instance-boot")).only(&THREE).up()?;
     let configuration = from_instances(&lab, Configuration::new(&lab, &THREE, VERSION)?);
-    let scene = found(&lab, &configuration)?;
+    let scene = bootstrap_on_instances(&lab, &configuration)?;
     let terraform = &scene.terraform;
     let apply_saved = |host: &str, then: &str| {
         terraform.coded("plan", &[&replace(host), "-out=saved"])?.ok()?;
@@ -176,7 +176,7 @@ fn other_ways_to_replace_a_machine_end_well() -> Result<()> {
     let configuration = Configuration::new(&lab, &THREE, VERSION)?
         .server("b1", "private_address", instance("b1") + ".output")
         .server("a1", "depends_on", "[terraform_data.instance]");
-    let scene = found(&lab, &configuration)?;
+    let scene = bootstrap_on_instances(&lab, &configuration)?;
     let text = |configuration: &Configuration| {
         let block = "resource \"etcd_server\" \"a1\" {\n";
         let with_lifecycle = format!("{block}  lifecycle {{ {triggered} }}\n");
@@ -209,7 +209,7 @@ fn a_new_image_comes_to_one_server_at_a_time() -> Result<()> {
         .ssh("host_key_checking", quoted("accept_new"))
         .ssh("known_hosts_file", quoted("/dev/null"))
         .cluster("deletion_protection", "true");
-    let mut scene = found(&lab, &without_ids)?;
+    let mut scene = bootstrap_on_instances(&lab, &without_ids)?;
     let before = crate::harness::outside::started(&lab, &THREE)?;
     scene.terraform.converge(&with_ids(&lab, without_ids).render())?;
     ensure!(

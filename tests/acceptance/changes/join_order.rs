@@ -25,7 +25,7 @@ fn a_cluster_leaves_its_first_network() -> Result<()> {
     let public = lab.public_address("a1")?.context("no public address")?;
     let ssh = format!(r#"{{ host = "{public}" }}"#);
     let alone = Configuration::new(&lab, &["a1"], VERSION)?.server("a1", "ssh", &ssh);
-    let mut scene = Scene::found_as(&lab, &["a1"], &alone.without("a1", "public_address"))?;
+    let mut scene = Scene::bootstrap_with_config(&lab, &["a1"], &alone.without("a1", "public_address"))?;
     ctl(&lab, "a1", "put kept before")?;
 
     let three = Configuration::new(&lab, &THREE, VERSION)?.server("a1", "ssh", &ssh);
@@ -46,7 +46,7 @@ fn a_dead_server_is_swapped_after_half_an_upgrade() -> Result<()> {
     let lab = Builder::standard(&prefix("half-upgrade"))
         .only(&["a1", "b1", "b2", "c1"])
         .up()?;
-    let mut scene = Scene::found_with(&lab, &THREE, "3.6.16")?;
+    let mut scene = Scene::bootstrap_with_version(&lab, &THREE, "3.6.16")?;
     let terraform = &scene.terraform;
     ctl(&lab, "a1", "put kept before")?;
     terraform.write("main.tf", &Configuration::new(&lab, &THREE, "3.7.3")?.render())?;

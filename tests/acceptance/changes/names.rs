@@ -67,7 +67,7 @@ fn moved(configuration: &Configuration, pairs: &[(&str, &str)], arguments: &[&st
 fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> Result<()> {
     let lab = Builder::standard(&prefix("names")).only(&THREE).up()?;
     let good = Configuration::new(&lab, &THREE, VERSION)?;
-    let scene = Scene::found_as(&lab, &THREE, &good)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &good)?;
     let before = files(&lab, &THREE)?;
     let writer = Writer::start(&lab, &THREE)?;
     let everything = ["network", "private_address", "public_address"];
@@ -167,7 +167,7 @@ fn servers_get_other_names_call_by_call_and_never_all_at_once() -> Result<()> {
 fn gets_another_name(name: &str, extent: Extent) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).only(&THREE).up()?;
     let good = Configuration::new(&lab, &THREE, VERSION)?;
-    let scene = Scene::found_as(&lab, &THREE, &good)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &good)?;
     let renamed = |from: &Configuration, old: &str, new: &str| {
         let mut to = from.clone();
         let mut arguments = to.servers.remove(old).unwrap_or_default();
@@ -300,7 +300,7 @@ fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
     let lab = Builder::standard(&prefix("names-state")).only(&THREE).up()?;
     let good = Configuration::new(&lab, &THREE, VERSION)?;
     let two = Configuration::new(&lab, &THREE[..2], VERSION)?;
-    let scene = Scene::found_as(&lab, &THREE, &good)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &good)?;
     let terraform = &scene.terraform;
     let servers = || -> Result<BTreeMap<String, serde_json::Value>> {
         let servers = terraform.attributes("etcd_cluster.main")?["servers"].take();
@@ -383,7 +383,7 @@ fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
 fn a_view_that_could_not_be_written_is_still_to_be_written() -> Result<()> {
     let lab = Builder::standard(&prefix("names-view")).only(&THREE).up()?;
     let good = Configuration::new(&lab, &THREE, VERSION)?;
-    let scene = Scene::found_as(&lab, &THREE, &good)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &good)?;
     let terraform = &scene.terraform;
     // From now on a1 and a2 dial each other by public address, and a1's file can't be written.
     lab.exec(

@@ -43,7 +43,7 @@ fn is_refused(terraform: &Terraform<'_>, older: &Checkout, code: &str) -> Result
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_state_from_before_a_ca_rotation_is_refused_and_can_destroy() -> Result<()> {
     let lab = Builder::standard(&prefix("older-ca")).only(&["a1"]).up()?;
-    let scene = Scene::found(&lab, &["a1"])?;
+    let scene = Scene::bootstrap(&lab, &["a1"])?;
     let (terraform, older) = (&scene.terraform, Checkout::of(&scene.terraform)?);
     let rotated = Configuration::new(&lab, &["a1"], VERSION)?.cluster("tls", r#"{ ca_rotation = "1" }"#);
     terraform.write("main.tf", &rotated.render())?;
@@ -67,7 +67,7 @@ fn a_state_from_before_a_ca_rotation_is_refused_and_can_destroy() -> Result<()> 
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_recovery_raises_the_revision_and_outdates_the_state() -> Result<()> {
     let lab = Builder::standard(&prefix("older-token")).only(&["a1", "b1"]).up()?;
-    let scene = Scene::found(&lab, &["a1", "b1"])?;
+    let scene = Scene::bootstrap(&lab, &["a1", "b1"])?;
     let (terraform, older) = (&scene.terraform, Checkout::of(&scene.terraform)?);
     lab.power_off("b1")?;
     let alone = Configuration::new(&lab, &["a1"], VERSION)?.cluster("recovery", recovery("a1", &["b1"]));
@@ -82,7 +82,7 @@ fn a_recovery_raises_the_revision_and_outdates_the_state() -> Result<()> {
 fn a_state_from_before_the_cluster_grew_keeps_the_names_of_voters() -> Result<()> {
     let all = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("older-growth")).only(&all).up()?;
-    let scene = Scene::found(&lab, &all[..2])?;
+    let scene = Scene::bootstrap(&lab, &all[..2])?;
     let (terraform, older) = (&scene.terraform, Checkout::of(&scene.terraform)?);
     terraform.write("main.tf", &Configuration::new(&lab, &all, VERSION)?.render())?;
     terraform.apply()?;
@@ -111,7 +111,7 @@ fn a_state_from_before_the_cluster_grew_keeps_the_names_of_voters() -> Result<()
 fn a_learner_that_no_state_has_is_named() -> Result<()> {
     let lab = Builder::standard(&prefix("older-learner")).only(&["a1"]).up()?;
     let plain = Configuration::new(&lab, &["a1"], VERSION)?.cluster("tls", "{ enabled = false }");
-    let terraform = Scene::found_as(&lab, &["a1"], &plain)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &["a1"], &plain)?.terraform;
     let (peer, client) = ("http://127.0.0.1:2480", "http://127.0.0.1:2479");
     ctl(
         &lab,

@@ -26,7 +26,7 @@ fn a_quorum_moves_to_new_machines_one_server_at_a_time() -> Result<()> {
     let builder = Builder::standard(&prefix("new-machines"));
     let lab = builder.two_interfaces(&["a1", "a2", "b1", "b2"]).up()?;
     let old = Configuration::new(&lab, &OLD, CHOSEN)?;
-    let scene = Scene::found_as(&lab, &OLD, &old)?;
+    let scene = Scene::bootstrap_with_config(&lab, &OLD, &old)?;
     let (terraform, before) = (&scene.terraform, lab.read_file("c1", "/etc/hosts")?);
     let first = at(&lab, old.clone(), "a1", "a2")?;
     let both = at(&lab, first.clone(), "b1", "b2")?;
@@ -50,7 +50,7 @@ fn a_clone_is_cleared_and_the_original_stays() -> Result<()> {
         .two_interfaces(&hosts)
         .only(&hosts)
         .up()?;
-    let terraform = Scene::found(&lab, &["a1"])?.terraform;
+    let terraform = Scene::bootstrap(&lab, &["a1"])?.terraform;
     let files = on(&lab, "a1", "tar -C / -cz etc/etcd var/lib/etcd | base64")?;
     lab.write_file("a2", "/root/clone", files.as_bytes())?;
     on(&lab, "a2", "base64 -d /root/clone | tar -C / -xz")?;
@@ -73,7 +73,7 @@ fn swapped_public_addresses_and_a_new_ssh_port_are_no_lost_quorum() -> Result<()
     let hosts = ["a1", "a2", "b1"];
     let lab = Builder::standard(&prefix("swapped")).only(&hosts).up()?;
     let old = Configuration::new(&lab, &hosts, CHOSEN)?;
-    let mut terraform = Scene::found_as(&lab, &hosts, &old)?.terraform;
+    let mut terraform = Scene::bootstrap_with_config(&lab, &hosts, &old)?.terraform;
     // `terraform` borrows `lab`, so a second handle changes the addresses.
     let mut same = Lab::attach(lab.prefix())?;
     for (host, last) in [("a1", 19), ("a2", 11), ("a1", 12)] {

@@ -179,7 +179,7 @@ fn ports_change_while_all_members_are_stopped() -> Result<()> {
 /// The peer URLs of the founders make the ID of a cluster: one that starts later with another port would found a second one.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_founder_that_has_not_started_gets_another_port() -> Result<()> {
+fn an_initial_member_that_has_not_started_gets_another_port() -> Result<()> {
     let lab = Builder::standard(&prefix("port-late")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let founded = Configuration::new(&lab, &HOSTS, ETCD)?;

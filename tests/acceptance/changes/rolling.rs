@@ -62,7 +62,7 @@ fn an_option_changes_at_a_distance() -> Result<()> {
 fn an_option_changes(name: &str, one_way: f64) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).up()?;
     lab.wan_everywhere(Delay::ms(one_way))?;
-    let mut scene = Scene::found(&lab, &FIVE)?;
+    let mut scene = Scene::bootstrap(&lab, &FIVE)?;
     let configuration = Configuration::new(&lab, &FIVE, CHOSEN)?.member("config", snapshots(20_000));
     roll(
         &mut scene,
@@ -90,7 +90,7 @@ fn three_minor_versions_at_a_distance() -> Result<()> {
 fn three_minor_versions(name: &str, hosts: &[&'static str], one_way: f64) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
     lab.wan_everywhere(Delay::ms(one_way))?;
-    let mut scene = Scene::found_with(&lab, hosts, "3.5.30")?;
+    let mut scene = Scene::bootstrap_with_version(&lab, hosts, "3.5.30")?;
     // Two minor versions at once are refused in the plan already.
     let skip = Configuration::new(&lab, hosts, "3.7.3")?;
     scene.terraform.write("main.tf", &skip.render())?;
@@ -132,7 +132,7 @@ fn another_version_at_the_same_path() -> Result<()> {
         let configuration = Configuration::new(&lab, &hosts, version)?;
         Ok(configuration.member("binary", "{ host_path = \"/opt/current\" }"))
     };
-    let mut scene = Scene::found_as(&lab, &hosts, &lies("3.6.16")?)?;
+    let mut scene = Scene::bootstrap_with_config(&lab, &hosts, &lies("3.6.16")?)?;
     roll(&mut scene, "another version at the same path", &lies("3.7.3")?)?;
     for host in hosts {
         let runs = status(&lab, host)?.version;
@@ -146,7 +146,7 @@ fn another_version_at_the_same_path() -> Result<()> {
 fn nobody_is_restarted_where_that_would_break_the_quorum() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("roll-quorum")).only(&hosts).up()?;
-    let scene = Scene::found(&lab, &hosts)?;
+    let scene = Scene::bootstrap(&lab, &hosts)?;
     lab.exec("c1", "systemctl stop etcd-main")?.ok()?;
     let before = started(&lab, &["a1", "b1"])?;
     let wanted =

@@ -72,7 +72,7 @@ fn three_become_five_and_three_again_at_a_distance() -> Result<()> {
 fn there_and_back(name: &str, one_way: f64) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).up()?;
     lab.wan_everywhere(Delay::ms(one_way))?;
-    let mut scene = Scene::found(&lab, &["a1", "b1", "c1"])?;
+    let mut scene = Scene::bootstrap(&lab, &["a1", "b1", "c1"])?;
     let five = ["a1", "a2", "b1", "b2", "c1"];
     let at = format!("at {} ms", 2.0 * one_way);
     scene.become_these(&format!("3 to 5 {at}"), &five, &[])?;
@@ -98,7 +98,7 @@ fn one_becomes_three_and_one_again_call_by_call() -> Result<()> {
 
 fn one_and_three(name: &str, extent: Extent) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).only(&["a1", "b1", "c1"]).up()?;
-    let mut scene = Scene::found(&lab, &["a1"])?;
+    let mut scene = Scene::bootstrap(&lab, &["a1"])?;
     scene.become_these("1 to 3", &["a1", "b1", "c1"], &[])?;
     scene.become_these("3 to 1", &["b1"], &[])?;
     if extent == Extent::Core {
@@ -112,7 +112,7 @@ fn one_and_three(name: &str, extent: Extent) -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn two_go_and_two_come_in_one_apply() -> Result<()> {
     let lab = Builder::standard(&prefix("scale-two")).up()?;
-    let mut scene = Scene::found(&lab, &["a1", "b1", "c1"])?;
+    let mut scene = Scene::bootstrap(&lab, &["a1", "b1", "c1"])?;
     scene.become_these("b1 and c1 become a2 and b2", &["a1", "a2", "b2"], &[])?;
     scene.become_these(
         "a1 and a2 become b1 and c1, one by one",
@@ -126,7 +126,7 @@ fn two_go_and_two_come_in_one_apply() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_last_member_does_not_leave_before_another_one_has_come() -> Result<()> {
     let lab = Builder::standard(&prefix("scale-last")).only(&["a1", "b1"]).up()?;
-    let scene = Scene::found(&lab, &["a1"])?;
+    let scene = Scene::bootstrap(&lab, &["a1"])?;
     ctl(&lab, "a1", "put kept yes")?;
     let on = |members: &[&str]| -> Result<String> {
         let configuration = Configuration::new(&lab, &["a1", "b1"], VERSION)?;
@@ -187,7 +187,7 @@ fn the_last_member_does_not_leave_before_another_one_has_come() -> Result<()> {
 fn a_member_leaves_by_a_state_from_before_others_came() -> Result<()> {
     let (few, all) = (["a1", "a2"], ["a1", "a2", "b1", "c1"]);
     let lab = Builder::standard(&prefix("older-state")).only(&all).up()?;
-    let scene = Scene::found(&lab, &few)?;
+    let scene = Scene::bootstrap(&lab, &few)?;
     let state = scene.terraform.work().join("terraform.tfstate");
     let before = std::fs::read(&state)?;
     let of = |hosts: &[&str]| Ok::<_, anyhow::Error>(Configuration::new(&lab, hosts, VERSION)?.render());

@@ -27,7 +27,7 @@ fn has_joined_first(lab: &Lab, joined: &str) -> Result<()> {
 #[test]
 fn a_replaced_member_joins_before_the_others_restart() -> Result<()> {
     let lab = Builder::standard(&prefix("join-first")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     scene.terraform.write("main.tf", &with_option(&lab, &THREE, 7001)?)?;
     scene.terraform.coded("apply", &[REPLACE])?.ok()?;
     // Terraform may begin an update before the delete. That restart has all three voters.
@@ -45,7 +45,7 @@ fn a_replaced_member_joins_before_the_others_restart() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restart_that_terraform_puts_before_the_join_is_refused() -> Result<()> {
     let lab = Builder::standard(&prefix("join-later")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     let terraform = &scene.terraform;
     terraform
         .coded("destroy", &[r#"-target=etcd_member.this["b1"]"#])?
@@ -69,7 +69,7 @@ fn a_restart_that_terraform_puts_before_the_join_is_refused() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn two_grow_to_three_with_an_option_or_a_version() -> Result<()> {
     let lab = Builder::standard(&prefix("two-to-three")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE[..2])?;
+    let scene = Scene::bootstrap(&lab, &THREE[..2])?;
     let terraform = &scene.terraform;
     terraform.converge(&with_option(&lab, &THREE, 7001)?)?;
     has_joined_first(&lab, "c1")?;
@@ -86,7 +86,7 @@ fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
     let lab = Builder::standard(&prefix("swap-upgrade"))
         .only(&["a1", "b1", "b2", "c1"])
         .up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     let (terraform, both) = (&scene.terraform, Configuration::new(&lab, &swapped, "3.7.3")?.render());
     terraform.write("main.tf", &both)?;
     terraform
@@ -111,7 +111,7 @@ fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
 fn a_member_that_can_not_start_is_repaired_before_another_machine_is_replaced() -> Result<()> {
     let lab = Builder::standard(&prefix("repair-first")).only(&THREE).up()?;
     let protected = Configuration::new(&lab, &THREE, VERSION)?.cluster("deletion_protection", "true");
-    let scene = Scene::found_as(&lab, &THREE, &protected)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &protected)?;
     let terraform = &scene.terraform;
     let with_id = |all: Configuration, host: &&str| all.server(host, "instance_id", quoted(host));
     let with_ids = THREE.iter().fold(protected, with_id);
@@ -151,7 +151,7 @@ fn a_member_that_can_not_start_is_repaired_before_another_machine_is_replaced() 
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_join_beside_a_downgrade_or_a_new_link_is_refused_in_the_plan() -> Result<()> {
     let lab = Builder::standard(&prefix("join-beside")).only(&THREE).up()?;
-    let terraform = Scene::found_with(&lab, &THREE[..2], "3.6.16")?.terraform;
+    let terraform = Scene::bootstrap_with_version(&lab, &THREE[..2], "3.6.16")?.terraform;
     let back = Configuration::new(&lab, &THREE, "3.5.30")?.member("allow_downgrade", "true");
     let linked = Configuration::new(&lab, &THREE, "3.6.16")?
         .server("b1", "outbound_only", "true")

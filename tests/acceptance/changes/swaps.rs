@@ -16,7 +16,7 @@ const THREE: [&str; 3] = ["a1", "b1", "c1"];
 fn a_swap_that_stops_halfway_says_how_small_the_cluster_is() -> Result<()> {
     let builder = Builder::standard(&prefix("swap-two"));
     let lab = builder.two_interfaces(&["a1", "a2", "b1", "b2"]).up()?;
-    let mut scene = Scene::found(&lab, &THREE)?;
+    let mut scene = Scene::bootstrap(&lab, &THREE)?;
     let terraform = &scene.terraform;
     let new = ["a2", "b2", "c1"];
     let swapped = Configuration::new(&lab, &new, CHOSEN)?;
@@ -48,7 +48,7 @@ fn a_swap_that_stops_halfway_says_how_small_the_cluster_is() -> Result<()> {
 fn the_plan_of_a_growth_shows_each_warning() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = Builder::standard(&prefix("grow-plan")).only(&four).up()?;
-    let terraform = Scene::found(&lab, &THREE)?.terraform;
+    let terraform = Scene::bootstrap(&lab, &THREE)?.terraform;
     terraform.write("main.tf", &Configuration::new(&lab, &four, CHOSEN)?.render())?;
     let words = ["4 voting members tolerate no more", r#"the network "A" holds 2 of 4"#];
     let plan = terraform
@@ -76,7 +76,7 @@ fn a_growth_announces_the_restarts_that_are_certain() -> Result<()> {
         .up()?;
     let way_in = |all: Configuration| all.server("a1", "ssh", format!("{{ host = {} }}", quoted("203.0.113.11")));
     let small = way_in(Configuration::new(&lab, &old, CHOSEN)?).without("a1", "public_address");
-    let terraform = Scene::found_as(&lab, &old, &small)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &old, &small)?.terraform;
     let before = started(&lab, &old)?;
     let grown = way_in(Configuration::new(&lab, &all, CHOSEN)?)
         .cluster("heartbeat_interval", "100")

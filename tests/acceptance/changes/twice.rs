@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result};
 use etcd_lab::Builder;
 
-use crate::bootstrap::refounding::{by_another_alias, refused};
+use crate::bootstrap::rebootstrap::{by_another_alias, refused};
 use crate::harness::configuration::Configuration;
 use crate::harness::extent::Extent;
 use crate::harness::printed::has;
@@ -28,7 +28,7 @@ fn three_members_are_imported_at_another_address() -> Result<()> {
 fn imported_again(name: &str, extent: Extent) -> Result<()> {
     let hosts = extent.pick(&HOSTS[..1], &HOSTS[..]);
     let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
-    let scene = Scene::found(&lab, hosts)?;
+    let scene = Scene::bootstrap(&lab, hosts)?;
     let terraform = &scene.terraform;
     equip(&lab, terraform, hosts)?;
     let mut text = Configuration::new(&lab, hosts, VERSION)?.render() + ACCESS;

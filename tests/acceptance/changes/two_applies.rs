@@ -28,7 +28,7 @@ fn option(count: u32) -> String {
 fn one_rolls_while_the_other_adds_a_member() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
     let lab = Builder::standard(&prefix("two")).only(&hosts).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     // A copy of the state in another folder.
     let mut other = Scene::resume(&lab, &THREE, scene.cluster)?;
     let state = "terraform.tfstate";
@@ -88,7 +88,7 @@ fn an_apply_goes_on_when_a_foreign_lock_expires() -> Result<()> {
 fn finds_the_lock_taken(name: &str, extent: Extent) -> Result<()> {
     let hosts = extent.pick(&THREE[..1], &THREE[..]);
     let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
-    let scene = Scene::found(&lab, hosts)?;
+    let scene = Scene::bootstrap(&lab, hosts)?;
     // A run on another machine holds the lock.
     ctl(&lab, "a1", &format!("put {LOCK} 'a colleague on another machine'"))?;
     let rolling = |timeout: &str| -> Result<String> {

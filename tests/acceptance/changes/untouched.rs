@@ -14,7 +14,7 @@ const THREE: [&str; 3] = ["a1", "b1", "c1"];
 const ETCD: &str = CHOSEN;
 const CERTIFICATE: &str = "resource \"etcd_client_certificate\" \"backup\" {\n  cluster     = etcd_cluster.main\n  common_name = \"backup\"\n}\n";
 
-fn founding(terraform: &Terraform) -> Result<String> {
+fn bootstrap_phase(terraform: &Terraform) -> Result<String> {
     let cluster = terraform.attributes("etcd_cluster.main")?;
     Ok(cluster["founding"].as_str().context("no founding")?.to_owned())
 }
@@ -53,7 +53,11 @@ fn after_a_create_a_refresh_finds_nothing() -> Result<()> {
     terraform.nothing_to_do()?;
     terraform.untouched()?;
     terraform.write("terraform.tfstate", &created)?;
-    ensure!(founding(&terraform)? == "prepared", "{}", founding(&terraform)?);
+    ensure!(
+        bootstrap_phase(&terraform)? == "prepared",
+        "{}",
+        bootstrap_phase(&terraform)?
+    );
 
     // The state is from before the founding. The provider still detects the founding: by the refresh, or else by asking the servers.
     let other = configuration.clone().cluster("name", quoted("other")).render();

@@ -63,7 +63,7 @@ fn follow(scene: &Scene<'_>, said: &Coded, suspect: &str, with: &str) -> Result<
 #[test]
 fn a_damaged_leader_stops_restarts_and_replacements_of_the_others() -> Result<()> {
     let lab = Builder::standard(&prefix("differs")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     let terraform = &scene.terraform;
     to_lead(&lab, &THREE, "a1")?;
     damage(&lab, "a1")?;
@@ -85,7 +85,7 @@ fn a_damaged_leader_stops_restarts_and_replacements_of_the_others() -> Result<()
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_good_member_that_etcd_has_ended_is_not_blamed() -> Result<()> {
     let lab = Builder::standard(&prefix("differs-ended")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     let terraform = &scene.terraform;
     to_lead(&lab, &THREE, "a1")?;
     damage(&lab, "a1")?;
@@ -108,7 +108,7 @@ fn a_good_member_that_etcd_has_ended_is_not_blamed() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_with_a_damaged_member_can_be_destroyed() -> Result<()> {
     let lab = Builder::standard(&prefix("differs-destroy")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     damage(&lab, "b1")?;
     scene.terraform.destroy().map(drop)
 }
@@ -117,7 +117,7 @@ fn a_cluster_with_a_damaged_member_can_be_destroyed() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_leads_out_if_a_third_member_has_lost_its_data() -> Result<()> {
     let lab = Builder::standard(&prefix("differs-wiped")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     to_lead(&lab, &THREE, "a1")?;
     damage(&lab, "a1")?;
     on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
@@ -153,7 +153,7 @@ fn skip_writes(lab: &Lab, host: &str, through: &str) -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_skipped_writes_is_reported_and_gives_no_snapshot() -> Result<()> {
     let lab = Builder::standard(&prefix("differs-skipped")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     let terraform = &scene.terraform;
     to_lead(&lab, &THREE, "c1")?;
     skip_writes(&lab, "a1", "c1")?;
@@ -187,7 +187,7 @@ fn a_member_that_skipped_writes_is_reported_and_gives_no_snapshot() -> Result<()
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_follower_with_a_damaged_value_gives_no_snapshot() -> Result<()> {
     let lab = Builder::standard(&prefix("differs-snapshot")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     let terraform = &scene.terraform;
     to_lead(&lab, &THREE, "c1")?;
     damage(&lab, "a1")?;
@@ -204,7 +204,7 @@ fn a_follower_with_a_damaged_value_gives_no_snapshot() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_quiet_cluster_is_compared_after_a_compaction() -> Result<()> {
     let lab = Builder::standard(&prefix("differs-quiet")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     let terraform = &scene.terraform;
     to_lead(&lab, &THREE, "c1")?;
     let written: Value = serde_json::from_str(&ctl(&lab, "a1", &format!("put marked {MARKER} -w json"))?)?;
@@ -244,7 +244,7 @@ fn a_quiet_cluster_is_compared_after_a_compaction() -> Result<()> {
 #[ignore = "by name: tests/slow comparison"]
 fn how_long_the_comparison_of_a_gibibyte_takes() -> Result<()> {
     let lab = Builder::standard(&prefix("differs-large")).only(&THREE).up()?;
-    let mut scene = Scene::found(&lab, &THREE)?;
+    let mut scene = Scene::bootstrap(&lab, &THREE)?;
     on(&lab, "a1", "head -c 1048000 /dev/urandom >/tmp/value")?;
     ctl(
         &lab,

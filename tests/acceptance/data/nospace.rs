@@ -70,7 +70,7 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
     let base = |hosts: &[&str], options: &str| -> Result<Configuration> {
         Ok(Configuration::new(&lab, hosts, VERSION)?.member("config", options))
     };
-    let mut scene = Scene::found_as(&lab, &THREE, &base(&THREE, SMALL)?)?;
+    let mut scene = Scene::bootstrap_with_config(&lab, &THREE, &base(&THREE, SMALL)?)?;
     let write = |scene: &Scene<'_>, configuration: Configuration| {
         scene.terraform.write("main.tf", &(configuration.render() + STATUS))
     };
@@ -228,7 +228,7 @@ pub(crate) fn id_of(lab: &Lab, host: &str) -> Result<u64> {
 fn a_member_whose_data_differ_is_replaced_and_no_other_is_touched() -> Result<()> {
     let lab = Builder::standard(&prefix("corrupt")).only(&THREE).up()?;
     let configuration = Configuration::new(&lab, &THREE, VERSION)?;
-    let scene = Scene::found_as(&lab, &THREE, &configuration)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &configuration)?;
     let b1 = id_of(&lab, "b1")?;
     raise(&lab, "a1", b1, "CORRUPT")?;
     scene.terraform.judge.accept("alarm");

@@ -18,7 +18,7 @@ fn a_join_that_outlasts_its_timeout_says_how_far_it_is() -> Result<()> {
     let lab = Builder::standard(&prefix("slow-join")).only(&["a1", "b1"]).up()?;
     let of =
         |hosts: &[&str]| Ok::<_, anyhow::Error>(Configuration::new(&lab, hosts, VERSION)?.member("config", SHORT_LOG));
-    let scene = Scene::found_as(&lab, &["a1"], &of(&["a1"])?)?;
+    let scene = Scene::bootstrap_with_config(&lab, &["a1"], &of(&["a1"])?)?;
     ctl(&lab, "a1", FILL)?;
     on(
         &lab,
@@ -43,7 +43,7 @@ fn a_plan_says_that_a_member_receives_the_database() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("slow-return")).only(&hosts).up()?;
     let configuration = Configuration::new(&lab, &hosts, VERSION)?.member("config", SHORT_LOG);
-    let scene = Scene::found_as(&lab, &hosts, &configuration)?;
+    let scene = Scene::bootstrap_with_config(&lab, &hosts, &configuration)?;
     to_lead(&lab, &hosts, "a1")?;
     on(&lab, "c1", "systemctl stop etcd-main")?;
     ctl(&lab, "a1", FILL)?;
@@ -77,7 +77,7 @@ fn a_defragmentation_without_room_is_refused() -> Result<()> {
         .only(&["a1"])
         .all_on(FileSystem::Ext4)
         .up()?;
-    let scene = Scene::found(&lab, &["a1"])?;
+    let scene = Scene::bootstrap(&lab, &["a1"])?;
     let terraform = &scene.terraform;
     terraform.write(
         "action.tf",
@@ -108,7 +108,7 @@ fn a_full_database_is_defragmented_in_the_room_that_its_compaction_needs() -> Re
         .up()?;
     let small =
         Configuration::new(&lab, &hosts, VERSION)?.member("config", r#"{ "quota-backend-bytes" = "40000000" }"#);
-    let terraform = Scene::found_as(&lab, &hosts, &small)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &hosts, &small)?.terraform;
     terraform.write(
         "action.tf",
         "action \"etcd_defragment\" \"all\" {\n  config { cluster = etcd_cluster.main }\n}\n\

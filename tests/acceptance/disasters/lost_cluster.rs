@@ -30,10 +30,10 @@ fn is_refused(lab: &Lab, terraform: &Terraform<'_>) -> Result<()> {
 
 /// No run comes between the founding and the loss, so the state still says `prepared`.
 #[test]
-fn new_machines_do_not_found_the_cluster_again() -> Result<()> {
+fn new_machines_do_not_bootstrap_the_cluster_again() -> Result<()> {
     let lab = Builder::standard(&prefix("lost-all")).only(&THREE).up()?;
     let protected = Configuration::new(&lab, &THREE, VERSION)?.cluster("deletion_protection", "true");
-    let Scene { terraform, cluster, .. } = Scene::found_as(&lab, &THREE, &protected)?;
+    let Scene { terraform, cluster, .. } = Scene::bootstrap_with_config(&lab, &THREE, &protected)?;
     reinstall_all(&lab)?;
     terraform.coded("plan", &[])?.warned("cluster-lost", &["restore = {"])?;
     is_refused(&lab, &terraform)?;
@@ -48,7 +48,7 @@ fn a_lost_cluster_with_a_token_of_its_own_is_restored_or_destroyed() -> Result<(
     let hosts = &THREE[..1];
     let lab = Builder::standard(&prefix("lost-token")).only(hosts).up()?;
     let first = Configuration::new(&lab, hosts, VERSION)?.cluster("token", quoted("first"));
-    let Scene { terraform, cluster, .. } = Scene::found_as(&lab, hosts, &first)?;
+    let Scene { terraform, cluster, .. } = Scene::bootstrap_with_config(&lab, hosts, &first)?;
     ctl(&lab, "a1", "put kept yes")?;
     ctl(&lab, "a1", "snapshot save /root/main.db")?;
     terraform.write("main.base64", &on(&lab, "a1", "base64 /root/main.db")?)?;
@@ -85,7 +85,7 @@ fn a_lost_cluster_with_a_token_of_its_own_is_restored_or_destroyed() -> Result<(
 /// A machine is set back to an image from before its member's first start, which has the founding permit.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn an_image_with_the_permit_does_not_found_the_cluster_again() -> Result<()> {
+fn an_image_with_the_permit_does_not_bootstrap_the_cluster_again() -> Result<()> {
     let hosts = &THREE[..1];
     let lab = Builder::standard(&prefix("lost-image")).only(hosts).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -81,7 +81,7 @@ fn a_quota_or_a_snapshot_that_does_not_fit_is_refused_and_no_alarm_is_silent() -
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_cluster_that_is_founded_empty_spares_the_snapshots_of_the_one_before() -> Result<()> {
+fn a_cluster_bootstrapped_empty_keeps_the_snapshots_of_its_predecessor() -> Result<()> {
     let lab = Builder::standard(&prefix("successor")).only(&["a1"]).up()?;
     let (terraform, store) = (Terraform::new(&lab, "1.15")?, Store::start(&lab)?);
     let provider = format!(

@@ -15,7 +15,7 @@ use crate::prefix;
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
 
 fn with_a_key<'a>(lab: &'a Lab, hosts: &[&'a str]) -> Result<Terraform<'a>> {
-    let terraform = Scene::found(lab, hosts)?.terraform;
+    let terraform = Scene::bootstrap(lab, hosts)?.terraform;
     ctl(lab, "a1", "put kept yes").map(|_| terraform)
 }
 

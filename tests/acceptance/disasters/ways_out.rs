@@ -56,7 +56,7 @@ pub(super) fn has_its_key(lab: &Lab, hosts: &[&str]) -> Result<()> {
 fn members_with_damaged_files_are_no_votes_against_a_recovery() -> Result<()> {
     let lab = Builder::standard(&prefix("two-damaged")).only(&THREE).up()?;
     let usual = Configuration::new(&lab, &THREE, VERSION)?.member("config", r#"{ "snapshot-count" = "10" }"#);
-    let scene = Scene::found_as(&lab, &THREE, &usual)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &usual)?;
     let terraform = &scene.terraform;
     for host in &THREE[1..] {
         on(&lab, host, &format!("cp {MEMBER}/snap/db /root/db"))?;
@@ -133,7 +133,7 @@ fn members_with_damaged_files_are_no_votes_against_a_recovery() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_database_of_the_only_member_is_restored() -> Result<()> {
     let lab = Builder::standard(&prefix("log-damaged")).only(&["a1"]).up()?;
-    let scene = Scene::found(&lab, &["a1"])?;
+    let scene = Scene::bootstrap(&lab, &["a1"])?;
     let terraform = &scene.terraform;
     on(
         &lab,
@@ -209,7 +209,7 @@ fn a_destroy_with_a_state_from_before_a_recovery_changes_nothing() -> Result<()>
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_good_member_starts_once_the_corrupt_one_is_stopped() -> Result<()> {
     let lab = Builder::standard(&prefix("corrupt-reboot")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     let terraform = &scene.terraform;
     damage(&lab, "b1")?;
     raise(&lab, "a1", id_of(&lab, "b1")?, "CORRUPT")?;

@@ -40,7 +40,7 @@ fn listed_id(lab: &Lab, at: &str, name: &str) -> Result<u64> {
 #[test]
 fn a_dead_server_is_taken_out() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-out")).only(&THREE).up()?;
-    let mut scene = Scene::found(&lab, &THREE)?;
+    let mut scene = Scene::bootstrap(&lab, &THREE)?;
     let writer = Writer::start(&lab, &THREE)?;
     let begun = Instant::now();
     scene.terraform.nothing_to_do()?;
@@ -133,7 +133,7 @@ fn a_dead_server_is_replaced(name: &str, hosts: &[&'static str], one_way: f64) -
     let mut lab = Builder::standard(&prefix(name)).only(hosts).up()?;
     lab.wan_everywhere(Delay::ms(one_way))?;
     let (cluster, old) = {
-        let scene = Scene::found(&lab, hosts)?;
+        let scene = Scene::bootstrap(&lab, hosts)?;
         std::fs::copy(scene.terraform.work().join("terraform.tfstate"), state_file(&lab))?;
         (scene.cluster, listed_id(&lab, "a1", "b1")?)
     };
@@ -206,7 +206,7 @@ fn state_file(lab: &Lab) -> std::path::PathBuf {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn one_that_is_down_does_not_keep_others_from_coming_and_going() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-away")).up()?;
-    let mut scene = Scene::found(&lab, &FIVE)?;
+    let mut scene = Scene::bootstrap(&lab, &FIVE)?;
     let leader = leader(&lab, &FIVE)?;
     let down = if leader == "b2" { "c1" } else { "b2" };
     let goes = if leader == "a2" { "a1" } else { "a2" };
@@ -271,7 +271,7 @@ fn one_that_is_down_does_not_keep_others_from_coming_and_going() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-quorum")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     lab.exec("b1", "systemctl stop etcd-main")?.ok()?;
     let before = member_list(&lab, "a1")?;
     let two = Configuration::new(&lab, &["a1", "b1"], VERSION)?;
@@ -313,7 +313,7 @@ fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn data_lost_a_learner_left_behind_and_a_replacement_on_demand() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-data")).up()?;
-    let mut scene = Scene::found(&lab, &THREE)?;
+    let mut scene = Scene::bootstrap(&lab, &THREE)?;
     let three = Configuration::new(&lab, &THREE, VERSION)?;
 
     let old = listed_id(&lab, "a1", "b1")?;
@@ -361,7 +361,7 @@ fn data_lost_a_learner_left_behind_and_a_replacement_on_demand() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_last_member_is_not_replaced() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-last")).only(&["a1"]).up()?;
-    let scene = Scene::found(&lab, &["a1"])?;
+    let scene = Scene::bootstrap(&lab, &["a1"])?;
     let said = scene
         .terraform
         .run(&[&APPLY[..], &["-replace=etcd_member.this[\"a1\"]"]].concat())?;
@@ -374,7 +374,7 @@ fn the_last_member_is_not_replaced() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_whole_cluster_is_taken_down_at_once() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-all")).up()?;
-    let scene = Scene::found(&lab, &FIVE)?;
+    let scene = Scene::bootstrap(&lab, &FIVE)?;
     let begun = Instant::now();
     scene.terraform.destroy()?;
     let took = begun.elapsed();
@@ -395,7 +395,7 @@ fn a_whole_cluster_is_taken_down_at_once() -> Result<()> {
     }
     eprintln!("five destroyed in {took:.1?}");
 
-    let scene = Scene::found(&lab, &FIVE)?;
+    let scene = Scene::bootstrap(&lab, &FIVE)?;
     lab.power_off("b2")?;
     let begun = Instant::now();
     let said = scene.terraform.destroy()?;
@@ -406,7 +406,7 @@ fn a_whole_cluster_is_taken_down_at_once() -> Result<()> {
         ensure!(left.is_empty(), "left on {host}: {left}");
     }
 
-    let scene = Scene::found(&lab, &["a1", "a2", "b1", "c1"])?;
+    let scene = Scene::bootstrap(&lab, &["a1", "a2", "b1", "c1"])?;
     let begun = Instant::now();
     scene
         .terraform

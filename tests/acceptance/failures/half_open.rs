@@ -76,7 +76,7 @@ fn stall(lab: &Lab, patience: Duration) -> Result<Duration> {
 fn a_member_joins_while_the_first_peer_lags() -> Result<()> {
     let four = ["a1", "b1", "b2", "c1"];
     let lab = Builder::standard(&prefix("lagging")).only(&four).up()?;
-    let mut scene = Scene::found_as(&lab, &THREE, &configuration(&lab, None)?)?;
+    let mut scene = Scene::bootstrap_with_config(&lab, &THREE, &configuration(&lab, None)?)?;
     to_lead(&lab, &THREE, "b1")?;
     let add = "member add b2 --learner --peer-urls https://b2.main.etcd.internal:2380";
     // etcd changes its list only after its peers were connected for some seconds.
@@ -104,7 +104,7 @@ fn silent_connections_are_given_up_sooner() -> Result<()> {
     let lab = Builder::standard(&prefix("silent-5")).only(&THREE).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
     let before = retries(&lab, "a1")?;
-    let scene = Scene::found_as(&lab, &THREE, &configuration(&lab, Some(5))?)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &configuration(&lab, Some(5))?)?;
     for host in THREE {
         ensure!(retries(&lab, host)? == "5", "{host} has {}", retries(&lab, host)?);
         ensure!(lab.read_file(host, FILE)?.contains("tcp_retries2 = 5"));
@@ -177,7 +177,7 @@ fn from_b1_to_c1(lab: &Lab) -> Result<BTreeSet<String>> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn streams_on_which_nothing_comes_are_dialled_anew() -> Result<()> {
     let lab = Builder::standard(&prefix("silent-in")).only(&THREE).up()?;
-    let scene = Scene::found_as(&lab, &THREE, &configuration(&lab, None)?)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &configuration(&lab, None)?)?;
     scene.is_whole()?;
     let started = crate::harness::outside::started(&lab, &THREE)?;
     let healthy = lab.exec("b1", HANG_UP)?.ok()?;
@@ -218,7 +218,7 @@ fn a_rolling_change_goes_on_where_connections_fell_silent() -> Result<()> {
     lab.wan_everywhere(Delay::ms(25.0))?;
     // Those of SSH are forgotten too, and seen to be lost after three answers that are owed.
     let good = configuration(&lab, None)?.ssh("keep_alive", quoted("3s"));
-    let scene = Scene::found_as(&lab, &THREE, &good)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &good)?;
     to_lead(&lab, &THREE, "c1")?;
     let before = crate::harness::outside::started(&lab, &THREE)?;
     let writer = Writer::start(&lab, &THREE)?;

@@ -53,7 +53,7 @@ fn cut_in_a_roll(
     wanted: impl Fn(&Lab) -> Result<Configuration>,
 ) -> Result<()> {
     let lab = lab(name)?;
-    let scene = Scene::found_as(&lab, &FIVE, &Configuration::new(&lab, &FIVE, from)?)?;
+    let scene = Scene::bootstrap_with_config(&lab, &FIVE, &Configuration::new(&lab, &FIVE, from)?)?;
     let begun = one_restarted(&scene)?;
     let mut change = Change::new(scene, what, wanted(&lab)?, &FIVE);
     (change.quorum_stays, change.needs_all, change.applies) = (true, true, applies);
@@ -88,7 +88,7 @@ fn while_the_authorities_are_replaced() -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn while_three_become_five() -> Result<()> {
     let lab = lab("cut-grow")?;
-    let scene = Scene::found(&lab, &THREE)?;
+    let scene = Scene::bootstrap(&lab, &THREE)?;
     let mut change = Change::new(
         scene,
         "three become five",
@@ -104,7 +104,7 @@ fn while_three_become_five() -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn while_five_become_three() -> Result<()> {
     let lab = lab("cut-shrink")?;
-    let scene = Scene::found(&lab, &FIVE)?;
+    let scene = Scene::bootstrap(&lab, &FIVE)?;
     Change::new(
         scene,
         "five become three",
@@ -118,7 +118,7 @@ fn while_five_become_three() -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn while_a_dead_server_is_taken_out() -> Result<()> {
     let lab = lab("cut-dead")?;
-    let mut scene = Scene::found(&lab, &FIVE)?;
+    let mut scene = Scene::bootstrap(&lab, &FIVE)?;
     lab.power_off("c1")?;
     scene.hosts.retain(|host| *host != "c1");
     let hosts = ["a1", "a2", "b1", "b2"];
@@ -144,7 +144,7 @@ fn further_away(lab: &Lab) -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn while_addresses_move() -> Result<()> {
     let lab = lab("cut-move")?;
-    let scene = Scene::found(&lab, &FIVE)?;
+    let scene = Scene::bootstrap(&lab, &FIVE)?;
     let mut moved = Lab::attach(lab.prefix())?;
     moved.set_public("b1", [203, 0, 113, 29].into())?;
     moved.set_public("c1", [203, 0, 113, 39].into())?;
@@ -163,7 +163,7 @@ fn while_addresses_move() -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn while_drift_is_mended() -> Result<()> {
     let lab = lab("cut-drift")?;
-    let scene = Scene::found(&lab, &FIVE)?;
+    let scene = Scene::bootstrap(&lab, &FIVE)?;
     for host in ["a1", "b1", "b2"] {
         let edit = "sed -i 's/^heartbeat-interval: .*/heartbeat-interval: 150/' /etc/etcd/main/etcd.yaml";
         lab.exec(host, edit)?.ok()?;
@@ -184,7 +184,7 @@ fn while_drift_is_mended() -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn while_certificates_are_issued_anew() -> Result<()> {
     let lab = lab("cut-renew")?;
-    let scene = Scene::found(&lab, &FIVE)?;
+    let scene = Scene::bootstrap(&lab, &FIVE)?;
     grow_old(&scene)?;
     let (old, processes) = (sums(&lab, &FIVE, "peer.crt")?, started(&lab, &FIVE)?);
     further_away(&lab)?;

@@ -54,7 +54,7 @@ fn outlasts_a_cut(lab: &Lab, terraform: &Terraform) -> Result<()> {
     terraform.nothing_to_do()
 }
 
-fn founded<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<Terraform<'a>> {
+fn bootstrap_cluster<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<Terraform<'a>> {
     let terraform = Terraform::new(lab, "1.15")?;
     terraform.configure(&configuration.render())?;
     terraform.apply()?;
@@ -69,9 +69,9 @@ fn with_a_link(lab: &Lab) -> Result<Configuration> {
 }
 
 #[test]
-fn a_founding_and_a_destroy_outlast_a_cut() -> Result<()> {
+fn a_bootstrap_and_a_destroy_outlast_a_cut() -> Result<()> {
     let lab = on_disks("cut-founded").up()?;
-    let terraform = founded(&lab, &Configuration::new(&lab, &HOSTS, NEW)?)?;
+    let terraform = bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, NEW)?)?;
     outlasts_a_cut(&lab, &terraform)?;
     terraform.destroy()?;
     cut(&lab)?;
@@ -83,7 +83,7 @@ fn a_founding_and_a_destroy_outlast_a_cut() -> Result<()> {
 fn a_change_of_config_outlasts_a_cut() -> Result<()> {
     let lab = on_disks("cut-config").up()?;
     let configuration = Configuration::new(&lab, &HOSTS, NEW)?;
-    let terraform = founded(&lab, &configuration)?;
+    let terraform = bootstrap_cluster(&lab, &configuration)?;
     settle(&lab)?;
     let changed = configuration.member("config", r#"{ "snapshot-count" = "20000" }"#);
     terraform.write("main.tf", &changed.render())?;
@@ -96,7 +96,7 @@ fn a_change_of_config_outlasts_a_cut() -> Result<()> {
 fn an_upgrade_by_url_and_an_upload_outlast_a_cut() -> Result<()> {
     let lab = on_disks("cut-upgrade").up()?;
     let archive = FileServer::start(&lab, "a1", NEW)?;
-    let terraform = founded(&lab, &Configuration::new(&lab, &HOSTS, OLD)?)?;
+    let terraform = bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, OLD)?)?;
     settle(&lab)?;
     let folder = cache_folder().join("etcd/3.7.3").display().to_string();
     let uploaded = format!("{{ upload = {} }}", quoted(&folder));
@@ -133,7 +133,7 @@ fn links_outlast_a_cut_with_busybox_too() -> Result<()> {
     let lab = on_disks("cut-links").up()?;
     lab.give("b1", Trait::Busybox)?;
     settle(&lab)?;
-    outlasts_a_cut(&lab, &founded(&lab, &with_a_link(&lab)?)?)
+    outlasts_a_cut(&lab, &bootstrap_cluster(&lab, &with_a_link(&lab)?)?)
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn links_outlast_a_cut_with_busybox_too() -> Result<()> {
 fn servers_with_openrc_and_uutils_outlast_a_cut() -> Result<()> {
     let lab = on_disks("cut-systems").system("a1", System::OpenRc);
     let lab = lab.system("b1", System::Debian13Uutils).up()?;
-    outlasts_a_cut(&lab, &founded(&lab, &Configuration::new(&lab, &HOSTS, NEW)?)?)
+    outlasts_a_cut(&lab, &bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, NEW)?)?)
 }
 
 /// Releases that synced nothing have left such files. Each round damages all servers, so no member is left to ask.
@@ -150,7 +150,7 @@ fn servers_with_openrc_and_uutils_outlast_a_cut() -> Result<()> {
 fn an_apply_repairs_empty_and_truncated_files() -> Result<()> {
     let lab = Builder::standard(&prefix("cut-damage")).only(&HOSTS).up()?;
     let archive = FileServer::start(&lab, "a1", NEW)?;
-    let terraform = founded(&lab, &with_a_link(&lab)?.member("binary", archive.binary()?))?;
+    let terraform = bootstrap_cluster(&lab, &with_a_link(&lab)?.member("binary", archive.binary()?))?;
     let id = one_cluster(&lab, &HOSTS)?;
     ctl(&lab, "a1", "put last write")?;
     // The damage, and whether the guard is left to refuse the start.

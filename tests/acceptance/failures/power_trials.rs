@@ -18,7 +18,7 @@ use crate::harness::writer::Writer;
 use crate::prefix;
 
 const ALL: [&str; 4] = ["a1", "a2", "b1", "b2"];
-const FOUNDERS: [&str; 3] = ["a1", "a2", "b1"];
+const INITIAL_HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 const OLD: &str = "3.5.30";
 const NEW: &str = "3.6.16";
 /// Both authorities trusted, certificates issued by the new one, the old one forgotten.
@@ -27,7 +27,7 @@ const STEPS_OF_A_ROTATION: u32 = 3;
 /// Each cluster goes through these, in this order. Each change keeps the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
-    Founding,
+    Bootstrap,
     Joining,
     Option,
     Upgrade,
@@ -36,7 +36,7 @@ enum Change {
 }
 
 const CHANGES: [Change; 6] = [
-    Change::Founding,
+    Change::Bootstrap,
     Change::Joining,
     Change::Option,
     Change::Upgrade,
@@ -46,14 +46,14 @@ const CHANGES: [Change; 6] = [
 
 impl Change {
     fn hosts(self) -> &'static [&'static str] {
-        if self == Self::Founding { &FOUNDERS } else { &ALL }
+        if self == Self::Bootstrap { &INITIAL_HOSTS } else { &ALL }
     }
 
     /// The members that have to come back without Terraform. A member that is half added, or half moved behind a link, needs the apply.
     fn survivors(self) -> &'static [&'static str] {
         match self {
-            Self::Founding => &[],
-            Self::Joining | Self::Links => &FOUNDERS,
+            Self::Bootstrap => &[],
+            Self::Joining | Self::Links => &INITIAL_HOSTS,
             Self::Option | Self::Upgrade | Self::Rotation => &ALL,
         }
     }
@@ -93,7 +93,10 @@ impl Trial<'_> {
     /// Cuts the power in this change, and returns an estimate of how long its apply takes without a cut.
     fn make(&mut self, change: Change, chance: &mut Chance, usual: Duration) -> Result<Duration> {
         self.terraform.configure(&self.configuration(change)?)?;
-        let writer = self.cluster.map(|_| Writer::start(self.lab, &FOUNDERS)).transpose()?;
+        let writer = self
+            .cluster
+            .map(|_| Writer::start(self.lab, &INITIAL_HOSTS))
+            .transpose()?;
         let steps = if change == Change::Rotation {
             STEPS_OF_A_ROTATION
         } else {
@@ -133,7 +136,7 @@ impl Trial<'_> {
         for _ in 0..times {
             self.terraform.apply()?;
             // The client takes the certificates that the hosts have now.
-            writer.inspect(|writer| FOUNDERS.iter().for_each(|host| writer.through(host)));
+            writer.inspect(|writer| INITIAL_HOSTS.iter().for_each(|host| writer.through(host)));
         }
         Ok(())
     }

@@ -54,7 +54,7 @@ fn has_service(lab: &Lab, host: &str) -> Result<bool> {
 fn a_member_reconnects_by_itself_and_the_switch_restarts_none() -> Result<()> {
     let lab = Builder::standard(&prefix("reconnect")).only(&HOSTS).up()?;
     let on_by_default = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?;
-    let terraform = Scene::found_as(&lab, &HOSTS, &on_by_default)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &HOSTS, &on_by_default)?.terraform;
     let before = started(&lab, &HOSTS)?;
     to_lead(&lab, &HOSTS, "b1")?;
     heals(&lab, "a1")?;
@@ -81,7 +81,7 @@ fn a_leader_reconnects_under_openrc_with_busybox() -> Result<()> {
         .system("a1", System::OpenRc)
         .up()?;
     lab.give("a1", Trait::Busybox)?;
-    let scene = Scene::found_with(&lab, &HOSTS, WITH_ANY_SOURCE)?;
+    let scene = Scene::bootstrap_with_version(&lab, &HOSTS, WITH_ANY_SOURCE)?;
     let writer = Writer::start(&lab, &HOSTS)?;
     to_lead(&lab, &HOSTS, "a1")?;
     heals(&lab, "a1")?;
@@ -109,7 +109,7 @@ fn a_member_reconnects_over_ipv6() -> Result<()> {
             .server(host, "private_address", quoted(&addresses.private.to_string()))
             .server(host, "public_address", quoted(&addresses.public.to_string()));
     }
-    let _scene = Scene::found_as(&lab, &HOSTS, &configuration)?;
+    let _scene = Scene::bootstrap_with_config(&lab, &HOSTS, &configuration)?;
     to_lead(&lab, &HOSTS, "b1")?;
     let forget = r#"set -e
         pairs=$(ss -6Htn state established '( sport = :2380 or dport = :2380 )' | awk '{ sub(/.*:/, "", $3); sub(/.*:/, "", $4); print $3 " . " $4 "," }')
@@ -148,7 +148,7 @@ const LOOKED_AT_MS: u64 = 12_000;
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn idle_connections_of_other_programs_to_the_peer_port_survive() -> Result<()> {
     let lab = Builder::standard(&prefix("reconnect-other")).only(&["a1", "a2"]).up()?;
-    let _scene = Scene::found_with(&lab, &["a1"], WITH_ANY_SOURCE)?;
+    let _scene = Scene::bootstrap_with_version(&lab, &["a1"], WITH_ANY_SOURCE)?;
     on(
         &lab,
         "a2",
@@ -187,7 +187,7 @@ fn a_transfer_to_a_stalled_disk_survives() -> Result<()> {
     let lab = Builder::standard(&prefix("reconnect-disk")).only(&HOSTS).up()?;
     lab.slow_disk("c1", "/var/lib/etcd", 100_000)?;
     let configuration = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?.member("config", SHORT_LOG);
-    let scene = Scene::found_as(&lab, &HOSTS, &configuration.cluster("election_timeout", "1000"))?;
+    let scene = Scene::bootstrap_with_config(&lab, &HOSTS, &configuration.cluster("election_timeout", "1000"))?;
     to_lead(&lab, &HOSTS, "a1")?;
     on(&lab, "c1", "systemctl stop etcd-main")?;
     ctl(&lab, "a1", FILL)?;
@@ -272,7 +272,7 @@ fn the_service_follows_the_cluster_and_waits_for_a_server_that_is_down() -> Resu
     let lab = Builder::standard(&prefix("reconnect-down")).only(&four).up()?;
     lab.wan_everywhere(Delay::ms(5.0))?;
     let three = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?;
-    let terraform = Scene::found_as(&lab, &HOSTS, &three.clone().cluster(SWITCH, "false"))?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &HOSTS, &three.clone().cluster(SWITCH, "false"))?.terraform;
     let before = started(&lab, &HOSTS)?;
     lab.stop_sshd("c1")?;
     terraform.write("main.tf", &three.render())?;

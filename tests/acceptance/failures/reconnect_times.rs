@@ -41,7 +41,7 @@ fn measure(name: &str, is_outbound: bool, fault: impl Fn(&Lab) -> Result<String>
                 .server("b1", "outbound_only", "true")
                 .server("b1", "peer_port", "2390");
         }
-        let _scene = Scene::found_as(&lab, &HOSTS, &configuration)?;
+        let _scene = Scene::bootstrap_with_config(&lab, &HOSTS, &configuration)?;
         to_lead(&lab, &HOSTS, "a1")?;
         fault(&lab)
     })
@@ -88,7 +88,7 @@ fn all_sites_are_cut_for_a_minute() -> Result<()> {
 #[ignore = "by name: tests/slow silence"]
 fn processor_time_of_the_service() -> Result<()> {
     let lab = Builder::standard(&prefix("reconnect-cpu")).only(&HOSTS).up()?;
-    let _scene = Scene::found_with(&lab, &HOSTS, WITH_ANY_SOURCE)?;
+    let _scene = Scene::bootstrap_with_version(&lab, &HOSTS, WITH_ANY_SOURCE)?;
     // Hundredths of a second, of the shell and of the children that it has waited for.
     let used = || -> Result<f64> {
         let ticks =

@@ -40,7 +40,7 @@ fn elections(name: &str, timing: Option<(u32, u32)>, line: Delay, lasts: Duratio
             .cluster("heartbeat_interval", heartbeat.to_string())
             .cluster("election_timeout", election.to_string());
     }
-    let scene = Scene::found_as(&lab, &THREE, &configuration)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &configuration)?;
     let cluster = scene.terraform.attributes("etcd_cluster.main")?;
     lab.wan_everywhere(line)?;
     let before = term(&lab)?;

@@ -134,7 +134,7 @@ impl<'a> Trials<'a> {
             "no change has one of these words in its name: {only}"
         );
         Ok(Self {
-            scene: Scene::found_with(lab, &["a1", "b1", "c1"], VERSIONS[0])?,
+            scene: Scene::bootstrap_with_version(lab, &["a1", "b1", "c1"], VERSIONS[0])?,
             chance: Chance::new(),
             version: 0,
             snapshots: None,

@@ -26,17 +26,21 @@ pub(crate) struct Scene<'a> {
 
 impl<'a> Scene<'a> {
     /// Founds a cluster on these hosts.
-    pub(crate) fn found(lab: &'a Lab, hosts: &[&'a str]) -> Result<Self> {
-        Self::found_with(lab, hosts, VERSION)
+    pub(crate) fn bootstrap(lab: &'a Lab, hosts: &[&'a str]) -> Result<Self> {
+        Self::bootstrap_with_version(lab, hosts, VERSION)
     }
 
     /// Founds a cluster of this version of etcd on these hosts.
-    pub(crate) fn found_with(lab: &'a Lab, hosts: &[&'a str], version: &str) -> Result<Self> {
-        Self::found_as(lab, hosts, &Configuration::new(lab, hosts, version)?)
+    pub(crate) fn bootstrap_with_version(lab: &'a Lab, hosts: &[&'a str], version: &str) -> Result<Self> {
+        Self::bootstrap_with_config(lab, hosts, &Configuration::new(lab, hosts, version)?)
     }
 
     /// Founds the cluster of this configuration on these hosts.
-    pub(crate) fn found_as(lab: &'a Lab, hosts: &[&'a str], configuration: &Configuration) -> Result<Self> {
+    pub(crate) fn bootstrap_with_config(
+        lab: &'a Lab,
+        hosts: &[&'a str],
+        configuration: &Configuration,
+    ) -> Result<Self> {
         let terraform = Terraform::new(lab, "1.15")?;
         terraform.configure(&configuration.render())?;
         terraform.apply()?;

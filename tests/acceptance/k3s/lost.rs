@@ -11,7 +11,7 @@ use crate::harness::terraform::Terraform;
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn new_machines_do_not_found_the_k3s_cluster_again() -> Result<()> {
+fn new_machines_do_not_bootstrap_the_k3s_cluster_again() -> Result<()> {
     let lab = lab("k3s-lost", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(&K3s::new(&lab, &["a1"])?.render())?;

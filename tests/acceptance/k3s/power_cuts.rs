@@ -8,7 +8,7 @@ use crate::harness::outside::on;
 
 const HOSTS: [&str; 2] = ["a1", "b1"];
 
-fn founded(lab: &Lab) -> Result<Terraform<'_>> {
+fn bootstrap_cluster(lab: &Lab) -> Result<Terraform<'_>> {
     let terraform = Terraform::new(lab, "1.15")?;
     let upload = format!("{{ upload = {} }}", quoted(&program()?.display().to_string()));
     terraform.configure(&K3s::new(lab, &HOSTS)?.server("install", upload).render())?;
@@ -30,11 +30,11 @@ fn is_whole(lab: &Lab, terraform: &Terraform) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_founding_of_k3s_outlasts_a_cut() -> Result<()> {
+fn a_k3s_bootstrap_outlasts_a_power_cut() -> Result<()> {
     let lab = Builder::standard(&prefix("k3s-cut")).only(&HOSTS);
     let lab = lab.disk("a1", FileSystem::Ext4).disk("b1", FileSystem::Xfs).up()?;
     settle(&lab)?;
-    let terraform = founded(&lab)?;
+    let terraform = bootstrap_cluster(&lab)?;
     for host in HOSTS {
         // The files that k3s writes for itself are not the provider's to sync.
         on(
@@ -51,7 +51,7 @@ fn a_founding_of_k3s_outlasts_a_cut() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_repairs_empty_files_of_k3s() -> Result<()> {
     let lab = Builder::standard(&prefix("k3s-damage")).only(&HOSTS).up()?;
-    let terraform = founded(&lab)?;
+    let terraform = bootstrap_cluster(&lab)?;
     let options = "/etc/rancher/k3s/config.yaml.d/50-*";
     let all = format!(
         "{options} binary guard translation rules.nft address /etc/rancher/k3s/*.token /etc/systemd/system/*k3s*"

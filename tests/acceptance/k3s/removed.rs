@@ -105,7 +105,7 @@ fn a_server_with_the_data_of_another_one_is_never_taken_for_it() -> Result<()> {
 }
 
 #[test]
-fn a_member_that_was_taken_out_joins_again_and_founds_nothing() -> Result<()> {
+fn a_member_that_was_taken_out_joins_again_and_bootstraps_nothing() -> Result<()> {
     taken_out("k3s-removed", Extent::Core)
 }
 

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
-use crate::bootstrap::refounding::back_from_what_was_set_aside;
+use crate::bootstrap::rebootstrap::back_from_what_was_set_aside;
 use crate::harness::configuration::{Configuration, quoted};
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::outside::{ctl, eventually, member_list, on, one_cluster};
@@ -313,7 +313,7 @@ fn of_refusals_without_a_quorum() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_to_found_a_cluster() -> Result<()> {
+fn advice_for_a_refused_bootstrap_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-found")).up()?;
     let night = Night::new(&lab)?;
     let usual = usual(&lab, &THREE)?;

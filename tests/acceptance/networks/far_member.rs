@@ -75,7 +75,7 @@ fn round(name: &str, networks: Option<&str>) -> Result<[Sample; 2]> {
     if let Some(networks) = networks {
         (configuration, list) = (configuration.cluster("leader_networks", networks), "near_endpoints");
     }
-    let terraform = Scene::found_as(&lab, &HOSTS, &configuration)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &HOSTS, &configuration)?.terraform;
     let urls = terraform.attributes("etcd_cluster.main")?[list]["public"].to_string();
     let mut listed = Vec::new();
     for host in HOSTS {

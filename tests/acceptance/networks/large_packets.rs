@@ -29,7 +29,7 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_leads_out() -> Resu
     let lab = Builder::standard(&prefix("stalled")).only(&HOSTS).up()?;
     // Closing the stalled streams would hold up the heartbeats too, and an election would end the stall.
     let stock = Configuration::new(&lab, &HOSTS, CHOSEN)?.cluster("close_silent_connections", "false");
-    let scene = Scene::found_as(&lab, &HOSTS, &stock)?;
+    let scene = Scene::bootstrap_with_config(&lab, &HOSTS, &stock)?;
     let terraform = &scene.terraform;
     terraform.write("status.tf", STATUS)?;
     to_lead(&lab, &HOSTS, "a1")?;

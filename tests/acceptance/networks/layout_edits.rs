@@ -31,7 +31,7 @@ fn one_network_name_waits_for_the_peering() -> Result<()> {
     let builder = Builder::standard(&prefix("peering")).two_interfaces(&APART);
     let lab = builder.only(&APART).up()?;
     let apart = Configuration::new(&lab, &APART, WITH_ANY_SOURCE)?;
-    let scene = Scene::found_as(&lab, &APART, &apart)?;
+    let scene = Scene::bootstrap_with_config(&lab, &APART, &apart)?;
     let before = hosts_files(&lab, &APART)?;
     let peered = each(apart.clone(), &APART, "network", |_| "one".to_owned());
     scene.terraform.write("main.tf", &peered.render())?;
@@ -50,7 +50,7 @@ fn without_the_preflight_an_apply_that_ends_the_quorum_fails() -> Result<()> {
     let apart = Configuration::new(&lab, &APART, WITH_ANY_SOURCE)?
         .cluster("preflight", "{ peer_ports = false }")
         .member("timeouts", r#"{ update = "45s" }"#);
-    let scene = Scene::found_as(&lab, &APART, &apart)?;
+    let scene = Scene::bootstrap_with_config(&lab, &APART, &apart)?;
     let peered = each(apart.clone(), &APART, "network", |_| "one".to_owned());
     scene.terraform.write("main.tf", &peered.render())?;
     let applied = scene.terraform.coded("apply", &[])?;
@@ -103,7 +103,7 @@ fn a2_dials(lab: &Lab, addresses: [String; 2]) -> Result<()> {
 fn a_vpn_is_left_in_the_two_steps_that_the_refusal_names() -> Result<()> {
     let lab = with_tunnel(Builder::standard(&prefix("leave-vpn")))?;
     let tunnel = on_the_tunnel(&lab)?;
-    let terraform = Scene::found_as(&lab, &TOGETHER, &tunnel)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &TOGETHER, &tunnel)?.terraform;
     let before = (hosts_files(&lab, &TOGETHER)?, started(&lab, &TOGETHER)?);
     let widened = each(tunnel, &TOGETHER, "public_address", public);
     let real = each(widened.clone(), &TOGETHER, "private_address", private);
@@ -152,7 +152,7 @@ fn a_vpn_is_left_in_the_two_steps_that_the_refusal_names() -> Result<()> {
 fn edits_with_working_paths_take_one_apply_each() -> Result<()> {
     let lab = with_tunnel(Builder::standard(&prefix("edits")).dual_stack())?;
     let tunnel = on_the_tunnel(&lab)?;
-    let terraform = Scene::found_as(&lab, &TOGETHER, &tunnel)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &TOGETHER, &tunnel)?.terraform;
     let apply = |what: &'static str, edited: &Configuration| terraform.converge(&edited.render()).context(what);
 
     let one_moved = tunnel.clone().server("a1", "private_address", quoted(&private(1)));
@@ -203,7 +203,7 @@ fn a_link_that_does_not_come_up_replaces_no_path() -> Result<()> {
     let hosts = ["a1", "b1", "b2"];
     let lab = builder.only(&hosts).up()?;
     let direct = Configuration::new(&lab, &hosts, WITH_ANY_SOURCE)?.server("a1", "peer_port", "2390");
-    let terraform = Scene::found_as(&lab, &hosts, &direct)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &hosts, &direct)?.terraform;
     let before = hosts_files(&lab, &hosts)?;
     lab.close_port("a1", "b1", 2382)?;
     let outbound = direct.server("a1", "outbound_only", "true");

@@ -60,7 +60,7 @@ fn waits(lab: &Lab, reason: &str) -> Result<()> {
 fn the_leader_stays_near_the_majority() -> Result<()> {
     let lab = with_c_far_away(Builder::standard(&prefix("leader")).only(&HOSTS))?;
     let plain = Configuration::new(&lab, &HOSTS, VERSION)?.cluster("token", "\"far-leader-0\"");
-    let terraform = Scene::found_as(&lab, &HOSTS, &plain)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &HOSTS, &plain)?.terraform;
     let highest = member_list(&lab, "a1")?.into_iter().max_by_key(|one| one.id);
     ensure!(
         highest.is_some_and(|one| one.name == "c1"),
@@ -127,7 +127,7 @@ fn the_leader_stays_near_the_majority() -> Result<()> {
 fn the_leader_is_not_moved_while_a_voter_is_in_trouble() -> Result<()> {
     let lab = with_c_far_away(Builder::standard(&prefix("lead-cut")).only(&HOSTS))?;
     let near = Configuration::new(&lab, &HOSTS, VERSION)?.cluster("leader_networks", NEAR);
-    let _scene = Scene::found_as(&lab, &HOSTS, &near)?;
+    let _scene = Scene::bootstrap_with_config(&lab, &HOSTS, &near)?;
     to_lead(&lab, &HOSTS, "c1")?;
     lab.cut("A", "B")?;
     waits(&lab, "has not confirmed")?;
@@ -158,7 +158,7 @@ fn the_leader_returns_under_openrc_without_tls() -> Result<()> {
     let near = Configuration::new(&lab, &HOSTS, "3.4.23")?
         .cluster("tls", "{ enabled = false }")
         .cluster("leader_networks", r#"["B"]"#);
-    let terraform = Scene::found_as(&lab, &HOSTS, &near)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &HOSTS, &near)?.terraform;
     let cluster = terraform.attributes("etcd_cluster.main")?;
     ensure!(
         cluster["near_endpoints"]["public"] == cluster["endpoints"]["public"],
@@ -220,7 +220,7 @@ fn the_leader_of_five_returns_from_an_outbound_server_with_access_control() -> R
         .server("c1", "outbound_only", "true")
         .server("c1", "peer_port", "2390")
         .cluster("leader_networks", NEAR);
-    let terraform = Scene::found_as(&lab, &hosts, &near)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &hosts, &near)?.terraform;
     let measured = &terraform.attributes("etcd_cluster.main")?["measured"]["majority_round_trip_ms"];
     ensure!(
         measured["c1"].as_u64() >= Some(150) && measured["a1"].as_u64().is_some_and(|ms| ms < 150),

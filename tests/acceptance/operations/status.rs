@@ -126,7 +126,7 @@ fn the_status_says_what_is_seen_from_outside() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn what_breaks_after_founding_is_named() -> Result<()> {
+fn faults_after_the_bootstrap_are_reported() -> Result<()> {
     let lab = Builder::standard(&prefix("status-broken")).only(&HOSTS).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
     let terraform = formed(&lab, "3.5.30", "1.15")?;
@@ -204,7 +204,7 @@ fn what_breaks_after_founding_is_named() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn what_becomes_poor_after_founding_is_named() -> Result<()> {
+fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     let lab = Builder::standard(&prefix("status-poor")).only(&HOSTS).up()?;
     let data = "/var/lib/etcd";
     lab.slow_disk("c1", data, 100_000)?;

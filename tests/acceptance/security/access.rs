@@ -5,7 +5,7 @@ use etcd_lab::{Builder, Lab};
 use terraform_provider_etcd::etcd::certificates::{Ca, LeafRequest, PrivateKeyPem};
 use time::OffsetDateTime;
 
-use crate::bootstrap::refounding::by_another_alias;
+use crate::bootstrap::rebootstrap::by_another_alias;
 use crate::harness::configuration::Configuration;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::extent::Extent;
@@ -123,7 +123,7 @@ fn everything_goes_on_with_access_control_on_3_7() -> Result<()> {
 
 fn everything_goes_on(name: &str, version: &str) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).up()?;
-    let mut scene = Scene::found_with(&lab, &THREE, version)?;
+    let mut scene = Scene::bootstrap_with_version(&lab, &THREE, version)?;
     let of = |hosts: &[&str]| Configuration::new(&lab, hosts, version);
     let apply = |scene: &Scene<'_>, configuration: &Configuration, what: &str| -> Result<()> {
         scene.terraform.write("main.tf", &(configuration.render() + ACCESS))?;
@@ -253,7 +253,7 @@ fn everything_goes_on(name: &str, version: &str) -> Result<()> {
 #[test]
 fn many_roles_and_users_change_at_once() -> Result<()> {
     let lab = Builder::standard(&prefix("access-many")).only(&["a1"]).up()?;
-    let scene = Scene::found(&lab, &["a1"])?;
+    let scene = Scene::bootstrap(&lab, &["a1"])?;
     let base = Configuration::new(&lab, &["a1"], VERSION)?.render();
     let many = r#"
 resource "etcd_role" "many" {
@@ -304,7 +304,7 @@ fn roles_and_access_control_are_tainted_deposed_and_moved() -> Result<()> {
 
 fn are_replaced(name: &str, extent: Extent) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).only(&["a1"]).up()?;
-    let scene = Scene::found(&lab, &["a1"])?;
+    let scene = Scene::bootstrap(&lab, &["a1"])?;
     equip(&lab, &scene.terraform, &["a1"])?;
     ctl(&lab, "a1", "put motd hello")?;
     let access = ACCESS.split("data \"").next().unwrap_or_default();
@@ -433,7 +433,7 @@ fn are_replaced(name: &str, extent: Extent) -> Result<()> {
 fn roots_certificates_on_the_servers_have_ended() -> Result<()> {
     let version = CHOSEN;
     let lab = Builder::standard(&prefix("access-ended")).only(&THREE).up()?;
-    let scene = Scene::found_with(&lab, &THREE, version)?;
+    let scene = Scene::bootstrap_with_version(&lab, &THREE, version)?;
     // Without the look at the cluster, which is a change of its own.
     let access = ACCESS.split("data \"").next().unwrap_or_default();
     let configuration = Configuration::new(&lab, &THREE, version)?.render() + access;

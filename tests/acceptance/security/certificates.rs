@@ -60,7 +60,7 @@ fn the_authorities_are_replaced_at_a_distance() -> Result<()> {
 fn rotation(name: &str, one_way: f64) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).up()?;
     lab.wan_everywhere(Delay::ms(one_way))?;
-    let scene = Scene::found(&lab, &FIVE)?;
+    let scene = Scene::bootstrap(&lab, &FIVE)?;
     let configuration = Configuration::new(&lab, &FIVE, CHOSEN)?.cluster("tls", "{ ca_rotation = \"2027\" }");
     scene.terraform.write("main.tf", &configuration.render())?;
     let (before, leaves) = (started(&lab, &FIVE)?, sums(&lab, &FIVE, "peer.crt")?);
@@ -152,7 +152,7 @@ pub(crate) fn sign_again(
 fn certificates_are_issued_anew_before_they_end() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("renew")).only(&hosts).up()?;
-    let scene = Scene::found(&lab, &hosts)?;
+    let scene = Scene::bootstrap(&lab, &hosts)?;
     let usual = Configuration::new(&lab, &hosts, CHOSEN)?.cluster("tls", "{ certificate_lifetime = \"365d\" }");
     let patient = usual.clone().member("renew_before", quoted("48h"));
     scene.terraform.write("main.tf", &patient.render())?;

@@ -46,7 +46,7 @@ fn three(lab: &Lab) -> Result<Configuration> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_founder_whose_clock_is_far_off_is_named() -> Result<()> {
+fn an_initial_member_whose_clock_is_far_off_is_named() -> Result<()> {
     let lab = Builder::standard(&prefix("clock-found")).only(&THREE).up()?;
     shift_clock(&lab, "c1", -90)?;
     let terraform = Terraform::new(&lab, "1.11")?;

@@ -120,7 +120,7 @@ fn is_one_cluster(machines: &[Machine], folder: &Path) -> Result<()> {
 
 #[test]
 #[ignore = "by name: it needs ACCEPTANCE_MACHINES"]
-fn a_cluster_is_founded_and_destroyed() -> Result<()> {
+fn a_cluster_is_bootstrapped_and_destroyed() -> Result<()> {
     let given = variable("ACCEPTANCE_MACHINES").unwrap_or_default();
     let machines = given
         .split_whitespace()

@@ -12,7 +12,7 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn clusters_are_found_on_their_servers() -> Result<()> {
+fn terraform_query_finds_clusters_on_their_servers() -> Result<()> {
     let lab = Builder::standard(&prefix("query")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?;

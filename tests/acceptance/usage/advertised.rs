@@ -24,7 +24,7 @@ fn a_client_in_a_third_network_follows_public_addresses() -> Result<()> {
             .cluster("advertise_to_clients", format!("{kind:?}"))
             .render()
     };
-    let scene = Scene::found(&lab, &TWO)?;
+    let scene = Scene::bootstrap(&lab, &TWO)?;
     let terraform = &scene.terraform;
     for file in ["client-ca.crt", "operator.crt", "operator.key"] {
         let text = lab.read_file("a1", &format!("/etc/etcd/main/pki/{file}"))?;
@@ -60,7 +60,7 @@ fn a_client_in_a_third_network_follows_public_addresses() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn data_below_the_folder_of_a_package_moves_as_the_warning_says() -> Result<()> {
     let lab = Builder::standard(&prefix("beside-package")).only(&TWO).up()?;
-    let scene = Scene::found(&lab, &TWO)?;
+    let scene = Scene::bootstrap(&lab, &TWO)?;
     let terraform = &scene.terraform;
     // A package that was removed and not purged leaves this file.
     on(&lab, "b1", "touch /var/lib/dpkg/info/etcd-server.postrm")?;

@@ -57,7 +57,7 @@ fn second_state<'a>(scene: &Scene<'a>, text: &str) -> Result<(Terraform<'a>, Str
 fn a_destroy_that_reaches_no_server_keeps_the_state() -> Result<()> {
     let lab = Builder::standard(&prefix("job-destroy")).only(&["a1"]).up()?;
     let text = Configuration::new(&lab, &["a1"], VERSION)?.render();
-    let mut terraform = Scene::found(&lab, &["a1"])?.terraform;
+    let mut terraform = Scene::bootstrap(&lab, &["a1"])?.terraform;
     destroy_without_a_key_fails(&terraform, &text)?;
     terraform.nothing_to_do()?;
 
@@ -77,7 +77,7 @@ fn a_destroy_that_reaches_no_server_keeps_the_state() -> Result<()> {
 fn a_user_that_a_job_could_not_delete_stays_in_the_state() -> Result<()> {
     let lab = Builder::standard(&prefix("job-user")).only(&["a1"]).up()?;
     let text = Configuration::new(&lab, &["a1"], VERSION)?.render();
-    let (second, provider) = second_state(&Scene::found(&lab, &["a1"])?, &text)?;
+    let (second, provider) = second_state(&Scene::bootstrap(&lab, &["a1"])?, &text)?;
     plan_and_lose_the_key(&second, &provider, &[])?;
     second.apply_elsewhere("saved")?.refused("cluster-unreached", &[])?;
     second.converge(&provider)?;
@@ -89,7 +89,7 @@ fn a_user_that_a_job_could_not_delete_stays_in_the_state() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_user_is_not_forgotten_after_a_recovery() -> Result<()> {
     let lab = Builder::standard(&prefix("job-token")).only(&THREE[..2]).up()?;
-    let scene = Scene::found(&lab, &THREE[..2])?;
+    let scene = Scene::bootstrap(&lab, &THREE[..2])?;
     let alone = Configuration::new(&lab, &["a1"], VERSION)?
         .cluster("recovery", recovery("a1", &["b1"]))
         .render();
@@ -111,7 +111,7 @@ fn a_user_is_not_forgotten_after_a_recovery() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_refused_recovery_marks_no_member_as_lost() -> Result<()> {
     let lab = Builder::standard(&prefix("job-back")).only(&THREE).up()?;
-    let terraform = Scene::found(&lab, &THREE)?.terraform;
+    let terraform = Scene::bootstrap(&lab, &THREE)?.terraform;
     let alone = Configuration::new(&lab, &["a1"], VERSION)?.cluster("recovery", recovery("a1", &THREE[1..]));
     lab.power_off_together(&THREE[1..])?;
     terraform.write("main.tf", &alone.render())?;
@@ -129,7 +129,7 @@ fn a_refused_recovery_marks_no_member_as_lost() -> Result<()> {
 fn a_certificate_that_becomes_due_waits_for_the_next_plan() -> Result<()> {
     let lab = Builder::standard(&prefix("job-due")).only(&["a1"]).up()?;
     let plain = Configuration::new(&lab, &["a1"], VERSION)?;
-    let terraform = Scene::found_as(&lab, &["a1"], &plain)?.terraform;
+    let terraform = Scene::bootstrap_with_config(&lab, &["a1"], &plain)?.terraform;
     let certificate = "resource \"etcd_client_certificate\" \"app\" {\ncluster = etcd_cluster.main\ncommon_name = \"app\"\n\
         lifetime = \"1h\"\nrenew_before = \"59m\"\n}\n";
     terraform.write("client.tf", certificate)?;
@@ -157,7 +157,7 @@ fn a_certificate_that_becomes_due_waits_for_the_next_plan() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_saved_plan_keeps_its_promise_of_no_restart_for_each_reason() -> Result<()> {
     let lab = Builder::standard(&prefix("promise")).only(&["a1"]).up()?;
-    let terraform = Scene::found(&lab, &["a1"])?.terraform;
+    let terraform = Scene::bootstrap(&lab, &["a1"])?.terraform;
     let plan = |days: u32| -> Result<()> {
         let changed = Configuration::new(&lab, &["a1"], VERSION)?.member("renew_before", format!("\"{days}d\""));
         terraform.write("main.tf", &changed.render())?;
@@ -186,7 +186,7 @@ fn a_saved_plan_keeps_its_promise_of_no_restart_for_each_reason() -> Result<()> 
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn what_changed_since_the_plan_causes_no_restart_and_hides_no_quorum() -> Result<()> {
     let lab = Builder::standard(&prefix("job-since")).only(&THREE).up()?;
-    let terraform = Scene::found(&lab, &THREE)?.terraform;
+    let terraform = Scene::bootstrap(&lab, &THREE)?.terraform;
     let text = Configuration::new(&lab, &THREE, VERSION)?
         .member("on_destroy", "\"delete_data\"")
         .render();

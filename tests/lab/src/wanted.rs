@@ -149,7 +149,7 @@ mod tests {
 
     /// Otherwise a test would pass only where an earlier run has left its root.
     #[test]
-    fn each_system_is_named_where_it_is_found() {
+    fn each_named_system_is_reachable_from_a_test_of_its_file() {
         for (path, all) in modules(Path::new(ACCEPTANCE), "").unwrap() {
             let tests = all.iter().filter(|item| item.has_line("#[test]"));
             let found: Vec<System> = tests.flat_map(|test| systems_of(test, &all)).collect();

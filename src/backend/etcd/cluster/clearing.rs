@@ -9,7 +9,7 @@ use super::READ;
 use super::observation::Observation;
 use super::servers::{clear, observe, seen};
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::founding::known;
+use crate::core::membership::bootstrap::known;
 use crate::core::membership::phase::Phase;
 use crate::core::reconcile::clear::{Clear, Cleared, Failure, Members};
 use crate::core::topology::Topology;
@@ -29,14 +29,14 @@ pub(crate) struct Before {
 
 impl Before {
     /// Asks the servers, unless the cluster is known to be founded: another run may have founded it. `None` if they don't say.
-    pub(crate) async fn ask_founded(&self, connections: &Connections) -> Option<bool> {
+    pub(crate) async fn query_bootstrapped(&self, connections: &Connections) -> Option<bool> {
         let session = connections.session(self.cluster.token());
-        if self.phase == Phase::Founded || session.seen.is_founded() == Some(true) {
+        if self.phase == Phase::Bootstrapped || session.seen.is_bootstrapped() == Some(true) {
             return Some(true);
         }
         let servers = seen(&observed(connections, &self.cluster, &self.topology).await);
-        known(self.cluster.token(), &self.cluster.founders(), &servers)
-            .inspect(|founded| session.seen.note_founded(*founded))
+        known(self.cluster.token(), &self.cluster.initial_members(), &servers)
+            .inspect(|founded| session.seen.record_bootstrapped(*founded))
     }
 }
 
@@ -58,8 +58,8 @@ pub(crate) struct Previous<'a> {
 
 #[async_trait]
 impl Clear for Previous<'_> {
-    async fn founded(&self) -> Option<bool> {
-        self.before.ask_founded(self.connections).await
+    async fn is_bootstrapped(&self) -> Option<bool> {
+        self.before.query_bootstrapped(self.connections).await
     }
 
     async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {

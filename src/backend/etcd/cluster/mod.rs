@@ -2,9 +2,9 @@
 
 pub(crate) mod certificates;
 pub(crate) mod clearing;
-pub(crate) mod establishing;
 pub(crate) mod observation;
 mod preflight;
+pub(crate) mod reconcile;
 mod recovering;
 pub(crate) mod refreshing;
 pub(crate) mod restoring;

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
-use crate::core::membership::founding::Holding;
+use crate::core::membership::bootstrap::Holding;
 use crate::core::membership::older_state::Shown;
 use crate::core::membership::preflight::Server;
 use crate::core::membership::whereabouts::Machine;
-use crate::core::reconcile::establish::Observed;
+use crate::core::reconcile::cluster::Observed;
 use crate::etcd::certificates::have_ended;
 use crate::fleet::members::etcd_client::Lent;
 use crate::host::ClockOffset;

@@ -2,7 +2,7 @@
 
 use super::READ;
 use super::observation::Observation;
-use super::servers::{observe_and_borrow, observe_founded};
+use super::servers::{observe_and_borrow, observe_bootstrapped};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::phase::Phase;
 use crate::core::topology::Topology;
@@ -20,7 +20,7 @@ pub(crate) async fn observed(
     let observed = on_each(connections, &cluster.servers, READ, false, |name, host| async move {
         let opening = Opening::begin(&host, topology, name);
         let mut observation = match phase {
-            Phase::Founded => observe_founded(&host, topology, name).await?,
+            Phase::Bootstrapped => observe_bootstrapped(&host, topology, name).await?,
             Phase::Prepared | Phase::Stranded => observe_and_borrow(&host, topology, name, None, true).await?,
         };
         let lent = observation.lent.take();

@@ -8,10 +8,10 @@ use super::observation::{Observation, valid_authorities};
 use super::preflight::Preflight;
 use crate::ambient::clock;
 use crate::backend::etcd::member::parts::with_removal;
-use crate::core::membership::founding::{Holding, Seen};
+use crate::core::membership::bootstrap::{Holding, Seen};
 use crate::core::membership::preflight::{checked, network};
 use crate::core::reconcile::clear::{Cleared, Members};
-use crate::core::reconcile::establish::Permit;
+use crate::core::reconcile::cluster::Permit;
 use crate::core::topology::links::Traffic;
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::config::CONFIG_VALUE;
@@ -40,7 +40,7 @@ const OBSERVE: Fragment = Fragment::steps(
 /// Creates `$directory`, the cluster's in `/etc/etcd`.
 pub(super) const MAKE_DIRECTORY: &str =
     "umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"";
-const NOT_FOUNDED: Fragment = Fragment::steps(include_str!("not_founded.sh"), &[CONFIG_VALUE, HAS_LOG]);
+const FAIL_IF_BOOTSTRAPPED_SCRIPT: Fragment = Fragment::steps(include_str!("not_founded.sh"), &[CONFIG_VALUE, HAS_LOG]);
 const CLEAR: Fragment = Fragment::steps(
     include_str!("clear.sh"),
     &[
@@ -85,7 +85,11 @@ pub(super) async fn observe_and_borrow(
 }
 
 /// The same for a founded cluster, without the search for the processes on its ports. Only a founding depends on those.
-pub(super) async fn observe_founded(host: &Host, topology: &Topology, server: &str) -> Result<Observation, RunError> {
+pub(super) async fn observe_bootstrapped(
+    host: &Host,
+    topology: &Topology,
+    server: &str,
+) -> Result<Observation, RunError> {
     observe_with(host, topology, server, None, true, String::new()).await
 }
 
@@ -155,8 +159,8 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
                 .value("permit-peers")
                 .is_none_or(|peers| peers == topology.name_form()),
         data: output.value("data").map(str::to_owned),
-        founders: output.value("founding").map(names_in),
-        founded: output.value("founded").is_some(),
+        initial_members: output.value("founding").map(names_in),
+        has_bootstrapped_marker: output.value("founded").is_some(),
         ports_taken: ports::read(output),
         unmounted: missing_mount::read(output),
         token_damaged: output.value("token-damaged").is_some(),
@@ -227,7 +231,7 @@ pub(super) async fn prepare(
             .line(MAKE_DIRECTORY)
     });
     if let Some(Permit { snapshot: order, .. }) = permit {
-        script = with_permit(script.include(NOT_FOUNDED), topology, token, order);
+        script = with_permit(script.include(FAIL_IF_BOOTSTRAPPED_SCRIPT), topology, token, order);
     }
     host.run_checked(&script).await.map(drop)
 }

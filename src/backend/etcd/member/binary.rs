@@ -47,25 +47,25 @@ pub(crate) enum BinaryError {
     )]
     NotThere { server: String, path: String },
     #[error(
-        "the binary at {path} on server {server} is etcd {found}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of \
+        "the binary at {path} on server {server} is etcd {actual}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of \
          the configured version"
     )]
     OtherVersion {
         server: String,
         path: String,
         /// The version that it reports; empty if it reports none.
-        found: String,
+        actual: String,
         wanted: Version,
     },
     #[error(
-        "{path} has the SHA-256 sum {found}, but binary.sha256 is {wanted}. This step changed nothing on server {server}. Check that the file is the build that \
+        "{path} has the SHA-256 sum {actual}, but binary.sha256 is {wanted}. This step changed nothing on server {server}. Check that the file is the build that \
          you want. If it is, correct binary.sha256, and apply again"
     )]
     OtherSum {
         server: String,
         /// The program, here or on the server.
         path: String,
-        found: String,
+        actual: String,
         wanted: String,
     },
     /// Nothing says what the archive is to be.
@@ -150,7 +150,7 @@ fn is_as_given(member: &MemberModel, version: &Version, seen: &Seen) -> Result<(
         (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(BinaryError::OtherSum {
             server: member.server.clone(),
             path: place(member, version, seen),
-            found: found.clone(),
+            actual: found.clone(),
             wanted: wanted.clone(),
         }),
         _ => Ok(()),
@@ -274,7 +274,7 @@ pub(super) async fn provide(
                 Some(found) => BinaryError::OtherVersion {
                     server,
                     path,
-                    found: found.clone(),
+                    actual: found.clone(),
                     wanted: version.clone(),
                 },
             })
@@ -312,7 +312,7 @@ async fn upload(
         return Err(BinaryError::OtherSum {
             server: member.server.clone(),
             path: from.display().to_string(),
-            found: found.clone(),
+            actual: found.clone(),
             wanted: wanted.clone(),
         });
     }

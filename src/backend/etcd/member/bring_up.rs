@@ -64,7 +64,7 @@ pub(crate) struct BringUp<'a> {
     /// The client for the members, once that is needed.
     pub etcd_client: OnceLock<EtcdClient<'a>>,
     /// Says that the member is about to start with the other founders.
-    pub founding: Notify,
+    pub bootstrap_signal: Notify,
     /// A snapshot of an earlier cluster that the bucket had when this one was founded empty.
     pub earlier_snapshot: OnceLock<String>,
 }

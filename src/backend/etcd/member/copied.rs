@@ -6,7 +6,7 @@ use super::bring_up::BringUp;
 use super::model::MemberModel;
 use super::seen::Seen;
 use crate::core::membership::damage::{Damage, copied};
-use crate::core::membership::identity::founding_member_id;
+use crate::core::membership::identity::initial_member_id;
 use crate::core::membership::member::Service;
 use crate::core::topology::Topology;
 use crate::etcd::api::Status;
@@ -35,15 +35,19 @@ pub(crate) fn of_data(
     match survey {
         Some(survey) => survey.damage((server, seen.service == Service::Running), seen.data_id),
         // Without a quorum no list is sure. A founder has its ID from its peer URL and the cluster's token alone.
-        None => copied(server, seen.data_id?, &founders(topology, member.cluster.token())),
+        None => copied(
+            server,
+            seen.data_id?,
+            &servers_by_initial_member_id(topology, member.cluster.token()),
+        ),
     }
 }
 
-fn founders(topology: &Topology, token: &str) -> BTreeMap<u64, String> {
+fn servers_by_initial_member_id(topology: &Topology, token: &str) -> BTreeMap<u64, String> {
     let servers = topology.servers().keys();
     let ids = servers.filter_map(|name| {
         let url = topology.peer_url(name).ok()?;
-        Some((founding_member_id(&url, token).0, name.to_string()))
+        Some((initial_member_id(&url, token).0, name.to_string()))
     });
     ids.collect()
 }

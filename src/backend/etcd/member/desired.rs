@@ -7,8 +7,8 @@ impl BringUp<'_> {
     pub(super) fn desired(&self) -> Desired {
         Desired {
             token: self.member.cluster.token().to_owned(),
-            founders: self.member.remaining_founders().len(),
-            founder: self.member.is_founder(),
+            initial_member_count: self.member.remaining_initial_members().len(),
+            is_initial_member: self.member.is_initial_member(),
             verify: self.verify,
             minor: self.version.number().1,
             may_downgrade: self.member.allow_downgrade == Some(true),
@@ -22,8 +22,8 @@ impl BringUp<'_> {
 
     /// The server on which a rollback has the cluster begin, as long as this member has not been part of that cluster.
     pub(super) fn first_member(&self) -> Option<String> {
-        let mut founders = self.member.founders();
-        let waits = founders.len() == 1 && !self.member.is_founder() && !self.had_quorum;
+        let mut founders = self.member.initial_members();
+        let waits = founders.len() == 1 && !self.member.is_initial_member() && !self.had_quorum;
         founders
             .pop_first()
             .filter(|_| waits && self.member.cluster.restored.is_some())

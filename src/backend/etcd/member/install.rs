@@ -222,7 +222,7 @@ impl BringUp<'_> {
         let as_it_is = start == Start::AsItIs;
         if !as_it_is {
             let earlier = snapshots::try_bucket(host, self.decoded, seen).await?;
-            if let Some(file) = earlier.filter(|_| start == Start::Found) {
+            if let Some(file) = earlier.filter(|_| start == Start::Bootstrap) {
                 self.earlier_snapshot.get_or_init(|| file);
             }
         }
@@ -247,10 +247,10 @@ impl BringUp<'_> {
             .include(PREPARE_DATA);
         // Cut off between the files and the start, the next run knows that it is still to come; and so it does where the server started it
         // by itself meanwhile.
-        let starts = matches!(start, Start::Found | Start::Join | Start::Resume);
+        let starts = matches!(start, Start::Bootstrap | Start::Join | Start::Resume);
         let marks = start == Start::Restart || (starts && plan.is_some());
         // A new member whose options and authorities are all the provider's has nothing that etcd could refuse.
-        let is_new = matches!(start, Start::Found | Start::Join);
+        let is_new = matches!(start, Start::Bootstrap | Start::Join);
         let tls = self.member.cluster.tls.as_ref();
         let given = tls.is_some_and(|tls| {
             tls.peer_ca_certificate.is_some() || tls.client_ca_certificate.is_some() || tls.revoked.is_some()
@@ -296,7 +296,7 @@ impl BringUp<'_> {
             }
         }
         let restores = match &seen.restore {
-            Some(order) if start == Start::Found => Some(order),
+            Some(order) if start == Start::Bootstrap => Some(order),
             _ => None,
         };
         if let Some(order) = restores {
@@ -306,7 +306,7 @@ impl BringUp<'_> {
         let restarts_enabled = start == Start::Restart && seen.enabled;
         script = script.set("restarts_enabled", if restarts_enabled { "yes" } else { "" });
         script = script.line(include_str!("enable.sh"));
-        if start == Start::Found {
+        if start == Start::Bootstrap {
             script = script.line(format!("sleep {:.2}", self.head_start().as_secs_f64()));
         }
         if start != Start::No {
@@ -426,7 +426,7 @@ impl BringUp<'_> {
     /// already (`getClusterFromRemotePeers`): one that does not listen yet refuses at once, one that listens and does not serve yet costs a
     /// second. The first one meets refusals only, and the others ask it first, as peer URLs are asked in their order.
     fn head_start(&self) -> Duration {
-        let founders: BTreeSet<String> = self.member.remaining_founders().into_iter().collect();
+        let founders: BTreeSet<String> = self.member.remaining_initial_members().into_iter().collect();
         if founders.first() == Some(&self.member.server) {
             return Duration::ZERO;
         }

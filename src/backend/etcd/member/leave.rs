@@ -115,7 +115,7 @@ impl Steps for Leave<'_> {
             if *how == Leaving::Remove {
                 // A quorum agreed to that. The members that remain may be too few to tell that the cluster was founded.
                 let token = self.member.cluster.token();
-                script = script.write_file(&root_file(self.layout.founded().to_string(), token));
+                script = script.write_file(&root_file(self.layout.bootstrapped_marker().to_string(), token));
             }
             return Ok(Departed::of_removal(&host.run_checked(&script).await?));
         }

@@ -65,22 +65,22 @@ impl MemberModel {
         self.renew_before.as_deref().and_then(window).unwrap_or(RENEW_BEFORE)
     }
 
-    pub fn is_founder(&self) -> bool {
-        self.founders().contains(&self.server)
+    pub fn is_initial_member(&self) -> bool {
+        self.initial_members().contains(&self.server)
     }
 
-    pub fn founders(&self) -> BTreeSet<String> {
-        self.cluster.founders()
+    pub fn initial_members(&self) -> BTreeSet<String> {
+        self.cluster.initial_members()
     }
 
     /// Whether the cluster's servers are those that found it.
-    pub fn has_its_founders(&self) -> bool {
-        self.cluster.servers.keys().eq(&self.founders())
+    pub fn servers_are_initial_members(&self) -> bool {
+        self.cluster.servers.keys().eq(&self.initial_members())
     }
 
     /// The founders whose servers are the cluster's still.
-    pub fn remaining_founders(&self) -> BTreeSet<String> {
-        let mut founders = self.founders();
+    pub fn remaining_initial_members(&self) -> BTreeSet<String> {
+        let mut founders = self.initial_members();
         founders.retain(|founder| self.cluster.servers.contains_key(founder));
         founders
     }

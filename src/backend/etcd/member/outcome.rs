@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use super::bring_up::BringUp;
 use super::own_data::Accepted;
 use super::verify::Verified;
-use crate::core::membership::identity::{ClusterId, MemberId, founding_cluster_id, founding_member_id};
+use crate::core::membership::identity::{ClusterId, MemberId, initial_cluster_id, initial_member_id};
 use crate::etcd::api::Status;
 use crate::etcd::reconnect::ObservedReconnect;
 use crate::etcd::release::Arch;
@@ -45,8 +45,8 @@ pub(crate) struct Up {
 
 impl BringUp<'_> {
     /// The IDs that the founding gives it and its cluster.
-    pub(super) fn founding_ids(&self) -> (Option<MemberId>, Option<ClusterId>) {
-        let founders = self.member.founders();
+    pub(super) fn bootstrap_ids(&self) -> (Option<MemberId>, Option<ClusterId>) {
+        let founders = self.member.initial_members();
         if founders.is_empty() {
             // The provider can't compute the IDs of a cluster that was made by other means.
             return (None, None);
@@ -59,13 +59,13 @@ impl BringUp<'_> {
         let ids: BTreeMap<&str, MemberId> = servers
             .filter_map(|server| {
                 let url = self.topology.peer_url(server).ok()?;
-                Some((server.as_str(), founding_member_id(&url, self.member.cluster.token())))
+                Some((server.as_str(), initial_member_id(&url, self.member.cluster.token())))
             })
             .collect();
         let all: Vec<MemberId> = ids.values().copied().collect();
         (
             ids.get(self.member.server.as_str()).copied(),
-            Some(founding_cluster_id(&all)),
+            Some(initial_cluster_id(&all)),
         )
     }
 

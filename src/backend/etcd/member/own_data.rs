@@ -32,7 +32,7 @@ impl BringUp<'_> {
     /// The IDs that its data should have. A member that is not in the state may be a founder.
     pub(super) fn expected_ids(&self) -> Option<Ids> {
         self.previous.ids.or_else(|| {
-            let (member, cluster) = self.founding_ids();
+            let (member, cluster) = self.bootstrap_ids();
             Some(Ids {
                 cluster: cluster?.0,
                 member: member?.0,
@@ -105,7 +105,7 @@ impl BringUp<'_> {
                 .line("tell_database_status");
         }
         if has_quorum {
-            script = script.write_file(&root_file(layout.founded().to_string(), token));
+            script = script.write_file(&root_file(layout.bootstrapped_marker().to_string(), token));
         }
         let script = script.write_file(&root_file(format!("{}/token", layout.etc_dir()), token));
         let output = host.run_checked(&script).await?;

@@ -150,7 +150,7 @@ impl BringUp<'_> {
         let (member_id, cluster_id) = match (&up.status, accepted) {
             (Some(status), _) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
             (None, Some(Accepted { ids, .. })) => (Some(MemberId(ids.member)), Some(ClusterId(ids.cluster))),
-            (None, None) => self.founding_ids(),
+            (None, None) => self.bootstrap_ids(),
         };
         let Sight { seen, plan } = up.seen;
         Up {
@@ -240,8 +240,8 @@ impl Fleet for Reached<'_, '_> {
         self.member.others_stay_down(refusal, coming).await
     }
 
-    async fn founders_started(&self) -> usize {
-        self.member.count_founders().await
+    async fn count_started_initial_members(&self) -> usize {
+        self.member.count_started_initial_members().await
     }
 }
 
@@ -270,7 +270,7 @@ impl Backend for Reached<'_, '_> {
                 _ if seen.restore.as_ref().is_some_and(|order| order.alone) => true,
                 Some(peers) => *peers == self.member.topology.name_form(),
                 // An earlier version of the provider issued it.
-                None => self.member.member.has_its_founders(),
+                None => self.member.member.servers_are_initial_members(),
             },
             token: seen.token.clone().filter(|_| !token_damaged),
             token_damaged,
@@ -343,8 +343,8 @@ impl Backend for Reached<'_, '_> {
 
     async fn install(&self, sight: &Sight, start: Start, survey: Option<&Survey>) -> Result<Sight, BringUpError> {
         let (host, Sight { seen, plan }) = (self.host, sight);
-        if start == Start::Found {
-            self.member.founding.notify_one();
+        if start == Start::Bootstrap {
+            self.member.bootstrap_signal.notify_one();
         }
         let seen = match start {
             Start::Snapshot => self.member.restart_for_snapshot(host, seen).await?,

@@ -63,17 +63,17 @@ pub(crate) enum Missing {
 impl BringUp<'_> {
     /// Connects to the founders during the seconds that they take to start. The verification then waits only for their answers.
     pub(super) async fn connect_early(&self) {
-        self.founding.notified().await;
+        self.bootstrap_signal.notified().await;
         let Ok(etcd_client) = self.etcd_client() else { return };
         let own = etcd_client.connect_early(&self.member.server, true);
-        let founders = self.member.remaining_founders();
+        let founders = self.member.remaining_initial_members();
         let all = founders.iter().map(|name| etcd_client.connect_early(name, false));
         tokio::join!(own, join_all(all));
     }
 
     /// How many founding members run, as far as their servers can be reached.
-    pub(super) async fn count_founders(&self) -> usize {
-        let founders = self.member.remaining_founders();
+    pub(super) async fn count_started_initial_members(&self) -> usize {
+        let founders = self.member.remaining_initial_members();
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| founders.contains(name) && *name != self.member.server);
         let started = on_each(self.connections, &others, HEALTH, false, |_, host| async move {
@@ -249,7 +249,7 @@ impl BringUp<'_> {
             .set("token", token)
             .line("if [ \"$(cat \"$etc/token\" 2>/dev/null)\" != \"$token\" ]; then exit 0; fi")
             .include(PRIVILEGE)
-            .write_file(&root_file(self.layout.founded().to_string(), token))
+            .write_file(&root_file(self.layout.bootstrapped_marker().to_string(), token))
             .line("tell marked yes");
         let mut asked = self.member.cluster.servers.clone();
         let session = self.connections.session(token);

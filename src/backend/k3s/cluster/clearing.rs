@@ -38,7 +38,7 @@ const CLEAR: Fragment = Fragment::steps(
 /// A cluster as its state has it.
 pub(crate) struct Before {
     pub decoded: Decoded,
-    pub founded: bool,
+    pub is_bootstrapped: bool,
 }
 
 impl Before {
@@ -82,15 +82,15 @@ pub(crate) fn places(
 }
 
 /// Asks the servers, unless this run knows that they have founded the cluster: another run may have. `None` if they don't say.
-pub(crate) async fn ask_founded(connections: &Connections, cluster: &K3sClusterModel) -> Option<bool> {
+pub(crate) async fn query_bootstrapped(connections: &Connections, cluster: &K3sClusterModel) -> Option<bool> {
     let session = connections.session(cluster.id());
-    if session.seen.is_founded() == Some(true) {
+    if session.seen.is_bootstrapped() == Some(true) {
         return Some(true);
     }
     let observed = on_each(connections, &cluster.servers, READ, false, |_, host| async move {
         observe::observe(&host, cluster).await
     });
-    known(&observe::seen(&observed.await)).inspect(|founded| session.seen.note_founded(*founded))
+    known(&observe::seen(&observed.await)).inspect(|founded| session.seen.record_bootstrapped(*founded))
 }
 
 /// A service that needs the translation, and the servers that run it.
@@ -126,16 +126,16 @@ pub(crate) async fn in_use(connections: &Connections, cluster: &K3sClusterModel,
 pub(crate) struct Clearing<'a> {
     pub connections: &'a Connections,
     /// Whether it was founded, if the state settles that.
-    pub founded: Option<bool>,
+    pub known_bootstrapped: Option<bool>,
     pub cluster: &'a K3sClusterModel,
     pub within: Duration,
 }
 
 #[async_trait]
 impl Clear for Clearing<'_> {
-    async fn founded(&self) -> Option<bool> {
-        match self.founded {
-            None => ask_founded(self.connections, self.cluster).await,
+    async fn is_bootstrapped(&self) -> Option<bool> {
+        match self.known_bootstrapped {
+            None => query_bootstrapped(self.connections, self.cluster).await,
             known => known,
         }
     }

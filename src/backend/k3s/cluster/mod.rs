@@ -3,10 +3,10 @@
 mod addresses;
 mod answering;
 pub(crate) mod clearing;
-pub(crate) mod establishing;
 mod links;
 mod own_data;
 mod prepare;
+pub(crate) mod reconcile;
 
 use std::time::Duration;
 

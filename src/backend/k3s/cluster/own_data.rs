@@ -1,11 +1,11 @@
 //! Takes servers for the cluster's own that have its data and lack its ID.
 
-use super::establishing::Establishing;
+use super::reconcile::K3sClusterBackend;
 use crate::backend::k3s::observe::{self, Observation};
 use crate::core::membership::k3s::own_data::recognised;
 use crate::fleet::servers::each::{Each, on_each};
 
-impl Establishing<'_> {
+impl K3sClusterBackend<'_> {
     /// Notes the ID that these servers are about to get. One whose previous machine still runs k3s gets none: two processes would be one member.
     pub(super) async fn recognise(&self, staying: &mut Each<Observation>) {
         let (Some(before), cluster) = (self.before, &self.decoded.cluster) else {

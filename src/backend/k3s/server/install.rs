@@ -193,7 +193,7 @@ pub(crate) fn version_text(text: &str) -> String {
 pub(super) enum Permit {
     /// None: it has data, or needs none.
     None,
-    Found,
+    Bootstrap,
     /// To join through this address.
     Join(String),
 }
@@ -288,7 +288,7 @@ pub(super) fn start(
     }
     script = match permit {
         Permit::None => script,
-        Permit::Found => script
+        Permit::Bootstrap => script
             .line("remove_files \"$etc/joining-permit\"")
             .write_file(&FileSpec::of_root(
                 format!("{etc}/founding-permit"),

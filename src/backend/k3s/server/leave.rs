@@ -60,7 +60,7 @@ impl Steps for Leave<'_> {
     async fn occupant(&self, host: &Host) -> Result<Occupant, RunError> {
         let seen = observe::observe(host, &self.server.cluster).await?;
         // Without data of its own, one counts once it is ready.
-        let ready = self.translation.is_some() || seen.holding.founded;
+        let ready = self.translation.is_some() || seen.holding.has_bootstrapped_marker;
         let has_data = seen.holding.data != Data::Empty || seen.holding.unmounted.is_some();
         let holds = (seen.holding.runs && ready) || (has_data && !seen.resting);
         Ok(Occupant {

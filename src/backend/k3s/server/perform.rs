@@ -329,8 +329,8 @@ impl Backend for Reached<'_, '_> {
     ) -> Result<Installed, BringUpError> {
         let program = self.program().await?;
         let (token, permit) = match (start, survey) {
-            (Start::Found, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Found),
-            (Start::Found, _) => (self.up.token.cloned(), Permit::None),
+            (Start::Bootstrap, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Bootstrap),
+            (Start::Bootstrap, _) => (self.up.token.cloned(), Permit::None),
             (Start::Join, Some(survey)) => {
                 self.up.delete_stale_node(survey).await?;
                 let (url, token) = self.up.way_in(survey).await?;

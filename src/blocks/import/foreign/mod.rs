@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::given::Given;
-use super::{Found, FoundMember, hindered, refused};
+use super::{ImportedCluster, ImportedMember, hindered, refused};
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::keys::Keys;
 use crate::config::model::server::ServerModel;
@@ -51,7 +51,11 @@ struct Answer {
 ///
 /// # Errors
 /// If a member can't be asked or can't be adopted.
-pub(super) async fn look(connections: &Connections, given: &Given, service: &str) -> Result<Found, Diagnostics> {
+pub(super) async fn look(
+    connections: &Connections,
+    given: &Given,
+    service: &str,
+) -> Result<ImportedCluster, Diagnostics> {
     let name = given.cluster.as_str();
     let cluster_error = |problem: String| hindered(Code::AdoptionClusterUnfit, name, &problem);
     if service == format!("etcd-{name}.service") {
@@ -110,18 +114,18 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
         }
     }
     cluster.set(CLUSTER.token(), token);
-    let found: Result<BTreeMap<String, FoundMember>, String> = seen
+    let found: Result<BTreeMap<String, ImportedMember>, String> = seen
         .into_iter()
         .map(|(server, one)| {
             let answer = answers.get(&server).map(|answer| &answer.status);
-            let mut member = found_member(name, &server, one, answer, &members)?;
+            let mut member = to_imported_member(name, &server, one, answer, &members)?;
             let domain = cluster.known(CLUSTER.domain()).unwrap_or_default();
             member.lost_names = trust.lost_names(&server, &models, domain);
             Ok((server, member))
         })
         .collect();
     let members = found.map_err(cluster_error)?;
-    Ok(Found::new(cluster, members))
+    Ok(ImportedCluster::new(cluster, members))
 }
 
 async fn on_servers(
@@ -342,20 +346,20 @@ fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<Stri
     problems
 }
 
-fn found_member(
+fn to_imported_member(
     cluster: &str,
     server: &str,
     one: Seen,
     status: Option<&Status>,
     members: &[Member],
-) -> Result<FoundMember, String> {
+) -> Result<ImportedMember, String> {
     let name = ClusterName::parse(cluster).map_err(|error| error.to_string())?;
     let data_dir = one.sight.data.imported(&name);
     let data_dir = data_dir.map_err(|why| format!("Server {server}: {why}."))?;
     let listed = members
         .iter()
         .find(|member| Some(member.id) == status.map(|status| status.member_id));
-    Ok(FoundMember {
+    Ok(ImportedMember {
         keys: one.keys,
         executable: one.sight.executable,
         version: Some(one.version.to_string()),
@@ -366,7 +370,7 @@ fn found_member(
         cluster_id: status.map(|status| format!("{:x}", status.cluster_id)),
         peer_url: listed.map(|member| member.peer_urls.join(",")),
         client_url: listed.map(|member| member.client_urls.join(",")),
-        ..FoundMember::default()
+        ..ImportedMember::default()
     })
 }
 

@@ -28,8 +28,8 @@ pub(super) fn refine(
     }
     let (kind, topology): (Advertised, _) = (from_value(planned.get(field)).ok()?, topology?);
     if kind == Advertised::PublicAddresses && topology.scheme() == Scheme::Http {
-        let is_found = config.get(field).is_null();
-        return Some(ClusterRefusal::AdvertisedPublicWithoutTls { is_found }.into());
+        let is_from_import = config.get(field).is_null();
+        return Some(ClusterRefusal::AdvertisedPublicWithoutTls { is_from_import }.into());
     }
     let servers = kind.misleading(topology);
     (!servers.is_empty()).then(|| Warning::AdvertisedPrivateAcrossNetworks { servers }.into())

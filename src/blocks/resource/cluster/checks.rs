@@ -6,9 +6,9 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::{ClusterResource, measured, older, plan, recovering, renaming, restoring, rolling_back};
-use crate::blocks::ownership::founded::{as_known, is_lost};
+use crate::blocks::ownership::bootstrapped::{as_known, is_lost};
 use crate::blocks::ownership::older_state::note_servers;
-use crate::blocks::ownership::{cluster_fate, refounding, replacing, size};
+use crate::blocks::ownership::{cluster_fate, rebootstrap, replacing, size};
 use crate::blocks::snapshot::planned::note_restore;
 use crate::config::model::authority_checks;
 use crate::config::model::private_state::ClusterPrivateState;
@@ -34,7 +34,7 @@ const ALL: &[Intent] = &[
     NotYetKnown,
     Destroy,
 ];
-const FOUNDED: &[Intent] = &[Change, Adopt, Recover, RollBack, NotYetKnown];
+const BOOTSTRAPPED_INTENTS: &[Intent] = &[Change, Adopt, Recover, RollBack, NotYetKnown];
 /// A rollback needs none of the members' data.
 const KEEPS_DATA: &[Intent] = &[Change, Adopt, Recover, NotYetKnown];
 const NEW: &[Intent] = &[Bootstrap, Restore];
@@ -51,7 +51,7 @@ struct Plan<'a> {
 impl ClusterResource {
     pub(super) async fn make_plan(&self, request: PlanRequest) -> PlanResponse {
         let (prior, config) = (&request.prior, &request.config);
-        let founded = self.founded_for(prior, &request.planned).await;
+        let founded = self.is_bootstrapped_for_plan(prior, &request.planned).await;
         let known = &as_known(prior, founded);
         let intent = self.intent(prior, &request.planned, founded);
 
@@ -71,7 +71,7 @@ impl ClusterResource {
             }
         }
         if recovery.is_none() {
-            plan::leave_founding_open(prior, &mut planned, founded);
+            plan::leave_bootstrap_phase_unknown(prior, &mut planned, founded);
         }
         let mut requires_replace = plan::another_cluster(prior, &planned, config, recovery.is_some());
         requires_replace.extend(starts_over.then(|| CLUSTER.restore().to_path()));
@@ -83,7 +83,7 @@ impl ClusterResource {
             planned: &planned,
         };
         // Of two plans that conflict, the later one finds the other's note while it writes its own.
-        let conflicts = refounding::comes_or_stays(&self.connections, refounding::ETCD, known, &planned);
+        let conflicts = rebootstrap::comes_or_stays(&self.connections, rebootstrap::ETCD, known, &planned);
         let diagnostics = self.check(&plan, of_values, conflicts).await;
         self.note(&plan, snapshot, recovery.as_ref());
         PlanResponse {
@@ -120,7 +120,7 @@ impl ClusterResource {
         {
             Existence::Foreign
         } else {
-            Existence::Founded
+            Existence::Bootstrapped
         };
         Intent::of(asked, cluster)
     }
@@ -137,7 +137,7 @@ impl ClusterResource {
         #[rustfmt::skip]
         let checks: [(&[Intent], BoxFuture<'_, Diagnostics>); 11] = [
             (ALL,              ready(of_values).boxed()),
-            (FOUNDED,          async { plan::refuse_refounding(prior, planned, intent == NotYetKnown) }.boxed()),
+            (BOOTSTRAPPED_INTENTS,          async { plan::check_identity_unchanged(prior, planned, intent == NotYetKnown) }.boxed()),
             (KEEPS_DATA,       self.check_replaced_machines(prior, planned).boxed()),
             (&[Change],        async { size::check_plan(prior, planned).into_iter().collect() }.boxed()),
             (NEW,              async { self.refuse_token_of_lost(prior, planned) }.boxed()),
@@ -146,7 +146,7 @@ impl ClusterResource {
             (ALL,              async { links::check_plan(connections, prior, planned) }.boxed()),
             (&[Change, Adopt], async { older::check_plan(connections, prior, planned).into_iter().collect() }.boxed()),
             (ALL,              ready(conflicts).boxed()),
-            (FOUNDED,          async { renaming::refuse(connections, known, planned).await.into_iter().collect() }.boxed()),
+            (BOOTSTRAPPED_INTENTS,          async { renaming::refuse(connections, known, planned).await.into_iter().collect() }.boxed()),
         ];
         let mut findings = Diagnostics::new();
         for (intents, check) in checks {

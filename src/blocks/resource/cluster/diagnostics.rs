@@ -9,7 +9,7 @@ use super::refusals::ClusterRefusal;
 use super::restoring::unusable;
 use super::warnings::Warning;
 use crate::backend::etcd::cluster::clearing::Before;
-use crate::backend::etcd::cluster::establishing::Establishing;
+use crate::backend::etcd::cluster::reconcile::ClusterBackend;
 use crate::backend::etcd::cluster::restoring::Restoring;
 use crate::blocks::ownership::previous::{how_to_keep, set_aside};
 use crate::blocks::ownership::rerouting;
@@ -18,9 +18,9 @@ use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::whereabouts::Misplaced;
-use crate::core::membership::{founding, vacating};
+use crate::core::membership::{bootstrap, vacating};
 use crate::core::reconcile::clear::{Cause, Cleared, Failure, Left, Untouched};
-use crate::core::reconcile::establish::{Established, Obstacle};
+use crate::core::reconcile::cluster::{ClusterOutcome, Obstacle};
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away;
@@ -30,7 +30,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 
 /// The diagnostics of a change. For the servers that leave, see [`left`].
-pub(super) fn established(change: &Establishing<'_>, done: &Established<Restoring>) -> Diagnostics {
+pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterOutcome<Restoring>) -> Diagnostics {
     let cluster = &change.cluster.name;
     let mut diagnostics: Diagnostics = set_aside(Kind::Etcd, cluster, &done.aside).into_iter().collect();
     match &done.obstacle {
@@ -50,7 +50,7 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
             diagnostics
                 .extend(servers.and_then(|servers| rerouting::refusal((Kind::Etcd, cluster), obstacle, servers)));
         }
-        Some(Obstacle::Founding(reasons)) => {
+        Some(Obstacle::BootstrapRefused(reasons)) => {
             diagnostics.append(refusals(change.topology.cluster(), &change.cluster.servers, reasons));
         }
         Some(Obstacle::Vacating(refused)) => {
@@ -126,13 +126,13 @@ fn left_by_previous_cluster(cluster: &ClusterName, tokens: &[(&str, &str)]) -> D
 fn refusals(
     cluster: &ClusterName,
     servers: &BTreeMap<String, ServerModel>,
-    reasons: &BTreeMap<String, Vec<founding::FoundingRefusal>>,
+    reasons: &BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>,
 ) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let is_there = |reason: &founding::FoundingRefusal| {
+    let is_there = |reason: &bootstrap::BootstrapRefusal| {
         matches!(
             reason,
-            founding::FoundingRefusal::OtherCluster(_) | founding::FoundingRefusal::HoldsData(_)
+            bootstrap::BootstrapRefusal::OtherCluster(_) | bootstrap::BootstrapRefusal::HoldsData(_)
         )
     };
     let mut is_there = reasons.values().flatten().any(is_there);
@@ -149,7 +149,7 @@ fn refusals(
         }
         let at = CLUSTER.servers().entry(server);
         let at = match reasons.first() {
-            Some(founding::FoundingRefusal::PortTaken(..)) => at.join(SERVER.peer_port()),
+            Some(bootstrap::BootstrapRefusal::PortTaken(..)) => at.join(SERVER.peer_port()),
             _ => at,
         };
         let error = Diagnostic::error(format!("Cluster {cluster} can't be bootstrapped"), detail).at(at);

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::warnings::Warning;
 use super::{ClusterResource, plan};
-use crate::blocks::import::{Found, FoundMember, find, given, refused};
+use crate::blocks::import::{ImportedCluster, ImportedMember, find, given, refused};
+use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::model::cluster as model;
-use crate::config::model::founding::FOUNDED;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::identity::IDENTITY;
 use crate::plugin::block::{ImportRequest, ImportResponse};
@@ -35,10 +35,10 @@ pub(super) fn identity_of(state: &Value) -> Value {
 
 impl ClusterResource {
     pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
-        self.found(request).await.into()
+        self.read_state_from_servers(request).await.into()
     }
 
-    async fn found(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
+    async fn read_state_from_servers(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
         let given = given::cluster(request, "etcd_cluster")?;
         let found = find(&self.connections, &given).await?;
         let mut diagnostics = of_adoption(&found);
@@ -52,7 +52,10 @@ impl ClusterResource {
         state.set(CLUSTER.members(), plan::members(&topology));
         let foreign = given.adopted_from.is_some();
         // A running cluster was founded, wherever its data is. For the rest, the read that follows looks at the servers.
-        state.set(CLUSTER.founding(), if foreign { FOUNDED.into() } else { Value::Null });
+        state.set(
+            CLUSTER.founding(),
+            if foreign { BOOTSTRAPPED.into() } else { Value::Null },
+        );
         let keys = self.connections.authority_keys(&given.cluster);
         let secured = !state.get(CLUSTER.certificate_authorities()).is_null();
         if secured && (keys.peer_private_key.is_none() || keys.client_private_key.is_none()) {
@@ -64,7 +67,7 @@ impl ClusterResource {
 }
 
 /// Warns of what the members of a cluster that was made by other means do not keep.
-fn of_adoption(found: &Found) -> Diagnostics {
+fn of_adoption(found: &ImportedCluster) -> Diagnostics {
     let names = of_all(&found.members, |member| &member.lost_names);
     let options = of_all(&found.members, |member| &member.dropped_options);
     let urls = found.members.values().filter_map(|member| member.client_url.as_deref());
@@ -80,7 +83,7 @@ fn of_adoption(found: &Found) -> Diagnostics {
     warnings.into_iter().flatten().map(Diagnostic::from).collect()
 }
 
-fn differing_options(members: &BTreeMap<String, FoundMember>) -> Vec<String> {
+fn differing_options(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
     let options: BTreeSet<&String> = members.values().flat_map(|member| member.config.keys()).collect();
     let mut lines = Vec::new();
     for option in options {
@@ -98,7 +101,7 @@ fn differing_options(members: &BTreeMap<String, FoundMember>) -> Vec<String> {
 }
 
 /// Sorted, and each once.
-fn of_all(members: &BTreeMap<String, FoundMember>, list: fn(&FoundMember) -> &Vec<String>) -> Vec<&str> {
+fn of_all(members: &BTreeMap<String, ImportedMember>, list: fn(&ImportedMember) -> &Vec<String>) -> Vec<&str> {
     let all: BTreeSet<&str> = members.values().flat_map(list).map(String::as_str).collect();
     all.into_iter().collect()
 }

@@ -3,11 +3,11 @@
 
 mod advertising;
 mod authorities;
+mod bootstrap_status;
 mod checks;
 mod diagnostics;
 mod endpoints;
 mod failure_domains;
-mod founded;
 mod import;
 mod measured;
 mod older;
@@ -35,16 +35,16 @@ use async_trait::async_trait;
 
 use crate::backend::etcd::cluster::READ;
 use crate::backend::etcd::cluster::clearing::{Before, Previous};
-use crate::backend::etcd::cluster::establishing::Establishing;
+use crate::backend::etcd::cluster::reconcile::ClusterBackend;
 use crate::backend::etcd::cluster::refreshing::observed;
 use crate::backend::etcd::cluster::servers::seen;
 use crate::backend::etcd::cluster::survivor::Recovering;
-use crate::blocks::ownership::founded::note_refresh;
+use crate::blocks::ownership::bootstrapped::note_refresh;
 use crate::blocks::ownership::replacing::{self, Holds};
-use crate::blocks::ownership::{cluster_fate, refounding, size};
+use crate::blocks::ownership::{cluster_fate, rebootstrap, size};
 use crate::config::kind::Kind;
+use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, PREPARED, STRANDED, phase};
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED, phase};
 use crate::config::model::mocked::without_mocked_ports;
 use crate::config::model::preflight::{at_another_port, fresh};
 use crate::config::model::private_state::ClusterPrivateState;
@@ -54,7 +54,7 @@ use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::schema::timeouts;
 use crate::core::membership::recovery::BUMP;
 use crate::core::reconcile::clear::{Left, clear_all, remaining};
-use crate::core::reconcile::establish::establish;
+use crate::core::reconcile::cluster::reconcile_cluster;
 use crate::core::topology::{ClusterName, Topology};
 use crate::fleet::links;
 use crate::fleet::servers::blind::{self, Unseen};
@@ -67,7 +67,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{FormError, Value, from_value};
-use founded::before;
+use bootstrap_status::before;
 use recovering::Source;
 
 const CREATE: Duration = Duration::from_secs(60);
@@ -165,7 +165,7 @@ impl ClusterResource {
             });
             let tried = (fresh.clone(), moved.clone());
             random_text().map(|nonce| {
-                Establishing::new(&self.connections, (&cluster, &topology), previous, tried, within, nonce)
+                ClusterBackend::new(&self.connections, (&cluster, &topology), previous, tried, within, nonce)
             })
         };
         let (backend, trial) = match (establishing(), establishing()) {
@@ -208,8 +208,8 @@ impl ClusterResource {
             }
         }
         let session = self.connections.session(cluster.token());
-        let established = establish(&backend, &session, &backend.change(recovery.is_some()), within).await;
-        let of_change = diagnostics::established(&backend, &established);
+        let established = reconcile_cluster(&backend, &session, &backend.change(recovery.is_some()), within).await;
+        let of_change = diagnostics::reconcile_diagnostics(&backend, &established);
         diagnostics.append(size::add_to_errors(of_change, &session, cluster.servers.len()));
         for name in established.unwritten.keys() {
             session.once.claim_message(&model::not_written(name));
@@ -233,7 +233,7 @@ impl ClusterResource {
             state.set(CLUSTER.restored(), restored);
         }
         if state.get(CLUSTER.founders()).is_unknown() {
-            let founders = match &established.founders {
+            let founders = match &established.initial_members {
                 Some(founders) => Value::List(founders.iter().map(|name| name.as_str().into()).collect()),
                 None => prior.get(CLUSTER.founders()).clone(),
             };
@@ -242,8 +242,8 @@ impl ClusterResource {
         if established.stranded {
             state.set(CLUSTER.founding(), STRANDED);
         } else if state.get(CLUSTER.founding()).is_unknown() {
-            let founded = established.founded;
-            state.set(CLUSTER.founding(), if founded { FOUNDED } else { PREPARED });
+            let founded = established.is_bootstrapped;
+            state.set(CLUSTER.founding(), if founded { BOOTSTRAPPED } else { PREPARED });
         }
         // The user has declared the lost servers gone, and needs no command to clear them.
         let is_lost = |name: &String| recovery.as_ref().is_some_and(|recovery| recovery.lost.contains(name));
@@ -345,7 +345,7 @@ impl Resource for ClusterResource {
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         cluster_fate::note_destroy(prior);
         let private = ClusterPrivateState::planned(&private, self.connections.allows_unreachable());
-        (private, refounding::goes(&self.connections, refounding::ETCD, prior))
+        (private, rebootstrap::goes(&self.connections, rebootstrap::ETCD, prior))
     }
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
@@ -377,7 +377,7 @@ impl Resource for ClusterResource {
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let within = timeouts::get(&request.planned, CLUSTER.timeouts().create(), CREATE);
-        refounding::done(refounding::ETCD, &request.planned);
+        rebootstrap::done(rebootstrap::ETCD, &request.planned);
         cluster_fate::note_created(&request.planned);
         self.carry_out(request, within).await
     }
@@ -393,7 +393,7 @@ impl Resource for ClusterResource {
         if let Some(refusal) = blind::refuse_delete(&self.connections, &request.prior, allowed).await {
             return ApplyResponse::refused(request.prior, request.private, refusal.into());
         }
-        refounding::done(refounding::ETCD, &request.prior);
+        rebootstrap::done(rebootstrap::ETCD, &request.prior);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.prior, &Path::root(), &mut diagnostics);
         if let (Ok(cluster), Some(topology)) = (to_model(&request.prior), topology) {

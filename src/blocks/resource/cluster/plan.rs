@@ -8,8 +8,8 @@ use serde_json::Value as Json;
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use super::{advertising, authorities, failure_domains, measured, recovering};
+use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, PREPARED, STRANDED};
 use crate::config::model::cluster as model;
-use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED};
 use crate::config::model::renamed::renames;
 use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::warnings::of_failure_domains;
@@ -111,7 +111,7 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     }
     diagnostics.extend(advertising::refine(prior, &mut planned, config, topology.as_ref()));
     authorities::refine(prior, &mut planned, &mut diagnostics);
-    founding(prior, &mut planned, founded, &mut diagnostics);
+    plan_bootstrap_attributes(prior, &mut planned, founded, &mut diagnostics);
     measured::refine(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);
     if let Some(diagnostic) = timing(config) {
         diagnostics.push(diagnostic);
@@ -119,7 +119,7 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     (planned, diagnostics)
 }
 
-fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnostics: &mut Diagnostics) {
+fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnostics: &mut Diagnostics) {
     let servers = planned.known(CLUSTER.servers());
     let names = servers.map(|servers| {
         servers
@@ -171,11 +171,11 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
 
 /// A change of the cluster's identity may record that it is founded. Terraform plans again at apply, in a process that has not refreshed. So values
 /// that this process may not see stay unknown.
-pub fn leave_founding_open(prior: &Value, planned: &mut Value, founded: Option<bool>) {
+pub fn leave_bootstrap_phase_unknown(prior: &Value, planned: &mut Value, founded: Option<bool>) {
     let before = prior.known(CLUSTER.founding());
     if founded == Some(true)
-        && before.is_some_and(|before| before != FOUNDED)
-        && super::founded::is_at_stake(prior, planned)
+        && before.is_some_and(|before| before != BOOTSTRAPPED)
+        && super::bootstrap_status::is_at_stake(prior, planned)
     {
         planned.set(CLUSTER.founding(), Value::Unknown);
     }
@@ -183,7 +183,7 @@ pub fn leave_founding_open(prior: &Value, planned: &mut Value, founded: Option<b
 
 /// Refuses to change the cluster's identity. That would found a new cluster on servers with the old one's data. One that is `lost` may get
 /// another token.
-pub(super) fn refuse_refounding(prior: &Value, planned: &Value, lost: bool) -> Diagnostics {
+pub(super) fn check_identity_unchanged(prior: &Value, planned: &Value, lost: bool) -> Diagnostics {
     let tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
     let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
     let changed = |name: Field<String>| text(planned, name).is_some() && text(planned, name) != text(prior, name);
@@ -284,11 +284,11 @@ mod tests {
     fn all_servers_at_once_are_refused() {
         let cluster = |servers: &[&str]| {
             let servers = servers.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
-            Value::object([("servers", Value::Map(servers)), ("founding", FOUNDED.into())])
+            Value::object([("servers", Value::Map(servers)), ("founding", BOOTSTRAPPED.into())])
         };
         let refused = |before: &[&str], after: &[&str]| {
             let mut diagnostics = Diagnostics::new();
-            founding(&cluster(before), &mut cluster(after), Some(true), &mut diagnostics);
+            plan_bootstrap_attributes(&cluster(before), &mut cluster(after), Some(true), &mut diagnostics);
             diagnostics.has_errors()
         };
         assert!(refused(&["a"], &["b"]));
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_from_before_the_founding_is_left_as_it_is() {
+    fn a_state_from_before_the_bootstrap_is_left_as_it_is() {
         let cluster = |name: &str, servers: &[&str]| {
             let servers = servers.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
             Value::object([
@@ -312,8 +312,8 @@ mod tests {
         let planned = |after: Value, founded| {
             let (before, mut after) = (cluster("main", &["a", "b"]), after);
             let mut diagnostics = Diagnostics::new();
-            founding(&before, &mut after, founded, &mut diagnostics);
-            leave_founding_open(&before, &mut after, founded);
+            plan_bootstrap_attributes(&before, &mut after, founded, &mut diagnostics);
+            leave_bootstrap_phase_unknown(&before, &mut after, founded);
             (after.get("founding").clone(), diagnostics.has_errors())
         };
         let same = || cluster("main", &["a", "b"]);
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn a_lost_cluster_may_get_another_token_and_nothing_else() {
         let cluster = |name: &str, token: &str| Value::object([("name", name.into()), ("token", token.into())]);
-        let refused = |after: Value, lost| refuse_refounding(&cluster("main", "t"), &after, lost).has_errors();
+        let refused = |after: Value, lost| check_identity_unchanged(&cluster("main", "t"), &after, lost).has_errors();
         assert!(refused(cluster("main", "other"), false) && !refused(cluster("main", "other"), true));
         assert!(refused(cluster("other", "t"), false) && refused(cluster("other", "t"), true));
     }

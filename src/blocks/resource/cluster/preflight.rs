@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::warnings::Warning;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::preflight::{MTU_CODE, Severity, Verdict, table};
-use crate::core::reconcile::establish::Obstacle;
+use crate::core::reconcile::cluster::Obstacle;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// Renders the obstacles as one error, or else the tolerable findings as one warning.

@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::backend::etcd::cluster::survivor::Recovering;
-use crate::config::model::founding::FOUNDED;
+use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
 use crate::core::membership::consent::{acknowledgement, is_acknowledged, token_given_up};
 use crate::core::membership::quorum;
@@ -197,7 +197,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
     };
     planned.set(CLUSTER.founders(), founders);
     // The state may be from before its members came. Whether the survivor has data to go on from its server says.
-    planned.set(CLUSTER.founding(), FOUNDED);
+    planned.set(CLUSTER.founding(), BOOTSTRAPPED);
     (Some(recovery), diagnostics)
 }
 
@@ -339,7 +339,7 @@ mod tests {
         Value::object([
             ("name", "main".into()),
             ("token", "t".into()),
-            ("founding", FOUNDED.into()),
+            ("founding", BOOTSTRAPPED.into()),
             ("servers", Value::Map(servers)),
             (
                 "recovery",
@@ -417,7 +417,7 @@ mod tests {
             let mut planned = block("a", &["b", "c"], PHRASE, &["a"]);
             planned.set("token", token);
             let config = planned.clone();
-            let refounding = plan::refuse_refounding(&prior, &planned, false);
+            let refounding = plan::check_identity_unchanged(&prior, &planned, false);
             let (_, diagnostics) = refine(&prior, &mut planned, &config);
             assert!(diagnostics.iter().any(|one| one.code == Some("recovery-leaves-quorum")));
             assert_eq!(

@@ -112,7 +112,7 @@ impl ClusterResource {
             cluster.adopted_from.is_some() && seen.as_ref().is_ok_and(is_own)
         });
         private.adopted.extend(has_own_member.map(|(name, _)| name.clone()));
-        let mut refreshed = phase(&state).refresh(cluster.token(), &cluster.founders(), &seen(&observed));
+        let mut refreshed = phase(&state).refresh(cluster.token(), &cluster.initial_members(), &seen(&observed));
         let awaits_adoption = refreshed.lost && self.awaits_adoption(cluster, &state, &private.adopted).await;
         refreshed.lost &= !awaits_adoption;
         let session = self.connections.session(cluster.token());

@@ -1,6 +1,6 @@
 //! The refusals of a cluster that no loop makes. `docs/guides/codes.md` lists their codes.
 
-use crate::blocks::ownership::refounding::TAINTED;
+use crate::blocks::ownership::rebootstrap::TAINTED;
 use crate::config::schema::cluster::CLUSTER;
 use crate::etcd::certificates::Serial;
 use crate::plugin::diagnostics::Diagnostic;
@@ -24,7 +24,7 @@ pub(crate) enum ClusterRefusal<'a> {
     },
     /// `is_found`: the import found that kind, and the configuration does not set it.
     AdvertisedPublicWithoutTls {
-        is_found: bool,
+        is_from_import: bool,
     },
     #[strum(serialize = "certificate-in-use")]
     CertificateInUse {
@@ -104,8 +104,8 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     start over with a different snapshot, run `terraform destroy` first, which moves that data aside.";
                 Diagnostic::error(summary, detail).at(CLUSTER.restore())
             }
-            ClusterRefusal::AdvertisedPublicWithoutTls { is_found } => {
-                let now = match is_found {
+            ClusterRefusal::AdvertisedPublicWithoutTls { is_from_import } => {
+                let now = match is_from_import {
                     true => "The members advertise their public addresses to clients now. ",
                     false => "",
                 };

@@ -8,8 +8,8 @@ use futures::future::join_all;
 
 use crate::backend::etcd::cluster::clearing::Before;
 use crate::backend::etcd::cluster::servers::observe;
+use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::founding::FOUNDED;
 use crate::config::model::renamed::{models, shifted};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::whereabouts::Misplaced;
@@ -27,10 +27,10 @@ pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -
     if shifted.is_empty() {
         return None;
     }
-    if prior.known(CLUSTER.founding()) != Some(FOUNDED) {
+    if prior.known(CLUSTER.founding()) != Some(BOOTSTRAPPED) {
         return None;
     }
-    let before = super::founded::before(prior).ok()??;
+    let before = super::bootstrap_status::before(prior).ok()??;
     let asked = shifted.into_iter().map(|(name, other)| {
         let before = &before;
         async move {

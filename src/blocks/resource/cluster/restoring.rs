@@ -5,11 +5,11 @@ use time::format_description::well_known::Rfc3339;
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::ambient::clock;
+use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::model::cluster::RestoreModel;
-use crate::config::model::founding::FOUNDED;
 use crate::config::schema::cluster::{CLUSTER, RESTORED};
 use crate::core::membership::intent::Intent;
-use crate::core::reconcile::establish::Obstacle;
+use crate::core::reconcile::cluster::Obstacle;
 use crate::core::reconcile::session::Restore;
 use crate::etcd::snapshot::Facts;
 use crate::fleet::command;
@@ -87,7 +87,7 @@ fn of_existing(
         planned.set(kept, prior.get(kept).clone());
     }
     let (before, after) = (prior.get(CLUSTER.restore()), planned.get(CLUSTER.restore()));
-    if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
+    if prior.known(CLUSTER.founding()) == Some(BOOTSTRAPPED) {
         // Terraform plans a replacement as a change first. Only a cluster whose data is lost may be replaced.
         let is_lost = intent == Intent::NotYetKnown;
         let is_replaced =
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_is_there_is_not_founded_from_something_else() {
+    fn a_changed_restore_does_not_rebootstrap_an_existing_cluster() {
         let block = |founding: &str, file: Option<&str>| {
             let restore = file.map_or(Value::Null, |file| Value::object([("snapshot_file", file.into())]));
             Value::object([("founding", founding.into()), ("restore", restore)])

@@ -10,7 +10,7 @@ use super::warnings::Warning;
 use crate::backend::k3s::cluster::clearing::{Before, places};
 use crate::backend::k3s::observe::observe;
 use crate::backend::k3s::unit;
-use crate::blocks::ownership::founded::is_founded;
+use crate::blocks::ownership::bootstrapped::is_bootstrapped_in_state;
 use crate::config::kind::Kind;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::model::renamed;
@@ -34,7 +34,7 @@ pub(super) fn before(prior: &Value) -> Option<Before> {
     }
     Some(Before {
         decoded: decoded(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
-        founded: is_founded(prior),
+        is_bootstrapped: is_bootstrapped_in_state(prior),
     })
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
     if shifted.is_empty() {
         return None;
     }
-    let before = before(prior).filter(|before| before.founded)?;
+    let before = before(prior).filter(|before| before.is_bootstrapped)?;
     let cluster = &before.decoded.cluster;
     let mut asked = cluster.servers.clone();
     asked.retain(|name, _| shifted.values().any(|other| other == name));

@@ -6,16 +6,16 @@ use super::clearing;
 use super::refusals::K3sClusterRefusal;
 use super::warnings::Warning;
 use crate::backend::k3s::cluster::clearing::InUse;
-use crate::backend::k3s::cluster::establishing::FailedCheck;
+use crate::backend::k3s::cluster::reconcile::FailedCheck;
 use crate::backend::k3s::unit;
 use crate::blocks::ownership::{previous, rerouting};
 use crate::config::kind::Kind;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::core::membership::founding::FoundingRefusal;
+use crate::core::membership::bootstrap::BootstrapRefusal;
 use crate::core::membership::k3s::K3sRefusal;
 use crate::core::membership::k3s::addresses::NotRetired;
-use crate::core::reconcile::establish::{Established, Obstacle};
+use crate::core::reconcile::cluster::{ClusterOutcome, Obstacle};
 use crate::fleet::links::Down;
 use crate::fleet::servers::whereabouts;
 use crate::host::by_hand;
@@ -37,7 +37,7 @@ pub(super) fn refusal(
                 .into_iter()
                 .collect()
         }
-        Obstacle::Founding(refusals) => refusals_of(cluster, refusals),
+        Obstacle::BootstrapRefused(refusals) => refusals_of(cluster, refusals),
         Obstacle::Vacating(refused) => clearing::refusal(cluster, refused).into_iter().collect(),
         Obstacle::NotRetired(why) => not_retired(renewed, why).into(),
         Obstacle::Preflight | Obstacle::Snapshot(_) => match checks {
@@ -51,7 +51,7 @@ pub(super) fn refusal(
 }
 
 /// The errors and warnings about single servers, after a change.
-pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &Established<S>) -> Diagnostics {
+pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
     let at = |name: &str| K3S_CLUSTER.servers().entry(name);
     let mut all: Diagnostics = previous::set_aside(Kind::K3s, &cluster.name, &done.aside)
         .into_iter()
@@ -72,9 +72,9 @@ pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &Established<S>) ->
 }
 
 /// One error for each server that is in the way.
-fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<FoundingRefusal>>) -> Diagnostics {
+fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<BootstrapRefusal>>) -> Diagnostics {
     let name = &cluster.name;
-    let is_there = |refusal: &FoundingRefusal| matches!(refusal, FoundingRefusal::K3s(K3sRefusal::OtherCluster { name: of, .. }) if of == name);
+    let is_there = |refusal: &BootstrapRefusal| matches!(refusal, BootstrapRefusal::K3s(K3sRefusal::OtherCluster { name: of, .. }) if of == name);
     let mut is_there = refusals.values().flatten().any(is_there);
     let all = refusals
         .iter()
@@ -85,7 +85,7 @@ fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<Foundi
             detail.push_str(&previous::how_to_keep(Kind::K3s, name, &cluster.servers));
         }
         let code: &'static str = match refusal {
-            FoundingRefusal::K3s(refusal) => refusal.into(),
+            BootstrapRefusal::K3s(refusal) => refusal.into(),
             other => other.into(),
         };
         Diagnostic::error(format!("k3s cluster {name} can't be set up on these servers"), detail)

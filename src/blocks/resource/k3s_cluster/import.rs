@@ -25,10 +25,10 @@ pub(super) fn identity_of(state: &Value) -> Value {
 
 impl K3sClusterResource {
     pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
-        self.found_on_servers(request).await.into()
+        self.read_state_from_servers(request).await.into()
     }
 
-    async fn found_on_servers(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
+    async fn read_state_from_servers(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
         let given = given::cluster(request, "etcd_k3s_cluster")?;
         let mut state = find(&self.connections, &given).await?.cluster;
         let mut diagnostics = Diagnostics::new();

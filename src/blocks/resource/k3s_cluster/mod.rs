@@ -3,9 +3,9 @@
 
 mod addresses;
 mod agent_token;
+mod bootstrap_status;
 mod clearing;
 mod diagnostics;
-mod founded;
 mod import;
 mod members;
 mod refresh;
@@ -21,13 +21,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::backend::k3s::cluster::clearing::{Clearing, in_use};
-use crate::backend::k3s::cluster::establishing::Establishing;
+use crate::backend::k3s::cluster::reconcile::K3sClusterBackend;
 use crate::backend::k3s::cluster::{Decoded, READ};
 use crate::backend::k3s::peers::peers;
-use crate::blocks::ownership::founded::{as_known, by_state};
-use crate::blocks::ownership::{older_state, refounding, replacing, size};
+use crate::blocks::ownership::bootstrapped::{as_known, by_state};
+use crate::blocks::ownership::{older_state, rebootstrap, replacing, size};
+use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, PREPARED, STRANDED};
 use crate::config::model::cluster::not_written;
-use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED};
 use crate::config::model::k3s::{self, API_PORT, K3sClusterModel};
 use crate::config::model::mocked::without_mocked_ports;
 use crate::config::model::preflight::fresh;
@@ -39,7 +39,7 @@ use crate::config::schema::timeouts;
 use crate::config::warnings::of_failure_domains;
 use crate::core::membership::k3s::tokens;
 use crate::core::reconcile::clear::{Left, clear_all, remaining};
-use crate::core::reconcile::establish::establish;
+use crate::core::reconcile::cluster::reconcile_cluster;
 use crate::core::topology::{FailureDomainWarning, Translation};
 use crate::fleet::links;
 use crate::fleet::servers::blind;
@@ -52,7 +52,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{FormError, Value, from_value};
-use founded::is_at_stake;
+use bootstrap_status::is_at_stake;
 use refusals::K3sClusterRefusal;
 use warnings::Warning;
 
@@ -114,10 +114,10 @@ impl K3sClusterResource {
             return refused(refusal.into());
         }
         let previous = before.as_ref().map(|before| &before.decoded);
-        let backend = Establishing {
+        let backend = K3sClusterBackend {
             previous: Clearing {
                 connections: &self.connections,
-                founded: by_state(&prior),
+                known_bootstrapped: by_state(&prior),
                 cluster: &previous.unwrap_or(&decoded).cluster,
                 within,
             },
@@ -130,7 +130,7 @@ impl K3sClusterResource {
         };
         let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(STRANDED));
         let session = self.connections.session(decoded.cluster.id());
-        let done = establish(&backend, &session, &change, within).await;
+        let done = reconcile_cluster(&backend, &session, &change, within).await;
         if let Some(obstacle) = &done.obstacle {
             let errors = diagnostics::refusal(
                 (backend.previous.cluster, &decoded.cluster),
@@ -157,7 +157,10 @@ impl K3sClusterResource {
         if done.stranded {
             planned.set(K3S_CLUSTER.founding(), STRANDED);
         } else if planned.get(K3S_CLUSTER.founding()).is_unknown() {
-            planned.set(K3S_CLUSTER.founding(), if done.founded { FOUNDED } else { PREPARED });
+            planned.set(
+                K3S_CLUSTER.founding(),
+                if done.is_bootstrapped { BOOTSTRAPPED } else { PREPARED },
+            );
         }
         if let Some(previous) = previous {
             let is_cleared = |name: &str| {
@@ -325,7 +328,7 @@ impl Resource for K3sClusterResource {
             }
         }
         let founding = prior.known(K3S_CLUSTER.founding());
-        let now = self.founded_for(&prior, &planned).await;
+        let now = self.is_bootstrapped_for_plan(&prior, &planned).await;
         let known = as_known(&prior, now);
         // If in doubt, treat the cluster as founded.
         let founded = now != Some(false);
@@ -359,9 +362,9 @@ impl Resource for K3sClusterResource {
         }
         let (before, after) = (blind::servers_of(&prior), blind::servers_of(&planned));
         diagnostics.append(blind::refuse_refusing(&self.connections, &before, &after));
-        diagnostics.append(refounding::comes_or_stays(
+        diagnostics.append(rebootstrap::comes_or_stays(
             &self.connections,
-            refounding::K3S,
+            rebootstrap::K3S,
             &known,
             &planned,
         ));
@@ -377,7 +380,7 @@ impl Resource for K3sClusterResource {
             }
         }
         // Terraform plans again at apply, in a process that has not refreshed. So values that it may not see stay unknown.
-        if now == Some(true) && founding != Some(FOUNDED) && is_at_stake(&prior, &planned) {
+        if now == Some(true) && founding != Some(BOOTSTRAPPED) && is_at_stake(&prior, &planned) {
             planned.set(K3S_CLUSTER.founding(), Value::Unknown);
         }
         PlanResponse {
@@ -390,7 +393,7 @@ impl Resource for K3sClusterResource {
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         let private = ClusterPrivateState::planned(&private, self.connections.allows_unreachable());
-        (private, refounding::goes(&self.connections, refounding::K3S, prior))
+        (private, rebootstrap::goes(&self.connections, rebootstrap::K3S, prior))
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
@@ -405,7 +408,7 @@ impl Resource for K3sClusterResource {
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let within = timeouts::get(&request.planned, K3S_CLUSTER.timeouts().create(), CREATE);
-        refounding::done(refounding::K3S, &request.planned);
+        rebootstrap::done(rebootstrap::K3S, &request.planned);
         self.carry_out(request, within).await
     }
 
@@ -420,14 +423,14 @@ impl Resource for K3sClusterResource {
         if let Some(refusal) = blind::refuse_delete(&self.connections, &request.prior, allowed).await {
             return ApplyResponse::refused(request.prior, request.private, refusal.into());
         }
-        refounding::done(refounding::K3S, &request.prior);
+        rebootstrap::done(rebootstrap::K3S, &request.prior);
         let diagnostics = match to_model(&request.prior) {
             Ok(cluster) => match in_use(&self.connections, &cluster, within).await {
                 Some(service) => diagnostics::in_use(service).into(),
                 None => {
                     let backend = Clearing {
                         connections: &self.connections,
-                        founded: by_state(&request.prior),
+                        known_bootstrapped: by_state(&request.prior),
                         cluster: &cluster,
                         within,
                     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use crate::blocks::ownership::refounding::TAINTED;
+use crate::blocks::ownership::rebootstrap::TAINTED;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::tokens::Mismatch;
 use crate::host::by_hand;

@@ -14,10 +14,13 @@ use crate::plugin::value::Value;
 
 impl K3sServerResource {
     pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
-        response(self.found_on_server(request).await)
+        response(self.read_state_from_server(request).await)
     }
 
-    async fn found_on_server(&self, request: &ImportRequest) -> Result<(Value, Option<Incarnation>), Diagnostics> {
+    async fn read_state_from_server(
+        &self,
+        request: &ImportRequest,
+    ) -> Result<(Value, Option<Incarnation>), Diagnostics> {
         let given = given::member(request, "etcd_k3s_server")?;
         let mut found = find(&self.connections, &given).await?;
         let server = found.servers.remove(&given.server).unwrap_or_default();

@@ -7,7 +7,7 @@ use crate::blocks::access::warnings::Warning;
 use crate::blocks::access::{AccessError, READ, by_hand};
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
-use crate::core::access::key::{Found, Occasion, Owner, Step, step};
+use crate::core::access::key::{ObservedKey, Occasion, Owner, Step, step};
 use crate::etcd::api::Api;
 use crate::etcd::api::keys::Entry;
 use crate::fleet::run_notes::Event;
@@ -36,9 +36,9 @@ pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'
         let is_untouched =
             is_secret && occasion != Occasion::NewValue && request.prior.known(KEY.revision()) == revision;
         let found = match &there {
-            None => Found::Missing,
-            Some(there) if is_untouched || (wanted.is_some() && there.value == wanted) => Found::Same,
-            Some(_) => Found::Different,
+            None => ObservedKey::Missing,
+            Some(there) if is_untouched || (wanted.is_some() && there.value == wanted) => ObservedKey::Same,
+            Some(_) => ObservedKey::Different,
         };
         let owner = owner(claim, note.as_ref(), there.as_ref());
         let mut seen = vec![(note_key.as_str(), noted.unwrap_or(0))];
@@ -56,11 +56,11 @@ pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'
             }
             (Step::Write, None) => warnings.push(Warning::KeyNotWritten { key }),
             (Step::Claim | Step::Nothing, _) => {
-                let is_news = found == Found::Different && occasion != Occasion::Retake;
+                let is_news = found == ObservedKey::Different && occasion != Occasion::Retake;
                 warnings.extend(is_news.then_some(Warning::KeyDiffers { key }));
             }
         }
-        let mut revision = revision.filter(|_| found == Found::Same);
+        let mut revision = revision.filter(|_| found == ObservedKey::Same);
         if step != Step::Nothing {
             let size = key.len() + wanted.as_ref().map_or(0, Vec::len);
             let changed = match api.change_unless_changed(&seen, &changes, READ).await {
@@ -71,7 +71,8 @@ pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'
             claim.noted();
             revision = if changes.len() > 1 { Some(now) } else { revision };
         }
-        let is_taken = owner == Owner::OtherResource && found != Found::Missing && occasion != Occasion::OtherData;
+        let is_taken =
+            owner == Owner::OtherResource && found != ObservedKey::Missing && occasion != Occasion::OtherData;
         warnings.extend(is_taken.then_some(Warning::KeyTaken { key }));
         let warnings = warnings
             .into_iter()

@@ -131,7 +131,7 @@ impl<'a> Change<'a> {
             deadline: self.deadline,
             claim: &self.request.claim,
             etcd_client: OnceLock::new(),
-            founding: Notify::new(),
+            bootstrap_signal: Notify::new(),
             earlier_snapshot: OnceLock::new(),
         }
     }
@@ -163,7 +163,7 @@ impl<'a> Change<'a> {
             && self.is_first_to_say("earlier snapshots")
         {
             let cluster = &member.cluster.name;
-            diagnostics.push(Warning::FoundedBesideSnapshots { cluster, file }.into());
+            diagnostics.push(Warning::BootstrappedEmptyDespiteSnapshots { cluster, file }.into());
         }
         diagnostics.append(unverified(&member.server, &up.verified.outside));
         diagnostics.append(of_remarks(&member.server, &up.verified.remarks));

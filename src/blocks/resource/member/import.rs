@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{MemberResource, drift, model, plan};
 use crate::backend::etcd::member::parts::configuration::COMPACTION;
-use crate::blocks::import::{FoundMember, find, given, hindered, response};
+use crate::blocks::import::{ImportedMember, find, given, hindered, response};
 use crate::config::refusals::Code;
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::{BINARY, MEMBER};
@@ -33,10 +33,13 @@ pub(super) fn identity_of(state: &Value) -> Value {
 
 impl MemberResource {
     pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
-        response(self.found(request).await)
+        response(self.read_state_from_server(request).await)
     }
 
-    async fn found(&self, request: &ImportRequest) -> Result<(Value, Option<Incarnation>), Diagnostics> {
+    async fn read_state_from_server(
+        &self,
+        request: &ImportRequest,
+    ) -> Result<(Value, Option<Incarnation>), Diagnostics> {
         let given = given::member(request, "etcd_member")?;
         let found = find(&self.connections, &given).await?;
         let what = format!("The member on server {}", given.server);
@@ -60,7 +63,7 @@ impl MemberResource {
 }
 
 /// The member as the cluster that it is in knows it: not by its name yet.
-fn as_it_is(state: &mut Value, member: &FoundMember, service: &str) {
+fn as_it_is(state: &mut Value, member: &ImportedMember, service: &str) {
     for (name, value) in [
         (MEMBER.peer_url(), &member.peer_url),
         (MEMBER.client_url(), &member.client_url),
@@ -91,7 +94,7 @@ fn with_defaults(mut state: Value) -> Value {
 }
 
 /// The state of a member that was made by other means.
-fn foreign_state(server: &str, cluster: Value, found: &FoundMember) -> Value {
+fn foreign_state(server: &str, cluster: Value, found: &ImportedMember) -> Value {
     let version = found
         .version
         .as_deref()
@@ -126,7 +129,7 @@ fn options(extra: BTreeMap<String, String>) -> Value {
 }
 
 /// The member's state as read from the server. The error says why there is no member.
-fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Value, String> {
+fn member_state(server: &str, cluster: Value, found: &ImportedMember) -> Result<Value, String> {
     let (Some(configuration), Some(executable)) = (&found.configuration, &found.executable) else {
         return Err(
             "The member's configuration or service is missing on the server. Run `terraform apply` without an import to create the member.".into(),
@@ -160,9 +163,9 @@ fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Val
 }
 
 /// A cluster that was founded empty compacts without any option in `config`.
-fn without_defaults(mut all: BTreeMap<String, String>, found: &FoundMember) -> BTreeMap<String, String> {
+fn without_defaults(mut all: BTreeMap<String, String>, found: &ImportedMember) -> BTreeMap<String, String> {
     let is_default = |(option, value): &(&str, &str)| all.get(*option).is_some_and(|given| given == value);
-    if found.founded_empty_at.is_some() && COMPACTION.iter().all(is_default) {
+    if found.bootstrapped_empty_at.is_some() && COMPACTION.iter().all(is_default) {
         all.retain(|given, _| COMPACTION.iter().all(|(option, _)| option != given));
     }
     all

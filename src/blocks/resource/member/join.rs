@@ -71,7 +71,7 @@ fn is_without_data(session: &Session, server: &str) -> bool {
     let absent = session
         .seen
         .absent()
-        .filter(|_| session.seen.is_founded() == Some(true));
+        .filter(|_| session.seen.is_bootstrapped() == Some(true));
     absent.is_some_and(|absent| {
         let is_new = !absent.unreached.contains(server) && !session.seen.shown().contains_key(server);
         is_new || absent.without_data.contains(server)

@@ -101,7 +101,7 @@ pub(crate) enum Warning<'a> {
         target: u64,
     },
     #[strum(serialize = "founded-beside-snapshots")]
-    FoundedBesideSnapshots {
+    BootstrappedEmptyDespiteSnapshots {
         cluster: &'a str,
         file: &'a str,
     },
@@ -416,7 +416,7 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.version())
             }
-            Warning::FoundedBesideSnapshots { cluster, file } => {
+            Warning::BootstrappedEmptyDespiteSnapshots { cluster, file } => {
                 let detail = format!(
                     "The bucket has snapshots of an earlier cluster with this name, such as {file}. Nothing was restored from them, and this cluster \
                      never deletes them. If you wanted an empty cluster, no action is needed. If you meant to restore, run `terraform destroy`, set \

@@ -19,8 +19,15 @@ pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
     let name = &server.name;
     let private: Option<IpAddr> = server.private_address.parse().ok();
     if private.is_some_and(|address| !facts.addresses.contains(&address)) {
-        let (address, found) = (&server.private_address, &facts.addresses);
-        diagnostics.push(ServerRefusal::AddressMissing { name, address, found }.into());
+        let (address, actual_addresses) = (&server.private_address, &facts.addresses);
+        diagnostics.push(
+            ServerRefusal::AddressMissing {
+                name,
+                address,
+                actual_addresses,
+            }
+            .into(),
+        );
     }
     if !facts.has_tunnels {
         diagnostics.push(refusals::SharedRefusal::NoTunnels { name }.into());

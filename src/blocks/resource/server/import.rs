@@ -25,13 +25,13 @@ pub(super) fn identity() -> Vec<Attribute> {
 impl ServerResource {
     pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
         let found = match given::server(request) {
-            Ok(given) => self.found(given).await,
+            Ok(given) => self.read_state_from_machine(given).await,
             Err(diagnostics) => Err(diagnostics),
         };
         found.map(|state| (state, Diagnostics::new())).into()
     }
 
-    async fn found(&self, mut given: Value) -> Result<Value, Diagnostics> {
+    async fn read_state_from_machine(&self, mut given: Value) -> Result<Value, Diagnostics> {
         let server = from_value(&given).map_err(|error| refused("etcd_server", &error.to_string()))?;
         let observed = self.observe(&server, None).await?;
         given.set(SERVER.machine_revision(), observed.facts.identity.as_str());

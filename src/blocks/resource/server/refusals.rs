@@ -13,7 +13,7 @@ pub(crate) enum ServerRefusal<'a> {
     AddressMissing {
         name: &'a str,
         address: &'a str,
-        found: &'a [IpAddr],
+        actual_addresses: &'a [IpAddr],
     },
     #[strum(serialize = "init-unsupported")]
     InitUnsupported {
@@ -34,12 +34,16 @@ impl From<ServerRefusal<'_>> for Diagnostic {
     fn from(refusal: ServerRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            ServerRefusal::AddressMissing { name, address, found } => {
-                let found: Vec<String> = found.iter().map(ToString::to_string).collect();
+            ServerRefusal::AddressMissing {
+                name,
+                address,
+                actual_addresses,
+            } => {
+                let actual_addresses: Vec<String> = actual_addresses.iter().map(ToString::to_string).collect();
                 let detail = format!(
                     "None of the server's interfaces has this address. The server's addresses are: {}. Either private_address is wrong, or the SSH \
                      connection leads to a different machine. Correct `private_address` or `ssh.host` of this etcd_server, and apply again.",
-                    found.join(", ")
+                    actual_addresses.join(", ")
                 );
                 let summary = format!("Server {name} does not have the address {address}");
                 Diagnostic::error(summary, detail).at(SERVER.private_address())

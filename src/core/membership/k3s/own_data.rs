@@ -15,7 +15,12 @@ pub fn recognised<'a>(id: &str, servers: usize, reached: &BTreeMap<&'a str, Witn
             .iter()
             .filter(|(_, (holding, _))| matches!(holding.data, Data::Etcd | Data::Removed))
     };
-    let is_marked = |holding: &Holding| holding.id.as_deref().map_or(holding.founded, |own| own == id);
+    let is_marked = |holding: &Holding| {
+        holding
+            .id
+            .as_deref()
+            .map_or(holding.has_bootstrapped_marker, |own| own == id)
+    };
     let marked = with_data().filter(|(_, (holding, _))| is_marked(holding));
     let mut authorities: BTreeSet<Option<&str>> = marked.map(|(_, (_, authority))| *authority).collect();
     // All machines are new. k3s opens their data only with the token that the state has.

@@ -26,7 +26,7 @@ pub enum Operation {
     /// Take the cluster's lock, and ask the members once more.
     Lock,
     /// Take the permit from this server, and start k3s with it. Only one process can take it.
-    Found(String),
+    Bootstrap(String),
     /// Bring the files into place and start k3s.
     Start(Start, Progress),
     /// Wait until k3s says that it is ready.
@@ -149,7 +149,7 @@ fn before_start(observed: &Observed, memory: &Memory, desired: &Desired, facts: 
     let runs = observed.service == Service::Running;
     if facts.members == 0 {
         return match (runs, observed.restart_needed) {
-            (false, _) => begin(Start::Found, Progress::Started),
+            (false, _) => begin(Start::Bootstrap, Progress::Started),
             (true, true) => begin(Start::Restart, Progress::Started),
             (true, false) => Step::Perform(Operation::AwaitReady),
         };
@@ -168,8 +168,8 @@ fn before_start(observed: &Observed, memory: &Memory, desired: &Desired, facts: 
             Step::Perform(Operation::Yield(NotNow::InTheWay(server, why)))
         }
         super::Start::Refuse(server, why) => refuse(NotNow::InTheWay(server, why)),
-        super::Start::Await(founder) => Step::Perform(Operation::Yield(NotNow::Founding(founder))),
-        super::Start::Found(holder) => Step::Perform(Operation::Found(holder)),
+        super::Start::Await(founder) => Step::Perform(Operation::Yield(NotNow::BootstrapInProgress(founder))),
+        super::Start::Bootstrap(holder) => Step::Perform(Operation::Bootstrap(holder)),
         super::Start::SetAside => Step::SetAside,
         super::Start::Join(_) => enter(memory, desired, facts),
         super::Start::Resume => unusable_data(cluster, memory, facts).unwrap_or_else(|| match (runs, cluster) {

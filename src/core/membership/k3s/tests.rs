@@ -26,8 +26,8 @@ fn the_first_server_gets_the_permit() {
         ("a", holding(Data::Empty, true, false)),
         ("b", holding(Data::Empty, false, false)),
     ]);
-    assert_eq!(start("id", "a", &all), Start::Found("a".to_owned()));
-    assert_eq!(start("id", "b", &all), Start::Found("a".to_owned()));
+    assert_eq!(start("id", "a", &all), Start::Bootstrap("a".to_owned()));
+    assert_eq!(start("id", "b", &all), Start::Bootstrap("a".to_owned()));
     let started = servers(&[
         ("a", holding(Data::Empty, false, true)),
         ("b", holding(Data::Empty, false, false)),
@@ -62,7 +62,7 @@ fn a_foreign_installation_is_an_obstacle() {
         misfit("id", &other),
         Some(K3sRefusal::OtherData("/x/state.db".to_owned()))
     );
-    let refused = found(
+    let refused = choose_bootstrap_server(
         "id",
         &servers(&[("a", Seen::Reached(other)), ("b", Seen::Unreached("off".to_owned()))]),
     );
@@ -70,7 +70,7 @@ fn a_foreign_installation_is_an_obstacle() {
 }
 
 #[test]
-fn a_member_that_was_removed_joins_again_and_founds_nothing() {
+fn a_removed_member_rejoins_and_never_bootstraps() {
     let removed = || holding(Data::Removed, false, false);
     let with = |others: &[(&str, Seen)]| {
         let mut all = servers(others);
@@ -87,7 +87,7 @@ fn a_member_that_was_removed_joins_again_and_founds_nothing() {
             Start::Refuse("a".to_owned(), K3sRefusal::Removed)
         );
     }
-    assert!(found("id", &empty).is_err() && !is_stranded(&empty) && is_founded(&empty));
+    assert!(choose_bootstrap_server("id", &empty).is_err() && !is_stranded(&empty) && any_server_has_data(&empty));
     let off = with(&[("b", Seen::Unreached("off".to_owned()))]);
     assert!(matches!(
         start("id", "a", &off),
@@ -117,22 +117,22 @@ fn any_seen() -> impl Strategy<Value = Seen> {
 proptest! {
     /// No server founds if any server has data or is unreachable.
     #[test]
-    fn nothing_is_founded_twice(seen in prop::collection::vec(any_seen(), 1..5), who in 0usize..5) {
+    fn a_cluster_is_never_bootstrapped_twice(seen in prop::collection::vec(any_seen(), 1..5), who in 0usize..5) {
         let all: BTreeMap<String, Seen> =
             seen.iter().enumerate().map(|(number, seen)| (format!("s{number}"), seen.clone())).collect();
         let empty = |seen: &Seen| matches!(seen, Seen::Reached(holding) if holding.data == Data::Empty);
-        if found("id", &all).is_ok() {
+        if choose_bootstrap_server("id", &all).is_ok() {
             prop_assert!(seen.iter().all(empty));
         }
         match start("id", &format!("s{who}"), &all) {
-            Start::Found(_) => {
+            Start::Bootstrap(_) => {
                 prop_assert!(seen.iter().all(empty));
             }
             Start::Join(through) => prop_assert!(through.iter().all(|other| !empty(&all[other]))),
             _ => {}
         }
         if is_stranded(&all) {
-            prop_assert!(seen.iter().all(empty) && !is_founded(&all));
+            prop_assert!(seen.iter().all(empty) && !any_server_has_data(&all));
         }
     }
 }

@@ -12,7 +12,7 @@ pub struct Memory {
     /// This run has started it for its adoption, and has not changed its peer URL yet.
     pub handed_over: bool,
     /// How many founding members had started when they were counted, this one included.
-    pub founders_started: Option<usize>,
+    pub initial_members_started: Option<usize>,
     /// Set if the member has another server's data, or another server runs with this member's data.
     pub copied: Option<Damage>,
     /// Whether its log holds entries that the wanted version of etcd can't read, once that was looked at.

@@ -217,7 +217,7 @@ impl fmt::Display for MemberRefusal {
                  its `recovery` back. If that cluster's member is still in use, give \
                  this server the addresses of a different machine. Otherwise move that member's data aside, and apply again"
             ),
-            MemberRefusal::PortTaken(port, process) => f.write_str(&crate::core::membership::founding::port_taken(*port, process)),
+            MemberRefusal::PortTaken(port, process) => f.write_str(&crate::core::membership::bootstrap::port_taken(*port, process)),
             MemberRefusal::NoCluster => write!(f,
                 "this server has neither member data nor a one-time bootstrap permit. No other member that responds has a leader, so there is no cluster to \
                  join. Bootstrapping the cluster again could lose data. If the old machines still exist, put their addresses back. Bring the other members back, and apply again. {declare} If most members have \

@@ -5,7 +5,7 @@ use super::MemberRefusal;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
     /// With the permit, as a founder.
-    Found,
+    Bootstrap,
     /// With the joining permit, as a member that was added.
     Join,
     /// With the data that it has.
@@ -76,7 +76,7 @@ pub enum Operation {
     SettleUrl,
     /// Dial the peers that moved at their new addresses.
     Redial,
-    CountFounders,
+    CountStartedInitialMembers,
     /// Have etcd validate and begin the downgrade of the cluster to the wanted version.
     BeginDowngrade,
     /// End a downgrade that would keep the cluster below the wanted version.

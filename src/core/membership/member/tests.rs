@@ -1,4 +1,4 @@
-mod founding;
+mod bootstrap;
 mod properties;
 
 use super::*;
@@ -20,7 +20,7 @@ struct Case {
     authority_ended: bool,
     peers_moved: bool,
     port_taken: Option<(u16, String)>,
-    founders_started: Option<usize>,
+    initial_members_started: Option<usize>,
     answers: Option<Answer>,
     cluster: Option<Cluster>,
     others_wait: bool,
@@ -60,7 +60,7 @@ impl Case {
         Memory {
             cluster: self.cluster,
             answers: self.answers,
-            founders_started: self.founders_started,
+            initial_members_started: self.initial_members_started,
             copied: self.copied.then_some(copied),
             old_entries: Some(self.old_entries),
             others_wait: self.others_wait,
@@ -100,7 +100,7 @@ fn permitted() -> Case {
         authority_ended: false,
         peers_moved: false,
         port_taken: None,
-        founders_started: None,
+        initial_members_started: None,
         answers: None,
         cluster: None,
         others_wait: false,
@@ -116,8 +116,8 @@ fn permitted() -> Case {
 fn desired() -> Desired {
     Desired {
         token: "t".into(),
-        founders: 3,
-        founder: true,
+        initial_member_count: 3,
+        is_initial_member: true,
         verify: true,
         minor: 6,
         ..Desired::default()

@@ -1,7 +1,7 @@
 //! No other process has the ports of a member.
 
 use super::{Check, Judge, Note, Server, Severity, Verdict};
-use crate::core::membership::founding::port_taken;
+use crate::core::membership::bootstrap::port_taken;
 
 /// Other code asks whether the user has switched it off.
 pub const CHECK: Check = Check {

@@ -154,11 +154,11 @@ impl<B: Backend> Kind<B> for Etcd {
                     backend.settle_url(&survey).await?;
                 }
             }
-            Operation::CountFounders => {
-                let started = backend.founders_started().await;
-                run.memory.founders_started = Some(started);
+            Operation::CountStartedInitialMembers => {
+                let started = backend.count_started_initial_members().await;
+                run.memory.initial_members_started = Some(started);
                 // A member that came back may be in a cluster that has few of its founders left.
-                if started < quorum(run.desired.member.founders)
+                if started < quorum(run.desired.member.initial_member_count)
                     && let Ok(status) = backend.ask(run.memory.returned).await?
                 {
                     run.answered(status).await;

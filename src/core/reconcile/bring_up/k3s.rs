@@ -159,10 +159,10 @@ impl<B: Backend> Kind<B> for K3s {
                     run.memory.cluster = None;
                 }
             }
-            Operation::Found(holder) => {
+            Operation::Bootstrap(holder) => {
                 run.memory.cluster = None;
                 if backend.take_permit(&holder).await? {
-                    run.install(Start::Found).await?;
+                    run.install(Start::Bootstrap).await?;
                     facts.progress = Progress::Started;
                 }
             }

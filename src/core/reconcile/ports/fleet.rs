@@ -26,7 +26,7 @@ pub trait Fleet: Admin {
     }
 
     /// How many founders have started, this member included.
-    async fn founders_started(&self) -> usize {
+    async fn count_started_initial_members(&self) -> usize {
         1
     }
 

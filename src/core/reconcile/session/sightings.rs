@@ -15,7 +15,7 @@ pub struct Sightings {
 
 #[derive(Default)]
 struct Facts {
-    founded: Option<bool>,
+    is_bootstrapped: Option<bool>,
     all_data_gone: bool,
     /// `None` in a process that has not refreshed.
     absent: Option<Absent>,
@@ -36,19 +36,19 @@ impl Sightings {
     pub(super) fn clear(&self) {
         let mut facts = locked(&self.facts);
         *facts = Facts {
-            founded: facts.founded.filter(|founded| *founded),
+            is_bootstrapped: facts.is_bootstrapped.filter(|founded| *founded),
             ..Facts::default()
         };
     }
 
     /// Notes whether the cluster was seen to be founded.
-    pub fn note_founded(&self, founded: bool) {
-        locked(&self.facts).founded = Some(founded);
+    pub fn record_bootstrapped(&self, founded: bool) {
+        locked(&self.facts).is_bootstrapped = Some(founded);
     }
 
     /// Whether the cluster was founded, as far as this run has seen its servers.
-    pub fn is_founded(&self) -> Option<bool> {
-        locked(&self.facts).founded
+    pub fn is_bootstrapped(&self) -> Option<bool> {
+        locked(&self.facts).is_bootstrapped
     }
 
     pub fn note_absent(&self, absent: Absent) {

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 
 use super::call::{Outcome, Why};
 use super::etcd::{Survey, Violation, World};
-use super::history::{Id, List, Listed, founding_id, url};
+use super::history::{Id, List, Listed, initial_member_id, url};
 use super::leave::HeldLock;
 use super::machine::{Log, Machine, Ports, Process as Runs, Server, Servers, Wanted};
 use super::shared::Shared;
@@ -34,7 +34,7 @@ pub(super) struct BringUp {
     pub server: Server,
     pub servers: Servers,
     pub ports: Ports,
-    pub founders: Servers,
+    pub initial_members: Servers,
     pub wanted: Wanted,
     /// The state has it already.
     pub existed: bool,
@@ -114,8 +114,8 @@ impl BringUp {
     fn desired(&self, token: u32) -> Desired {
         Desired {
             token: token.to_string(),
-            founders: self.founders.intersection(&self.servers).count(),
-            founder: self.founders.contains(&self.server),
+            initial_member_count: self.initial_members.intersection(&self.servers).count(),
+            is_initial_member: self.initial_members.contains(&self.server),
             verify: self.verify,
             minor: self.wanted.minor,
             may_downgrade: true,
@@ -199,10 +199,10 @@ impl Fleet for Member<'_> {
         down.peek().is_some() && down.all(stays_down)
     }
 
-    async fn founders_started(&self) -> usize {
+    async fn count_started_initial_members(&self) -> usize {
         self.world.moment().await;
         let (world, plan) = (self.world.lock(), self.plan);
-        let others = plan.founders.intersection(&plan.servers);
+        let others = plan.initial_members.intersection(&plan.servers);
         let started = others
             .filter(|other| **other != plan.server)
             .map(|other| &world.machines[*other])
@@ -337,7 +337,7 @@ impl Backend for Member<'_> {
             let world = self.world.lock();
             let log = own.filter(|log| !self.k3s && world.histories[log.history].token == self.token)?;
             let founders = self.plan.servers.iter();
-            let founders = founders.map(|server| (founding_id(*server).into(), name(*server)));
+            let founders = founders.map(|server| (initial_member_id(*server).into(), name(*server)));
             return copied(&server, log.id.into(), &founders.collect());
         };
         let copies = survey
@@ -353,7 +353,7 @@ impl Backend for Member<'_> {
         let server = self.plan.server;
         self.script(|world| {
             world.tell(|| format!("s{server}: {start:?}"));
-            if !matches!(start, Start::No | Start::Found | Start::Join)
+            if !matches!(start, Start::No | Start::Bootstrap | Start::Join)
                 && let Err(violation) = world.may_start(server, self.last.lock().unwrap().as_ref())
             {
                 world.violated(violation);
@@ -463,7 +463,7 @@ impl Backend for Member<'_> {
             world.had_quorum.insert(self.token);
             for server in self.plan.servers.iter().filter(|server| in_scope(server)) {
                 let machine = &mut world.machines[*server];
-                machine.founded |= machine.up && machine.token == Some(self.token);
+                machine.has_bootstrapped_marker |= machine.up && machine.token == Some(self.token);
             }
         }
         let machine = &world.machines[own];

@@ -1,6 +1,6 @@
 //! How a call of Terraform's comes out.
 
-use crate::core::membership::{founding, joining, leaving, member, vacating};
+use crate::core::membership::{bootstrap, joining, leaving, member, vacating};
 
 #[derive(Debug)]
 pub(super) enum Outcome {
@@ -38,5 +38,5 @@ pub(super) enum Why {
     Member(member::MemberRefusal),
     Join(joining::JoinRefusal),
     Leaving(leaving::LeavingRefusal),
-    Founding(Vec<founding::FoundingRefusal>),
+    BootstrapRefused(Vec<bootstrap::BootstrapRefusal>),
 }

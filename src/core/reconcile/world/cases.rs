@@ -30,7 +30,7 @@ fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
 
 /// One machine, a quorum or all are new, right after the founding or after another run.
 #[test]
-fn a_cluster_that_had_a_quorum_is_never_founded_again() {
+fn a_cluster_that_had_a_quorum_is_never_bootstrapped_again() {
     for seed in 0..24 {
         let applies = Act {
             parallelism: 5,

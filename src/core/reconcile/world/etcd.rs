@@ -11,7 +11,7 @@ mod versions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::chance::Chance;
-use super::history::{History, Id, List, founding_id, url, voters};
+use super::history::{History, Id, List, initial_member_id, url, voters};
 use super::machine::{Files, Log, Machine, Process, Server, Wanted};
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::joining::{self, JoinFacts, JoinRefusal};
@@ -356,7 +356,7 @@ impl World {
                 let of = &self.histories[history];
                 return Err(format!(
                     "a second cluster was founded: {:?} with token {} beside {:?} with token {}",
-                    of.founders, of.token, other.founders, other.token
+                    of.initial_members, of.token, other.initial_members, other.token
                 ));
             }
         }

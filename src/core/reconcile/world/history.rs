@@ -44,7 +44,7 @@ pub(super) fn voters(list: &List) -> impl Iterator<Item = (Id, &Listed)> {
 pub(super) struct History {
     /// The token that it was founded with, and the peer URLs: both make its ID.
     pub token: u32,
-    pub founders: Ports,
+    pub initial_members: Ports,
     /// The member lists, each from a length of the log on.
     lists: Vec<(usize, List)>,
     /// How many entries are committed.
@@ -76,11 +76,11 @@ impl History {
                 started: false,
                 by_address: false,
             };
-            (founding_id(*server), listed)
+            (initial_member_id(*server), listed)
         };
         Self {
             token,
-            founders: founders.clone(),
+            initial_members: founders.clone(),
             lists: vec![(1, founders.iter().map(founder).collect())],
             length: 1,
             leader: None,
@@ -119,6 +119,6 @@ impl History {
 }
 
 /// The ID that a founder has.
-pub(super) fn founding_id(server: Server) -> Id {
+pub(super) fn initial_member_id(server: Server) -> Id {
     Id::try_from(server).unwrap_or(Id::MAX)
 }

@@ -297,7 +297,7 @@ impl Backend for Leave<'_> {
         } else {
             take_off(&mut world, self.server);
             let machine = &mut world.machines[self.server];
-            machine.founded |= machine.up && *how == Leaving::Remove;
+            machine.has_bootstrapped_marker |= machine.up && *how == Leaving::Remove;
         }
         Ok(())
     }

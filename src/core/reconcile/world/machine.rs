@@ -109,9 +109,9 @@ pub(super) struct Machine {
     pub permit_peers: Ports,
     pub joining: Option<List>,
     /// `initial-cluster` of `founding.yaml`.
-    pub founding: Ports,
+    pub bootstrap_peers: Ports,
     /// The mark that the cluster was founded.
-    pub founded: bool,
+    pub has_bootstrapped_marker: bool,
     pub files: Option<Wanted>,
     /// `initial-cluster` of `etcd.yaml`.
     pub peers: Ports,
@@ -173,8 +173,8 @@ impl Machine {
             permit: None,
             permit_peers: Ports::new(),
             joining: None,
-            founding: Ports::new(),
-            founded: false,
+            bootstrap_peers: Ports::new(),
+            has_bootstrapped_marker: false,
             files: None,
             peers: Ports::new(),
             enabled: false,
@@ -303,8 +303,8 @@ impl Machine {
         (self.log, self.tombstone) = (None, false);
         self.files = None;
         self.give_to(None);
-        self.founding.clear();
-        self.founded = false;
+        self.bootstrap_peers.clear();
+        self.has_bootstrapped_marker = false;
         self.peers.clear();
         (self.permit, self.alone, self.rollback) = (None, false, None);
         self.joining = None;

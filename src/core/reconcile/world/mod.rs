@@ -1,8 +1,8 @@
-//! Whole clusters, simulated: random servers, configurations, faults and interruptions. The loops are those that ship ([`super::establish`],
+//! Whole clusters, simulated: random servers, configurations, faults and interruptions. The loops are those that ship ([`super::cluster`],
 //! [`super::bring_up`], [`super::leave`], [`super::recover`], [`super::upkeep`]), for etcd and for k3s. A violation of what must always hold ends the story.
 //!
 //! * [`machine`], [`history`], [`etcd`]: servers, what the members agree on, and etcd's own doing.
-//! * [`establish`], [`bring_up`], [`leave`], [`recover`], [`roll_back`], [`upkeep`]: perform the steps of the loops.
+//! * [`cluster`], [`bring_up`], [`leave`], [`recover`], [`roll_back`], [`upkeep`]: perform the steps of the loops.
 //! * [`cases`]: stories that were written by hand.
 //! * [`turn`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
@@ -15,7 +15,7 @@ mod bring_up;
 mod call;
 mod cases;
 mod chance;
-mod establish;
+mod cluster;
 mod etcd;
 mod history;
 mod leave;
@@ -53,10 +53,10 @@ fn only_rules() -> bool {
 }
 
 /// A story of a new etcd cluster, in one process.
-fn story(seed: u64, founders: usize, acts: Vec<Act>) -> Story {
+fn story(seed: u64, initial_member_count: usize, acts: Vec<Act>) -> Story {
     Story {
         seed,
-        founders,
+        initial_member_count,
         processes: 1,
         restored: false,
         k3s: false,

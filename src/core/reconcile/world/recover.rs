@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::etcd::World;
-use super::history::{History, Listed, founding_id, voters};
+use super::history::{History, Listed, initial_member_id, voters};
 use super::machine::{Log, Process, Server, Servers};
 use super::shared::Shared;
 use super::turn::{name, servers};
@@ -155,7 +155,7 @@ impl Backend for Recovering<'_> {
             {
                 machine.log = Some(Log {
                     history: world.histories.len(),
-                    id: founding_id(survivor),
+                    id: initial_member_id(survivor),
                     length: 1,
                     ..log
                 });

@@ -4,7 +4,7 @@ use super::etcd::{Survey, Violation, World};
 use super::history::{History, Id, voters};
 use super::machine::{Machine, Ports, Server, Servers};
 use crate::core::membership::quorum;
-use crate::core::reconcile::establish::{Change, Established, ObservedFleet, Obstacle};
+use crate::core::reconcile::cluster::{Change, ClusterOutcome, ObservedFleet, Obstacle};
 
 impl World {
     /// Whether a decision rests on all that has happened. The provider is not at fault if a server fails after it was observed.
@@ -169,7 +169,7 @@ impl World {
     }
 
     /// Before a permit is left on a server. Two runs may issue the same one.
-    pub(super) fn may_found(&self, token: u32, founders: &Ports) -> Result<(), Violation> {
+    pub(super) fn check_bootstrap_invariants(&self, token: u32, founders: &Ports) -> Result<(), Violation> {
         if self.had_quorum.contains(&token) {
             return Err("a cluster that had a quorum is founded again".to_owned());
         }
@@ -178,12 +178,12 @@ impl World {
             logs.any(|log| log.history == history)
         };
         let of = self.histories.iter().enumerate();
-        let same = |of: &History| of.token == token && of.founders == *founders;
+        let same = |of: &History| of.token == token && of.initial_members == *founders;
         let mut led = of.filter(|(history, of)| of.led && !of.over && held(*history) && !same(of));
         match led.next() {
             Some((_, of)) => Err(format!(
                 "permits to found are left beside the cluster of {:?}",
-                of.founders
+                of.initial_members
             )),
             None => Ok(()),
         }
@@ -250,7 +250,7 @@ impl World {
     }
 
     /// Notes what came of a change of the cluster.
-    pub(super) fn cluster_changed(&mut self, done: &Established<()>) {
+    pub(super) fn cluster_changed(&mut self, done: &ClusterOutcome<()>) {
         self.tell(|| format!("cluster: {:?}, not written: {:?}", done.obstacle, done.failed));
         match &done.obstacle {
             Some(Obstacle::Vacating(_)) => self.note("kept in the map"),

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::call::Why;
-use super::establish::Places;
+use super::cluster::Places;
 use super::etcd::{Violation, World};
 use super::history::voters;
 use super::machine::{Files, Machine, Ports, Process as Runs, Server, Servers, Wanted};
@@ -73,7 +73,7 @@ pub(super) struct Act {
 pub(super) struct Story {
     /// Of the order in which things go on.
     pub seed: u64,
-    pub founders: usize,
+    pub initial_member_count: usize,
     pub processes: usize,
     /// Whether it is founded from a snapshot.
     pub restored: bool,
@@ -117,7 +117,7 @@ pub(super) struct Stage {
 
 impl Stage {
     pub(super) fn new(story: &Story) -> Self {
-        let servers: Servers = (0..story.founders).collect();
+        let servers: Servers = (0..story.initial_member_count).collect();
         let mut world = World::new(SERVERS, story.seed);
         (world.restores, world.k3s) = (story.restored, story.k3s);
         Self {
@@ -337,7 +337,7 @@ impl Stage {
             false => run.state,
         };
         // The state of the second run is lost. If only that run saw the quorum, the proof of it lasts only as long as the servers' disks.
-        if second.is_some() && self.state.members().is_empty() && !self.state.is_founded() {
+        if second.is_some() && self.state.members().is_empty() && !self.state.is_bootstrapped() {
             self.world()
                 .had_quorum
                 .retain(|token| Some(*token) != self.state.token());

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use super::bring_up::BringUp;
 use super::call::{Outcome, Why};
-use super::establish::{self, Establish, Places, is_known};
+use super::cluster::{self, ClusterCall, Places, is_known};
 use super::etcd::World;
 use super::machine::{Addresses, Ports, Server, Servers, Wanted};
 use super::turn::Process;
@@ -71,7 +71,7 @@ pub(super) struct Replace {
 /// A call that is to be made.
 enum Planned {
     Delete(Delete),
-    Cluster(Establish),
+    Cluster(ClusterCall),
     Up(Server, Box<BringUp>, MemberState),
 }
 
@@ -90,7 +90,7 @@ struct Delete {
 /// A call that was made, with what is to become of the state.
 enum Made {
     Delete(Delete),
-    Cluster(establish::Made),
+    Cluster(cluster::Made),
     Up(Server, Box<BringUp>, MemberState),
 }
 
@@ -105,7 +105,7 @@ enum ActiveCall {
 pub(super) struct Run {
     pub state: State,
     /// Whether the cluster is known to be founded.
-    founded: Option<bool>,
+    is_bootstrapped: Option<bool>,
     after: Option<ClusterState>,
     token: u32,
     processes: Vec<Process>,
@@ -150,9 +150,9 @@ impl Run {
             .map(|(log, server, one)| ((log.history, log.id, server), one.object.clone()))
             .collect();
         let addresses = world.addresses(&config.map(|config| config.servers.clone()).unwrap_or_default());
-        let founded = state.cluster.as_ref().and_then(|cluster| match cluster.phase {
-            Phase::Founded => Some(true),
-            _ => is_known(world, cluster.token, &cluster.founders, &cluster.servers),
+        let is_bootstrapped = state.cluster.as_ref().and_then(|cluster| match cluster.phase {
+            Phase::Bootstrapped => Some(true),
+            _ => is_known(world, cluster.token, &cluster.initial_members, &cluster.servers),
         });
         if replace.renamed {
             let before = std::mem::take(&mut state.members).into_iter();
@@ -164,7 +164,7 @@ impl Run {
         let mut run = Self {
             token: state.cluster.as_ref().map_or(token, |cluster| cluster.token),
             state,
-            founded,
+            is_bootstrapped,
             after: None,
             processes: (0..processes)
                 .map(|number| Process::new(first + number as u32))
@@ -192,8 +192,8 @@ impl Run {
         let members = members.map(|(server, one)| Planned::Delete(one.delete(*server, Fate::Gone)));
         self.todo = members.chain(self.state.deletes_of_deposed()).collect();
         if let Some(cluster) = &self.state.cluster {
-            let previous = cluster.previous(self.founded);
-            self.todo.push(Planned::Cluster(Establish::Delete(previous)));
+            let previous = cluster.previous(self.is_bootstrapped);
+            self.todo.push(Planned::Cluster(ClusterCall::Delete(previous)));
         }
     }
 
@@ -224,7 +224,7 @@ impl Run {
                 servers: after.servers.clone(),
                 ports: after.ports.clone(),
                 addresses: after.addresses.clone(),
-                founders: after.founders.clone(),
+                initial_members: after.initial_members.clone(),
                 wanted,
                 running_minor: config.wanted.minor,
                 runs: true,
@@ -239,7 +239,7 @@ impl Run {
             let mut verify = true;
             if let Some(prior) = prior {
                 let same = prior.ports == planned.ports
-                    && prior.founders == planned.founders
+                    && prior.initial_members == planned.initial_members
                     && prior.addresses == planned.addresses;
                 if same && prior.wanted == planned.wanted && prior.runs && prior.verified && !prior.drift {
                     continue;
@@ -253,7 +253,7 @@ impl Run {
                 server: *server,
                 servers: after.servers.clone(),
                 ports: after.ports.clone(),
-                founders: after.founders.clone(),
+                initial_members: after.initial_members.clone(),
                 wanted,
                 existed: prior.is_some(),
                 object,
@@ -279,7 +279,7 @@ impl Run {
             servers: config.servers.clone(),
             ports: config.ports(),
             addresses,
-            founders: config.servers.clone(),
+            initial_members: config.servers.clone(),
             phase: Phase::Prepared,
             tainted: false,
             views_differ: false,
@@ -289,25 +289,25 @@ impl Run {
         let Some(before) = before.clone().filter(|before| !before.tainted) else {
             self.token = token;
             // Terraform first deletes a resource whose create failed.
-            self.todo.push(Planned::Cluster(Establish::Create {
+            self.todo.push(Planned::Cluster(ClusterCall::Create {
                 ports: config.ports(),
-                cleared: before.map(|before| before.previous(self.founded)),
+                cleared: before.map(|before| before.previous(self.is_bootstrapped)),
             }));
             return Ok(fresh);
         };
-        if self.founded != Some(false) && !before.recovers && before.servers.is_disjoint(&config.servers) {
+        if self.is_bootstrapped != Some(false) && !before.recovers && before.servers.is_disjoint(&config.servers) {
             return Err(PlanRefused::AllServersReplaced);
         }
         let moved = before.ports != fresh.ports || before.addresses != fresh.addresses;
         let changed = moved || config.places != Places::default();
-        let founded = self.founded == Some(true);
+        let founded = self.is_bootstrapped == Some(true);
         let updates = changed || before.phase == Phase::Stranded || before.views_differ;
         let after = ClusterState {
             token: before.token,
-            founders: before.founders.clone(),
+            initial_members: before.initial_members.clone(),
             phase: match before.phase {
                 Phase::Prepared | Phase::Stranded if !(founded && updates) => Phase::Prepared,
-                _ => Phase::Founded,
+                _ => Phase::Bootstrapped,
             },
             ..fresh
         };
@@ -315,9 +315,9 @@ impl Run {
             let other_port =
                 |(server, port): &(&Server, &u8)| before.ports.get(server).is_some_and(|other| other != *port);
             let moved = after.ports.iter().filter(other_port).map(|(server, _)| *server);
-            self.todo.push(Planned::Cluster(Establish::Update {
+            self.todo.push(Planned::Cluster(ClusterCall::Update {
                 ports: config.ports(),
-                before: before.previous(self.founded),
+                before: before.previous(self.is_bootstrapped),
                 places: config.places.clone(),
                 moved: moved.collect(),
             }));
@@ -372,7 +372,7 @@ impl Run {
         };
         match planned {
             Planned::Delete(..) => true,
-            Planned::Cluster(Establish::Update { .. }) => !self.deletes(|_, orphan| !orphan),
+            Planned::Cluster(ClusterCall::Update { .. }) => !self.deletes(|_, orphan| !orphan),
             Planned::Cluster(_) => !self.deletes(|_, _| true),
             Planned::Up(server, ..) => !cluster() && !self.deletes(|of, orphan| of == *server && !orphan),
         }
@@ -380,7 +380,7 @@ impl Run {
 
     /// Skips the calls that wait for a failed delete.
     fn skip_after(&mut self, delete: &Delete) {
-        let updates = |planned: &Planned| matches!(planned, Planned::Cluster(Establish::Update { .. }));
+        let updates = |planned: &Planned| matches!(planned, Planned::Cluster(ClusterCall::Update { .. }));
         if !delete.orphan || !self.todo.iter().any(updates) {
             self.skip(|server| server == delete.server && !delete.orphan);
         }
@@ -423,8 +423,13 @@ impl Run {
                         let changed = prior.as_ref().is_none_or(|prior| prior.ports != cluster.ports);
                         // The plan left open what only the servers know.
                         if changed {
-                            cluster.founders = made.founders.unwrap_or_else(|| cluster.founders.clone());
-                            cluster.phase = if made.founded { Phase::Founded } else { cluster.phase };
+                            cluster.initial_members =
+                                made.initial_members.unwrap_or_else(|| cluster.initial_members.clone());
+                            cluster.phase = if made.is_bootstrapped {
+                                Phase::Bootstrapped
+                            } else {
+                                cluster.phase
+                            };
                         }
                         if made.stranded {
                             cluster.phase = Phase::Stranded;

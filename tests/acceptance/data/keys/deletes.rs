@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use etcd_lab::Lab;
 
 use super::{block, cluster, key, lab};
-use crate::bootstrap::refounding::by_another_alias;
+use crate::bootstrap::rebootstrap::by_another_alias;
 use crate::harness::outside::{ctl, eventually, on};
 use crate::harness::terraform::Terraform;
 
@@ -18,7 +18,7 @@ fn aliased(text: &str) -> Result<String> {
     by_another_alias(text, &["\"etcd_key\" \"motd\" {", "\"etcd_user\" \"app\" {"])
 }
 
-fn found_and_stop(lab: &Lab, terraform: &Terraform<'_>, text: &str) -> Result<()> {
+fn bootstrap_and_stop(lab: &Lab, terraform: &Terraform<'_>, text: &str) -> Result<()> {
     terraform.configure(text)?;
     terraform.apply()?;
     on(lab, "a1", "systemctl stop etcd-main").map(drop)
@@ -35,7 +35,7 @@ fn is_kept(terraform: &Terraform<'_>, command: &str, arguments: &[&str]) -> Resu
 fn under_an_alias_a_user_goes_only_with_its_cluster() -> Result<()> {
     let lab = lab("keys-alias")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    found_and_stop(&lab, &terraform, &aliased(&(cluster(&lab)?.render() + &things()))?)?;
+    bootstrap_and_stop(&lab, &terraform, &aliased(&(cluster(&lab)?.render() + &things()))?)?;
     let plan = terraform
         .coded("plan", &[])?
         .warned("access-not-refreshed", &[])?
@@ -59,12 +59,12 @@ fn each_destroy_of_the_cluster_passes_without_a_quorum() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.11")?;
     let text = cluster(&lab)?.member("on_destroy", "\"delete_data\"").render() + &things();
     for option in ["-parallelism=1", "-target=etcd_cluster.main"] {
-        found_and_stop(&lab, &terraform, &text)?;
+        bootstrap_and_stop(&lab, &terraform, &text)?;
         terraform
             .coded("destroy", &[option])?
             .warned("access-not-deleted", &[])?;
     }
-    found_and_stop(&lab, &terraform, &aliased(&text)?)?;
+    bootstrap_and_stop(&lab, &terraform, &aliased(&text)?)?;
     terraform.coded("plan", &["-destroy", "-out=saved"])?.ok()?;
     terraform
         .coded("apply", &["saved"])?
@@ -90,7 +90,7 @@ fn no_other_delete_is_forgotten_in_silence() -> Result<()> {
     other.write("cluster.json", &terraform.output("cluster")?.to_string())?;
     let provider = &base[..base.find("resource ").unwrap_or_default()];
     let things = things().replace("etcd_cluster.main", "jsondecode(file(\"cluster.json\"))");
-    found_and_stop(
+    bootstrap_and_stop(
         &lab,
         &other,
         &(provider.to_owned() + &things.replace("etcd_member.this", "")),
@@ -117,7 +117,7 @@ fn no_other_delete_is_forgotten_in_silence() -> Result<()> {
     ensure!(!ctl(&lab, "a1", "user list")?.contains("app"));
 
     // If the plan has the cluster too, the saved plan itself says that the cluster stays.
-    found_and_stop(
+    bootstrap_and_stop(
         &lab,
         &terraform,
         &(base.clone() + &block("resource \"etcd_user\"", "app", "name = \"app\"")),

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::updates::FIRST_VALUE;
 use super::{block, cluster, key, lab, records, stored};
-use crate::bootstrap::refounding::by_another_alias;
+use crate::bootstrap::rebootstrap::by_another_alias;
 use crate::disasters::restore::restore;
 use crate::disasters::snapshots::resource;
 use crate::harness::configuration::quoted;

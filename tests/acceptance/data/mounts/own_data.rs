@@ -115,7 +115,7 @@ fn a_disk_that_is_not_mounted_is_not_lost_data() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn nothing_is_founded_or_destroyed_on_a_bare_mount_point() -> Result<()> {
+fn nothing_is_bootstrapped_or_destroyed_on_a_bare_mount_point() -> Result<()> {
     let lab = Builder::standard(&prefix("bare-point")).only(&["a1"]).up()?;
     let unit = "[Mount]\nWhat=/volume\nWhere=/var/lib/etcd\nType=none\nOptions=bind\n";
     lab.write_file("a1", "/etc/systemd/system/var-lib-etcd.mount", unit.as_bytes())?;
@@ -255,7 +255,7 @@ fn an_empty_token_is_damage() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn empty_permits_are_given_again_only_before_the_founding() -> Result<()> {
+fn empty_permits_are_reissued_only_before_the_bootstrap() -> Result<()> {
     let lab = Builder::standard(&prefix("empty-permit")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
     let one = Configuration::new(&lab, &["a1"], VERSION)?;

@@ -277,7 +277,7 @@ fn a_change_goes_on_where_etcd_believes_a_peer_lost() -> Result<()> {
     let lab = Builder::standard(&prefix("believed")).only(&THREE).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
     let plain = Configuration::new(&lab, &THREE, VERSION)?;
-    let scene = Scene::found_as(&lab, &THREE, &plain)?;
+    let scene = Scene::bootstrap_with_config(&lab, &THREE, &plain)?;
     let pair = Pair::of_main(&lab);
     pair.believe_lost()?;
 
@@ -309,7 +309,7 @@ fn a_member_is_added_where_etcd_believes_a_peer_lost() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = Builder::standard(&prefix("believed-add")).only(&four).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
-    let mut scene = Scene::found_with(&lab, &THREE, "3.4.23")?;
+    let mut scene = Scene::bootstrap_with_version(&lab, &THREE, "3.4.23")?;
     Pair::of_main(&lab).believe_lost()?;
     let members = started(&lab, &THREE)?;
     let more = Configuration::new(&lab, &four, "3.4.23")?;

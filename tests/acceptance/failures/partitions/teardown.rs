@@ -37,7 +37,7 @@ const BY_HAND: &str = "systemctl disable --now etcd-main.service etcd-hosts@main
 #[ignore = "in a slice: tests/slow cuts"]
 fn while_everything_is_destroyed() -> Result<()> {
     let lab = lab("cut-destroy")?;
-    let scene = Scene::found(&lab, &FIVE)?;
+    let scene = Scene::bootstrap(&lab, &FIVE)?;
     scene.terraform.judge.accept("server-left-behind");
     scene
         .terraform
@@ -75,7 +75,7 @@ fn while_everything_is_destroyed() -> Result<()> {
     nothing_is_left(&lab, &FIVE)?;
 
     // Servers that are cut off beforehand count as dead. The destroy doesn't wait for them, and reports their leftovers.
-    let scene = Scene::found(&lab, &FIVE)?;
+    let scene = Scene::bootstrap(&lab, &FIVE)?;
     scene.terraform.judge.accept("server-left-behind");
     cut(&lab)?;
     let begun = Instant::now();

@@ -17,16 +17,16 @@ impl Part for Bootstrap {
     }
 
     fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        vec![layout.founding_file().to_string()]
+        vec![layout.bootstrap_config_file().to_string()]
     }
 
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
         let mut found = Differences::default();
         if on.apply.is_some() && on.seen.permit.is_some() && on.seen.restore.is_none() {
             found.files.push(WantedFile {
-                path: on.decoded.layout.founding_file().to_string(),
+                path: on.decoded.layout.bootstrap_config_file().to_string(),
                 mode: 0o640,
-                contents: configurations(on.decoded)?.founding.into(),
+                contents: configurations(on.decoded)?.bootstrap.into(),
             });
         }
         Ok(found)

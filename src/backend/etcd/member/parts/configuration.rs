@@ -86,7 +86,7 @@ pub(crate) struct Configurations {
     /// With the asymmetric `initial-cluster`, and `existing`.
     pub standing: String,
     /// With the names, and `new`.
-    pub founding: String,
+    pub bootstrap: String,
 }
 
 /// Renders the configuration of a member.
@@ -109,7 +109,7 @@ pub(crate) fn configurations(decoded: &Decoded) -> Result<Configurations, Wanted
     };
     Ok(Configurations {
         standing: render(&standing, version).map_err(WantedError::Config)?,
-        founding: render(&founding, version).map_err(WantedError::Config)?,
+        bootstrap: render(&founding, version).map_err(WantedError::Config)?,
     })
 }
 

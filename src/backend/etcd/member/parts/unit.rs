@@ -34,7 +34,12 @@ impl Part for Unit {
     }
 
     fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        let own = [layout.guard_file(), layout.unit_file(), layout.founded_empty_file()].map(|path| path.to_string());
+        let own = [
+            layout.guard_file(),
+            layout.unit_file(),
+            layout.bootstrapped_empty_at_file(),
+        ]
+        .map(|path| path.to_string());
         let others = watcher::paths(layout.cluster())
             .into_iter()
             .chain([command::file(layout)]);
@@ -139,7 +144,7 @@ fn files(decoded: &Decoded, seen: &Seen) -> Result<Vec<WantedFile>, BringUpError
         contents: contents.into(),
     });
     let founded_empty = member.cluster.founded_empty_at.as_ref().map(|time| WantedFile {
-        path: layout.founded_empty_file().to_string(),
+        path: layout.bootstrapped_empty_at_file().to_string(),
         mode: 0o644,
         contents: format!("{time}\n").into(),
     });

@@ -45,7 +45,7 @@ fn timing_of(block: &Value) -> [Option<i64>; 2] {
     TIMING.map(|name| block.get(name).as_i64())
 }
 
-fn found(topology: &Topology, from: &str, to: &str, ms: f64, source: &str) -> Findings {
+fn measurement_of_one_pair(topology: &Topology, from: &str, to: &str, ms: f64, source: &str) -> Findings {
     Findings {
         pairs: vec![Pair {
             from: from.to_owned(),
@@ -73,7 +73,7 @@ fn applied(prior: &Value, config: &Value, ms: f64, source: &str) -> Value {
     complete(
         &mut state,
         prior,
-        &found(&topology, "b1", "a1", ms, source),
+        &measurement_of_one_pair(&topology, "b1", "a1", ms, source),
         &topology,
         config,
     );
@@ -146,7 +146,7 @@ fn the_users_choice_is_known_in_the_plan() {
     let warnings = complete(
         &mut state,
         &Value::Null,
-        &found(&topology, "b1", "a1", 180.0, ""),
+        &measurement_of_one_pair(&topology, "b1", "a1", 180.0, ""),
         &topology,
         &config,
     );
@@ -174,7 +174,7 @@ fn servers_of_a_known_network_change_no_timing_and_those_of_a_new_one_only_raise
         complete(
             &mut after,
             &state,
-            &found(&topology, "c1", "a1", ms, ""),
+            &measurement_of_one_pair(&topology, "c1", "a1", ms, ""),
             &topology,
             &three,
         );

@@ -42,7 +42,7 @@ impl World {
                 observed.installed = true;
                 (observed.expired, observed.authority_ended) = (false, false);
                 match start {
-                    Start::Found => {
+                    Start::Bootstrap => {
                         prop_assert!(observed.permit.is_some() && observed.data == Data::Empty);
                         self.foundings += 1;
                         observed.permit = None;
@@ -211,7 +211,9 @@ impl World {
                 prop_assert!(observed.service == Service::Running, "without a restart");
                 observed.peers_moved = false;
             }
-            Step::Perform(Operation::CountFounders) => observed.founders_started = Some(self.started_elsewhere + 1),
+            Step::Perform(Operation::CountStartedInitialMembers) => {
+                observed.initial_members_started = Some(self.started_elsewhere + 1)
+            }
             Step::AwaitHealth => {
                 let voter = self.listed != Listed::Learner;
                 observed.answers = Some(if voter { Answer::Voter } else { Answer::Learner });
@@ -226,7 +228,7 @@ impl World {
 
     /// A new run knows only the state of the server and the cluster.
     fn forget(&mut self) {
-        self.observed.founders_started = None;
+        self.observed.initial_members_started = None;
         self.observed.answers = None;
         self.observed.cluster = None;
         self.observed.leader_moves = 0;
@@ -354,11 +356,11 @@ proptest! {
     /// Interrupted after any steps and begun again, it ends, founds once at most, and a second run changes nothing.
     #[test]
     fn it_ends_wherever_it_is_interrupted(
-        mut world in any_world(), founder in any::<bool>(), verify in any::<bool>(), founders in 1usize..6,
+        mut world in any_world(), is_initial_member in any::<bool>(), verify in any::<bool>(), initial_member_count in 1usize..6,
         peer_url_differs in any::<bool>(),
         interruptions in prop::collection::vec(1usize..4, 0..6)
     ) {
-        let desired = Desired { founders, founder, verify, peer_url_differs, ..desired() };
+        let desired = Desired { initial_member_count, is_initial_member, verify, peer_url_differs, ..desired() };
         let mut interruptions = interruptions.into_iter();
         let mut left = interruptions.next();
         for _ in 0..64 {
@@ -376,7 +378,7 @@ proptest! {
                             return Ok(());
                         }
                         prop_assert!(!peer_url_differs || world.url == PeerUrl::Wanted || !world.lives(), "{:?} is left", world.url);
-                        let looks = matches!(again, Step::Perform(Operation::CountFounders) | Step::AwaitHealth | Step::LookAtCluster);
+                        let looks = matches!(again, Step::Perform(Operation::CountStartedInitialMembers) | Step::AwaitHealth | Step::LookAtCluster);
                         let late = again == Step::Promote;
                         prop_assert!(looks || late || !verify, "a second run changes something: {again:?}");
                         world.perform(&again)?;
@@ -399,8 +401,8 @@ proptest! {
 
     /// A member with another server's data is never started, restarted, used for a change, or reported as healthy.
     #[test]
-    fn a_copy_never_runs_by_our_doing(mut world in any_world(), founder in any::<bool>(), verify in any::<bool>(), peer_url_differs in any::<bool>()) {
-        let desired = Desired { founder, verify, peer_url_differs, ..desired() };
+    fn a_copy_never_runs_by_our_doing(mut world in any_world(), is_initial_member in any::<bool>(), verify in any::<bool>(), peer_url_differs in any::<bool>()) {
+        let desired = Desired { is_initial_member, verify, peer_url_differs, ..desired() };
         world.observed.data = Data::Member;
         world.observed.permit = None;
         for _ in 0..16 {
@@ -418,8 +420,8 @@ proptest! {
     }
 
     #[test]
-    fn foreign_data_is_never_touched(world in any_world(), founder in any::<bool>()) {
-        let desired = Desired { founder, ..desired() };
+    fn foreign_data_is_never_touched(world in any_world(), is_initial_member in any::<bool>()) {
+        let desired = Desired { is_initial_member, ..desired() };
         let observed = Case { adoption: None, ..world.observed };
         if observed.data == Data::Other || (observed.data == Data::Member && observed.token.as_deref() != Some("t")) {
             prop_assert!(matches!(next_step(&observed, &desired), Step::Refuse(_)));

@@ -57,7 +57,8 @@ impl bring_up::etcd::Backend for Member<'_> {
             }
             world.note("token written again");
             let machine = &mut world.machines[server];
-            (machine.token, machine.founded) = (Some(self.token), machine.founded || has_quorum);
+            (machine.token, machine.has_bootstrapped_marker) =
+                (Some(self.token), machine.has_bootstrapped_marker || has_quorum);
             Ok(())
         })
         .await

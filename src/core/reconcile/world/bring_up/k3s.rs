@@ -20,7 +20,7 @@ impl Member<'_> {
         machine.peers.clone_from(&self.plan.ports);
         machine.give_to(Some(self.plan.object.clone()));
         match start {
-            Start::Found => (machine.permit, machine.joining) = (Some(self.token), None),
+            Start::Bootstrap => (machine.permit, machine.joining) = (Some(self.token), None),
             Start::Join => (machine.permit, machine.joining) = (None, Some(List::new())),
             _ => {}
         }
@@ -105,7 +105,7 @@ impl bring_up::k3s::Backend for Member<'_> {
             let votes = self.answer_now(world).is_some_and(|says| says.answer == Answer::Voter);
             world.had_quorum.extend(votes.then_some(self.token));
             let machine = &mut world.machines[self.plan.server];
-            machine.founded |= votes;
+            machine.has_bootstrapped_marker |= votes;
             machine.joining.take_if(|_| votes);
             machine.restart_pending &= !votes;
             match machine.process {

@@ -57,13 +57,13 @@ impl Member<'_> {
             world.violated(format!("s{server} trusts a retired CA again"));
         }
         let machine = &mut world.machines[*server];
-        let starts = matches!(start, Start::Found | Start::Join | Start::Resume);
+        let starts = matches!(start, Start::Bootstrap | Start::Join | Start::Resume);
         match start {
             Start::AsItIs => machine.resting = false,
             Start::Snapshot => machine.restart_pending = true,
             _ => {
                 if machine.permit.is_some() {
-                    machine.founding.clone_from(ports);
+                    machine.bootstrap_peers.clone_from(ports);
                 }
                 machine.restart_pending |= start == Start::Restart || (starts && !self.is_installed(seen));
                 machine.files = Some(*wanted);
@@ -77,7 +77,7 @@ impl Member<'_> {
                 }
             }
         }
-        if start == Start::Found
+        if start == Start::Bootstrap
             && let Err(violation) = world.restore(*server)
         {
             world.violated(violation);
@@ -88,8 +88,8 @@ impl Member<'_> {
             Start::No => Ok(()),
             Start::Snapshot | Start::Restart => world.restart(*server),
             // systemd may have started it meanwhile, with the files that there were.
-            Start::Found | Start::Join | Start::Resume | Start::AsItIs if ran => Ok(()),
-            Start::Found | Start::Join | Start::Resume | Start::AsItIs => world.start(*server),
+            Start::Bootstrap | Start::Join | Start::Resume | Start::AsItIs if ran => Ok(()),
+            Start::Bootstrap | Start::Join | Start::Resume | Start::AsItIs => world.start(*server),
         };
         if let Err(violation) = started {
             world.violated(violation);

@@ -17,7 +17,7 @@ impl World {
         } else if let Some(token) = machine.permit.take() {
             self.note("k3s founded");
             self.histories.push(History::new(token, &[(server, files.port)].into()));
-            (self.histories.len() - 1, founding_id(server), 1)
+            (self.histories.len() - 1, initial_member_id(server), 1)
         } else if machine.joining.is_some() {
             // If it can't join, systemd starts it again.
             let (history, id) = self.add_itself(server, files).ok_or(Process::Crashed)?;
@@ -83,7 +83,7 @@ impl World {
         Seen::Reached(Holding {
             id: machine.token.map(|token| token.to_string()),
             permit: machine.permit.is_some(),
-            founded: machine.founded,
+            has_bootstrapped_marker: machine.has_bootstrapped_marker,
             unmounted: machine.missing_mount(),
             data: match machine.log {
                 Some(_) if machine.tombstone => Data::Removed,

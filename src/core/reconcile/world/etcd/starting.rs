@@ -22,12 +22,12 @@ impl World {
             if let Some(listed) = self.machines[server].joining.take() {
                 self.machines[server].permit = None;
                 self.machines[server].log = self.join(server, &listed, files);
-            } else if self.machines[server].founding.is_empty() || self.machines[server].alone {
+            } else if self.machines[server].bootstrap_peers.is_empty() || self.machines[server].alone {
                 // A permit without the configuration for it waits for that.
                 self.machines[server].end(Process::Failed);
                 return Ok(());
             } else if let Some(token) = self.machines[server].permit.take() {
-                self.machines[server].log = self.found(server, token, files)?;
+                self.machines[server].log = self.bootstrap_member(server, token, files)?;
             }
         }
         let machine = &mut self.machines[server];
@@ -81,7 +81,7 @@ impl World {
         match (machine.log, machine.permit, machine.files) {
             (None, Some(token), Some(files)) if machine.alone => self.restore_alone(server, token, files)?,
             (None, Some(token), Some(files)) if machine.restores => {
-                self.machines[server].log = self.found(server, token, files)?;
+                self.machines[server].log = self.bootstrap_member(server, token, files)?;
             }
             _ => {}
         }
@@ -101,7 +101,7 @@ impl World {
             damaged: false,
             files: Files::Readable,
             history: self.histories.len(),
-            id: founding_id(server),
+            id: initial_member_id(server),
             length: 1,
             minor: files.minor,
             old_entries: false,
@@ -156,14 +156,14 @@ impl World {
     }
 
     /// `new`, with the founding permit.
-    fn found(&mut self, server: Server, token: u32, files: Wanted) -> Result<Option<Log>, Violation> {
+    fn bootstrap_member(&mut self, server: Server, token: u32, files: Wanted) -> Result<Option<Log>, Violation> {
         let machine = &self.machines[server];
         if machine.restores != self.restores || machine.restores && !machine.snapshot {
             return Err(format!("s{server} founds without the data that it is to have"));
         }
-        let founders = machine.founding.clone();
-        let same = |of: &History| of.token == token && of.founders == founders && !of.over;
-        let id = founding_id(server);
+        let founders = machine.bootstrap_peers.clone();
+        let same = |of: &History| of.token == token && of.initial_members == founders && !of.over;
+        let id = initial_member_id(server);
         let history = match self.histories.iter().position(same) {
             Some(history) => history,
             None => {

@@ -1,6 +1,6 @@
 //! What each refusal tells its reader to do. Nothing here sees the world. An arm quotes the words that it follows, and has no effect without them.
 
-use crate::core::membership::founding::FoundingRefusal;
+use crate::core::membership::bootstrap::BootstrapRefusal;
 use crate::core::membership::k3s::NotNow;
 use crate::core::membership::leaving::LeavingRefusal;
 use crate::core::membership::member::MemberRefusal;
@@ -52,7 +52,10 @@ pub(super) fn of_apply(why: &Why) -> Vec<Deed> {
         Why::Join(refusal) => vec![Deed::Follow(refusal.remedy())],
         Why::Member(refusal) => said(refusal, of_member(refusal)),
         Why::Leaving(refusal) => said(refusal, of_leaving(refusal)),
-        Why::Founding(all) => all.iter().flat_map(|one| said(one, of_founding(one))).collect(),
+        Why::BootstrapRefused(all) => all
+            .iter()
+            .flat_map(|one| said(one, bootstrap_refusal_advice(one)))
+            .collect(),
         Why::Vacating(_) | Why::StillInUse | Why::HoldsData => vec![Deed::KeepServers],
         Why::NotStarted | Why::EndedWhileStarting => vec![Deed::MendData],
         // These say to apply again, after a repair of what no longer fails.
@@ -109,7 +112,7 @@ fn of_member(refusal: &MemberRefusal) -> Quotes {
         DiskInData(_) => vec![],
         Copied => vec![("copied or outdated data", Deed::MendData)],
         // These say to apply again.
-        JoinUnreachable | Rerouted | K3s(NotNow::InDoubt | NotNow::Founding(_)) => vec![],
+        JoinUnreachable | Rerouted | K3s(NotNow::InDoubt | NotNow::BootstrapInProgress(_)) => vec![],
         // Their causes have ended or are not simulated, so one that lasts is a circle.
         ForeignData | Unmounted(_) | RunsElsewhere | TokenGone | DataElsewhere(_) | OtherCluster(_) => vec![],
         PortTaken(..) | ClusterLost | Disagree(_) | AuthorityEnded | NotImported | WalDeleted | UnstartedVoter(_) => {
@@ -132,10 +135,10 @@ fn of_leaving(refusal: &LeavingRefusal) -> Quotes {
     }
 }
 
-fn of_founding(refusal: &FoundingRefusal) -> Quotes {
-    use FoundingRefusal::*;
+fn bootstrap_refusal_advice(refusal: &BootstrapRefusal) -> Quotes {
+    use BootstrapRefusal::*;
     match refusal {
-        HalfFounded { .. } => vec![("Put `servers` back", Deed::RevertServers)],
+        PartlyBootstrapped { .. } => vec![("Put `servers` back", Deed::RevertServers)],
         // The plan's warning has the recovery that it points to.
         PermitLost => vec![],
         K3s(_) => vec![("use a different server", Deed::RevertServers)],

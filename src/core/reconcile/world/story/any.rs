@@ -222,9 +222,9 @@ fn of_etcd() -> impl Strategy<Value = Story> {
         prop::bool::weighted(0.2),
         prop::collection::vec(any_act(), 1..5),
     )
-        .prop_map(|(seed, founders, processes, restored, acts)| Story {
+        .prop_map(|(seed, initial_member_count, processes, restored, acts)| Story {
             seed,
-            founders,
+            initial_member_count,
             processes,
             restored,
             k3s: false,

@@ -3,7 +3,7 @@
 use super::{End, SERVERS, Stage, boot, wipe};
 use crate::core::membership::k3s::{K3sRefusal, NotNow};
 use crate::core::membership::remedy::Remedy;
-use crate::core::membership::{founding, leaving, member, quorum};
+use crate::core::membership::{bootstrap, leaving, member, quorum};
 use crate::core::reconcile::world::call::Why;
 use crate::core::reconcile::world::etcd::Violation;
 use crate::core::reconcile::world::history::voters;
@@ -80,11 +80,11 @@ impl Stage {
     }
 
     /// No server has data, and each waits for another. Which of them runs out of time differs between applies.
-    fn awaits_lost_founder(&self, end: &End) -> bool {
+    fn awaits_lost_initial_member(&self, end: &End) -> bool {
         let waits = |(_, why): &(_, Why)| {
             matches!(
                 why,
-                Why::Late | Why::Member(member::MemberRefusal::K3s(NotNow::Founding(_)))
+                Why::Late | Why::Member(member::MemberRefusal::K3s(NotNow::BootstrapInProgress(_)))
             )
         };
         let world = self.world();
@@ -255,7 +255,7 @@ impl Stage {
         let run = match self.plan(&Replace::default(), 10, false) {
             Ok(run) if run.is_nothing() => {
                 self.is_converged()?;
-                if self.can_live() && !run.state.is_founded() {
+                if self.can_live() && !run.state.is_bootstrapped() {
                     return Err("a refresh of a living cluster does not remember its quorum".to_owned());
                 }
                 return Ok(End::Converged);
@@ -285,7 +285,7 @@ impl Stage {
             }
             self.rounds += 1;
             if self.rounds > 60 {
-                return Err(match self.awaits_lost_founder(&end) {
+                return Err(match self.awaits_lost_initial_member(&end) {
                     true => "k3s without its founder".to_owned(),
                     false => format!("applies change something again and again: {end:?}"),
                 });
@@ -300,7 +300,7 @@ impl Stage {
         let of = world.histories.iter().find(|of| of.led && !of.over);
         let Some(of) = of else {
             // A founding waits for members that the configuration does not have yet.
-            let founders = world.histories.iter().map(|of| of.founders.len()).max();
+            let founders = world.histories.iter().map(|of| of.initial_members.len()).max();
             if founders.is_some_and(|founders| self.config.members.len() < quorum(founders)) {
                 return Ok(());
             }
@@ -393,10 +393,10 @@ fn needs_another_configuration(why: &Why) -> bool {
                 | member::MemberRefusal::K3s(NotNow::UnresponsiveLearner)
         ),
         Why::Leaving(refusal) => matches!(refusal, leaving::LeavingRefusal::LastOne),
-        Why::Founding(refusals) => refusals.iter().any(|one| match one {
+        Why::BootstrapRefused(refusals) => refusals.iter().any(|one| match one {
             // The server was down when a previous cluster was destroyed. That destroy gave the command that clears it.
-            founding::FoundingRefusal::K3s(refusal) => matches!(refusal, K3sRefusal::OtherCluster { .. }),
-            other => *other == founding::FoundingRefusal::PermitLost,
+            bootstrap::BootstrapRefusal::K3s(refusal) => matches!(refusal, K3sRefusal::OtherCluster { .. }),
+            other => *other == bootstrap::BootstrapRefusal::PermitLost,
         }),
         _ => false,
     }

@@ -6,7 +6,7 @@ use crate::core::reconcile::recover::{self as recovering, recover};
 use crate::core::reconcile::upkeep::Obstacle;
 use crate::core::reconcile::upkeep::defragment::defragment;
 use crate::core::reconcile::upkeep::restart::restart;
-use crate::core::reconcile::world::establish::names;
+use crate::core::reconcile::world::cluster::names;
 use crate::core::reconcile::world::recover::Recovering;
 use crate::core::reconcile::world::turn::{Process, name};
 use crate::core::reconcile::world::upkeep::Action;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::core::membership::rollback::Rollback;
 use crate::core::reconcile::roll_back::roll_back;
-use crate::core::reconcile::world::establish::names;
+use crate::core::reconcile::world::cluster::names;
 use crate::core::reconcile::world::recover::Recovering;
 use crate::core::reconcile::world::roll_back::{RollingBack, first};
 

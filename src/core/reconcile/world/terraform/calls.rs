@@ -33,8 +33,8 @@ impl Run {
             Planned::Up(server, up, planned) => {
                 // Fill in the founders, which the plan did not know yet.
                 if let Some(cluster) = &self.state.cluster {
-                    up.founders.clone_from(&cluster.founders);
-                    planned.founders.clone_from(&cluster.founders);
+                    up.initial_members.clone_from(&cluster.initial_members);
+                    planned.initial_members.clone_from(&cluster.initial_members);
                 }
                 if self.creates_first.contains(server)
                     && let Some(before) = self.state.members.remove(server)

@@ -3,7 +3,7 @@
 use super::{Config, PlanRefused, State};
 use crate::core::membership::member::joins_without_restart;
 use crate::core::membership::ordering::is_deadlock;
-use crate::core::reconcile::world::establish::names;
+use crate::core::reconcile::world::cluster::names;
 use crate::core::reconcile::world::etcd::World;
 use crate::core::reconcile::world::machine::Servers;
 
@@ -19,7 +19,7 @@ impl State {
         world.keeps_three = config.is_some_and(|config| config.members.len() >= 3)
             && world.damaged().1 >= 3
             && self.members.values().all(|member| member.servers.len() >= 3);
-        let Some((config, cluster)) = config.zip(self.cluster.as_ref()).filter(|_| self.is_founded()) else {
+        let Some((config, cluster)) = config.zip(self.cluster.as_ref()).filter(|_| self.is_bootstrapped()) else {
             return Ok(());
         };
         if !world.k3s && !cluster.recovers && world.is_newer_than(cluster.token, self.authority, &cluster.servers) {

@@ -2,9 +2,9 @@
 
 use super::state::State;
 use crate::core::membership::incarnation::is_superseded;
-use crate::core::reconcile::world::establish::refreshed;
+use crate::core::reconcile::world::cluster::refreshed;
 use crate::core::reconcile::world::etcd::World;
-use crate::core::reconcile::world::history::{founding_id, url};
+use crate::core::reconcile::world::history::{initial_member_id, url};
 use crate::core::reconcile::world::machine::Process as Runs;
 
 impl State {
@@ -55,7 +55,7 @@ impl State {
                 state.drift |= state.other_url;
             }
             // Its own answer tells, or its log. If it runs without an answer, its log is compared with the founders' IDs.
-            let of_a_founder = log.is_some_and(|log| state.servers.iter().any(|one| founding_id(*one) == log.id));
+            let of_a_founder = log.is_some_and(|log| state.servers.iter().any(|one| initial_member_id(*one) == log.id));
             let tells = machine.knows_leader || !machine.runs() || (of_a_founder && !world.k3s);
             let copied = tells && world.is_copy(*server);
             state.copied = copied && !world.k3s;
@@ -90,6 +90,12 @@ impl State {
                 .filter(|(other, _)| !world.keeps_name_of(**other, &cluster.servers));
             own.ne(&cluster.addresses) || (world.k3s && machine.token.is_none())
         });
-        cluster.phase = refreshed(world, cluster.phase, cluster.token, &cluster.founders, &cluster.ports);
+        cluster.phase = refreshed(
+            world,
+            cluster.phase,
+            cluster.token,
+            &cluster.initial_members,
+            &cluster.ports,
+        );
     }
 }

@@ -6,7 +6,7 @@ use super::{Delete, Planned};
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::leaving::Fate;
 use crate::core::membership::phase::Phase;
-use crate::core::reconcile::world::establish::Previous;
+use crate::core::reconcile::world::cluster::Previous;
 use crate::core::reconcile::world::machine::{Addresses, Ports, Server, Servers, Wanted};
 
 #[derive(Clone, Debug)]
@@ -15,7 +15,7 @@ pub(super) struct ClusterState {
     pub servers: Servers,
     pub ports: Ports,
     pub addresses: Addresses,
-    pub founders: Servers,
+    pub initial_members: Servers,
     pub phase: Phase,
     pub tainted: bool,
     /// A server's view is not what it should be.
@@ -30,7 +30,7 @@ pub(super) struct MemberState {
     pub servers: Servers,
     pub ports: Ports,
     pub addresses: Addresses,
-    pub founders: Servers,
+    pub initial_members: Servers,
     pub wanted: Wanted,
     pub running_minor: u64,
     pub runs: bool,
@@ -52,8 +52,8 @@ impl ClusterState {
         Previous {
             token: self.token,
             servers: self.servers.clone(),
-            founders: self.founders.clone(),
-            founded: founded == Some(true),
+            initial_members: self.initial_members.clone(),
+            is_bootstrapped: founded == Some(true),
             stranded: self.phase == Phase::Stranded,
             recovers: self.recovers,
         }
@@ -121,10 +121,10 @@ impl State {
             .retain(|(other, one)| *other != server || one.object != *object);
     }
 
-    pub(crate) fn is_founded(&self) -> bool {
+    pub(crate) fn is_bootstrapped(&self) -> bool {
         self.cluster
             .as_ref()
-            .is_some_and(|cluster| cluster.phase == Phase::Founded)
+            .is_some_and(|cluster| cluster.phase == Phase::Bootstrapped)
     }
 
     pub(crate) fn is_stranded(&self) -> bool {
@@ -141,7 +141,7 @@ impl State {
     pub(crate) fn recover(&mut self, token: u32, survivor: Server, lost: &Servers) {
         self.members.retain(|server, _| !lost.contains(server));
         if let Some(cluster) = &mut self.cluster {
-            (cluster.token, cluster.founders, cluster.phase) = (token, [survivor].into(), Phase::Founded);
+            (cluster.token, cluster.initial_members, cluster.phase) = (token, [survivor].into(), Phase::Bootstrapped);
             (cluster.recovers, cluster.views_differ) = (true, true);
         }
     }

@@ -6,14 +6,14 @@ use std::future::ready;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Backend, Establishing};
+use super::{Backend, ClusterReconciler};
 use crate::core::membership::vacating::Vacating;
 use crate::core::reconcile::clear::{Left, Members, Untouched, clear};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::survey_under_lock;
 use crate::core::reconcile::turn::Turn;
 
-impl<B: Backend> Establishing<'_, B> {
+impl<B: Backend> ClusterReconciler<'_, B> {
     /// `votes`: whether members of the cluster may have a vote.
     pub(super) async fn remove(
         &self,

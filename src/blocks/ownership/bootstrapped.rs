@@ -2,7 +2,7 @@
 //! before its members start.
 
 use crate::config::kind::Kind;
-use crate::config::model::founding::{FOUNDED, set_phase};
+use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, set_phase};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::warnings::Warning;
 use crate::core::membership::phase::Refreshed;
@@ -15,8 +15,8 @@ use crate::plugin::value::Value;
 /// Writes what a refresh concluded into the state, and keeps it for the plan.
 pub fn note_refresh(session: &Session, kind: Kind, state: &mut Value, refreshed: Refreshed) -> Diagnostics {
     set_phase(state, refreshed.phase);
-    if let Some(founded) = refreshed.founded {
-        session.seen.note_founded(founded);
+    if let Some(founded) = refreshed.is_bootstrapped {
+        session.seen.record_bootstrapped(founded);
     }
     session.seen.note_all_data_gone(refreshed.lost);
     let name = state.known(CLUSTER.name()).unwrap_or_default();
@@ -33,8 +33,8 @@ pub fn is_lost(connections: &Connections, cluster: &Value, identity: Field<Strin
 }
 
 /// Whether the cluster of a state was founded, as far as this run has seen its servers. `identity` is the attribute that tells it from others.
-pub fn seen_founded(connections: &Connections, prior: &Value, identity: Field<String>) -> Option<bool> {
-    by_state(prior).or_else(|| connections.session(prior.known(identity)?).seen.is_founded())
+pub fn observed_bootstrapped(connections: &Connections, prior: &Value, identity: Field<String>) -> Option<bool> {
+    by_state(prior).or_else(|| connections.session(prior.known(identity)?).seen.is_bootstrapped())
 }
 
 /// The same, if the state alone settles it.
@@ -42,19 +42,19 @@ pub fn by_state(prior: &Value) -> Option<bool> {
     if prior.is_null() {
         return Some(false);
     }
-    is_founded(prior).then_some(true)
+    is_bootstrapped_in_state(prior).then_some(true)
 }
 
 /// If this is false, the cluster may still have been founded after the state was written.
-pub fn is_founded(state: &Value) -> bool {
-    state.known(CLUSTER.founding()) == Some(FOUNDED)
+pub fn is_bootstrapped_in_state(state: &Value) -> bool {
+    state.known(CLUSTER.founding()) == Some(BOOTSTRAPPED)
 }
 
 /// A state with what is known of its founding by now. A cluster that may have been founded counts as founded.
 pub fn as_known(prior: &Value, founded: Option<bool>) -> Value {
     let mut known = prior.clone();
     if !prior.is_null() && founded != Some(false) {
-        known.set(CLUSTER.founding(), FOUNDED);
+        known.set(CLUSTER.founding(), BOOTSTRAPPED);
     }
     known
 }

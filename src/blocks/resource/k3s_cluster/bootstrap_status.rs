@@ -1,17 +1,17 @@
 //! Whether a k3s cluster was founded. Its state may be from before: a create ends before its servers start.
 
 use super::{K3sClusterResource, to_model};
-use crate::backend::k3s::cluster::clearing::ask_founded;
-use crate::blocks::ownership::founded::seen_founded;
+use crate::backend::k3s::cluster::clearing::query_bootstrapped;
+use crate::blocks::ownership::bootstrapped::observed_bootstrapped;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 impl K3sClusterResource {
     /// Whether the cluster was founded, for a plan. The servers are asked if it may hang on that. `None` if they don't say.
-    pub(super) async fn founded_for(&self, prior: &Value, planned: &Value) -> Option<bool> {
-        match seen_founded(&self.connections, prior, K3S_CLUSTER.id()) {
-            None if is_at_stake(prior, planned) => ask_founded(&self.connections, &to_model(prior).ok()?).await,
+    pub(super) async fn is_bootstrapped_for_plan(&self, prior: &Value, planned: &Value) -> Option<bool> {
+        match observed_bootstrapped(&self.connections, prior, K3S_CLUSTER.id()) {
+            None if is_at_stake(prior, planned) => query_bootstrapped(&self.connections, &to_model(prior).ok()?).await,
             seen => seen,
         }
     }

@@ -1,4 +1,4 @@
-//! Performs the steps of making or changing a cluster. [`crate::core::reconcile::establish`] says which and when.
+//! Performs the steps of making or changing a cluster. [`crate::core::reconcile::cluster`] says which and when.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -20,7 +20,7 @@ use crate::core::membership::preflight::{Findings, Verdict, judge};
 use crate::core::membership::rerouting::{self, NewPath};
 use crate::core::membership::whereabouts::Misplaced;
 use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
-use crate::core::reconcile::establish::{self, Backend, Change, Kind, ObservedFleet, Permit};
+use crate::core::reconcile::cluster::{self, Backend, Change, Kind, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
 use crate::core::topology::Topology;
@@ -38,7 +38,7 @@ use crate::fleet::servers::new_paths::NewPaths;
 use crate::fleet::servers::whereabouts;
 
 /// A cluster that is made or changed.
-pub(crate) struct Establishing<'a> {
+pub(crate) struct ClusterBackend<'a> {
     connections: &'a Connections,
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
@@ -62,7 +62,7 @@ pub(crate) struct Look {
     leaving: Each<Observation>,
 }
 
-fn observed(servers: &Each<Observation>) -> establish::Each {
+fn observed(servers: &Each<Observation>) -> cluster::Each {
     let seen = servers.iter().map(|(name, outcome)| {
         let seen = outcome.as_ref().map(Observation::observed);
         (name.clone(), seen.map_err(ToString::to_string))
@@ -75,7 +75,7 @@ fn ca_rotation(cluster: &ClusterModel) -> Option<&str> {
     cluster.tls.as_ref()?.ca_rotation.as_deref()
 }
 
-impl<'a> Establishing<'a> {
+impl<'a> ClusterBackend<'a> {
     pub(crate) fn new(
         connections: &'a Connections,
         (cluster, topology): (&'a ClusterModel, &'a Topology),
@@ -120,9 +120,9 @@ impl<'a> Establishing<'a> {
 
     /// The change for the loop.
     pub(crate) fn change(&self, recovers: bool) -> Change {
-        let before = self.before().map(|before| establish::Before {
+        let before = self.before().map(|before| cluster::Before {
             servers: before.cluster.servers.keys().cloned().collect(),
-            founders: before.cluster.founders(),
+            initial_members: before.cluster.initial_members(),
             stranded: before.phase == Phase::Stranded,
             recovers,
         });
@@ -149,7 +149,7 @@ impl<'a> Establishing<'a> {
     }
 
     /// `None` without TLS.
-    fn answering(&self, staying: &establish::Each) -> Option<Answering<'a>> {
+    fn answering(&self, staying: &cluster::Each) -> Option<Answering<'a>> {
         let authorities = self.before()?.cluster.certificate_authorities.as_ref()?;
         let topology = self.topology;
         let names = topology.servers().keys();
@@ -242,10 +242,10 @@ impl<'a> Establishing<'a> {
 }
 
 #[async_trait]
-impl Clear for Establishing<'_> {
-    async fn founded(&self) -> Option<bool> {
+impl Clear for ClusterBackend<'_> {
+    async fn is_bootstrapped(&self) -> Option<bool> {
         match &self.previous {
-            Some(previous) => previous.founded().await,
+            Some(previous) => previous.is_bootstrapped().await,
             None => Some(false),
         }
     }
@@ -259,7 +259,7 @@ impl Clear for Establishing<'_> {
 }
 
 #[async_trait]
-impl Admin for Establishing<'_> {
+impl Admin for ClusterBackend<'_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = String;
@@ -286,7 +286,7 @@ impl Admin for Establishing<'_> {
 }
 
 #[async_trait]
-impl Backend for Establishing<'_> {
+impl Backend for ClusterBackend<'_> {
     type Look = Look;
     type Snapshot = Restoring;
 
@@ -316,14 +316,14 @@ impl Backend for Establishing<'_> {
         }
     }
 
-    async fn answered_by_others(&self, _: &Self::Look, staying: &establish::Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn answered_by_others(&self, _: &Self::Look, staying: &cluster::Each) -> BTreeMap<String, Vec<Misplaced>> {
         match self.answering(staying) {
             Some(answering) => answering.by_others(&self.fresh).await,
             None => BTreeMap::new(),
         }
     }
 
-    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> establish::Each {
+    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::Each {
         let mut old = self.look(&self.old_servers(names), None, false).await;
         // A new machine may have the member's volume, in a data directory that only the old machine's files name.
         let (mut new, old_data) = (self.cluster.servers.clone(), &old);
@@ -355,7 +355,7 @@ impl Backend for Establishing<'_> {
             connections: self.connections,
             servers: &self.cluster.servers,
             topology: self.topology,
-            interfaces: establish::interfaces(&staying),
+            interfaces: cluster::interfaces(&staying),
             answering: self.answering(&staying),
             within: self.within,
         };
@@ -395,7 +395,7 @@ impl Backend for Establishing<'_> {
             .as_ref()
             .and_then(|permit| Some(permit.snapshot?.order(cluster, topology)));
         let permit = permit.map(|permit| Permit {
-            founders: permit.founders,
+            initial_members: permit.initial_members,
             snapshot: order.as_ref(),
         });
         let down = self.link().await;

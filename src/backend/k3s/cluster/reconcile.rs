@@ -1,4 +1,4 @@
-//! Performs the steps that make or change a k3s cluster. [`crate::core::reconcile::establish`] says which and when.
+//! Performs the steps that make or change a k3s cluster. [`crate::core::reconcile::cluster`] says which and when.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -17,14 +17,14 @@ use crate::backend::k3s::observe::{self, Observation};
 use crate::config::kind::Kind as Program;
 use crate::config::model::k3s::{DATA, K3sClusterModel};
 use crate::config::model::server::relocated;
-use crate::core::membership::founding::Holding;
+use crate::core::membership::bootstrap::Holding;
 use crate::core::membership::k3s::Data;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::preflight::Findings;
 use crate::core::membership::rerouting::NewPath;
 use crate::core::membership::whereabouts::{Misplaced, Server};
 use crate::core::reconcile::clear::{Clear, Cleared, Failure, Members};
-use crate::core::reconcile::establish::{self, Backend, Change, Kind, Observed, ObservedFleet, Permit};
+use crate::core::reconcile::cluster::{self, Backend, Change, Kind, Observed, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
 use crate::core::topology::routes::{self, Route};
@@ -38,7 +38,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each, with_causes};
 use crate::fleet::servers::new_paths::NewPaths;
 
-pub(crate) struct Establishing<'a> {
+pub(crate) struct K3sClusterBackend<'a> {
     pub previous: Clearing<'a>,
     pub before: Option<&'a Before>,
     pub decoded: &'a Decoded,
@@ -65,7 +65,7 @@ pub(crate) struct Look {
 }
 
 /// `places` have the machines with the names of their members.
-fn observed(all: &Each<Observation>, places: &BTreeMap<String, Server>) -> establish::Each {
+fn observed(all: &Each<Observation>, places: &BTreeMap<String, Server>) -> cluster::Each {
     let observed = |name: &String, seen: &Observation| Observed {
         holding: Holding {
             data: matches!(seen.holding.data, Data::Etcd | Data::Removed).then(|| DATA.to_owned()),
@@ -86,7 +86,7 @@ fn observed(all: &Each<Observation>, places: &BTreeMap<String, Server>) -> estab
     all.collect()
 }
 
-impl Establishing<'_> {
+impl K3sClusterBackend<'_> {
     pub(crate) fn change(&self, stranded: bool) -> Change {
         Change {
             kind: match self.decoded.translation {
@@ -95,9 +95,9 @@ impl Establishing<'_> {
             },
             token: self.decoded.cluster.id().to_owned(),
             servers: self.places(&Each::new()),
-            before: self.before.map(|before| establish::Before {
+            before: self.before.map(|before| cluster::Before {
                 servers: before.decoded.cluster.servers.keys().cloned().collect(),
-                founders: BTreeSet::new(),
+                initial_members: BTreeSet::new(),
                 stranded,
                 recovers: false,
             }),
@@ -212,9 +212,9 @@ impl Establishing<'_> {
 }
 
 #[async_trait]
-impl Clear for Establishing<'_> {
-    async fn founded(&self) -> Option<bool> {
-        self.previous.founded().await
+impl Clear for K3sClusterBackend<'_> {
+    async fn is_bootstrapped(&self) -> Option<bool> {
+        self.previous.is_bootstrapped().await
     }
 
     async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
@@ -223,7 +223,7 @@ impl Clear for Establishing<'_> {
 }
 
 #[async_trait]
-impl Admin for Establishing<'_> {
+impl Admin for K3sClusterBackend<'_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = String;
@@ -256,7 +256,7 @@ impl Admin for Establishing<'_> {
 }
 
 #[async_trait]
-impl Backend for Establishing<'_> {
+impl Backend for K3sClusterBackend<'_> {
     type Look = Look;
     type Snapshot = Infallible;
 
@@ -284,7 +284,7 @@ impl Backend for Establishing<'_> {
         }
     }
 
-    async fn answered_by_others(&self, look: &Look, _: &establish::Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn answered_by_others(&self, look: &Look, _: &cluster::Each) -> BTreeMap<String, Vec<Misplaced>> {
         let answering = answering(
             self.connections(),
             self.decoded,
@@ -297,7 +297,7 @@ impl Backend for Establishing<'_> {
         }
     }
 
-    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> establish::Each {
+    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::Each {
         let mut old = self.previous.cluster.clone();
         old.servers.retain(|name, _| names.contains(name));
         let seen = self.observe_all(&old).await;
@@ -310,7 +310,7 @@ impl Backend for Establishing<'_> {
             connections: self.connections(),
             servers: &self.decoded.cluster.servers,
             topology: &self.decoded.topology,
-            interfaces: establish::interfaces(&observed(&look.staying, &places)),
+            interfaces: cluster::interfaces(&observed(&look.staying, &places)),
             answering: answering(self.connections(), self.decoded, &places, &look.staying),
             within: self.previous.within,
         };
@@ -363,7 +363,7 @@ impl Backend for Establishing<'_> {
             |name, host| async move {
                 let parts = Parts {
                     rules: !without_rules.contains_key(name),
-                    permit: permit.is_some_and(|permit| permit.founders.contains(name)),
+                    permit: permit.is_some_and(|permit| permit.initial_members.contains(name)),
                     agent_token,
                     reconnect: self.has_reconnect_drift(name),
                 };

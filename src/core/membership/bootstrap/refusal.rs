@@ -7,7 +7,7 @@ use crate::core::membership::{quorum, unmounted};
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "founding-")]
-pub enum FoundingRefusal {
+pub enum BootstrapRefusal {
     K3s(K3sRefusal),
     #[strum(serialize = "unreached")]
     Unreached(String),
@@ -27,11 +27,11 @@ pub enum FoundingRefusal {
     PortTaken(u16, String),
     /// Some founders have started and are no quorum. Other servers are wanted than those that found the cluster, or other peer ports.
     #[strum(serialize = "incomplete")]
-    HalfFounded {
+    PartlyBootstrapped {
         /// How many were seen to have started.
         started: usize,
         /// How many found it.
-        founders: usize,
+        initial_member_count: usize,
     },
     /// Members are founded or being founded, but not enough of them ever got their data, and this server's
     /// permit is gone.
@@ -53,39 +53,39 @@ pub(crate) fn port_taken(port: u16, process: &str) -> String {
     }
 }
 
-impl fmt::Display for FoundingRefusal {
+impl fmt::Display for BootstrapRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FoundingRefusal::K3s(why) => why.fmt(f),
-            FoundingRefusal::Unreached(why) => write!(f, "could not be inspected: {why}"),
-            FoundingRefusal::HoldsData(directory) => write!(
+            BootstrapRefusal::K3s(why) => why.fmt(f),
+            BootstrapRefusal::Unreached(why) => write!(f, "could not be inspected: {why}"),
+            BootstrapRefusal::HoldsData(directory) => write!(
                 f,
                 "holds the data of a member of this cluster in {directory}. A cluster is bootstrapped only on servers without data. Import the existing \
                  cluster instead"
             ),
-            FoundingRefusal::HoldsUnknownData(directory) => write!(
+            BootstrapRefusal::HoldsUnknownData(directory) => write!(
                 f,
                 "holds the data of an etcd member in {directory}, and nothing on the server says which cluster the data belongs to. A cluster is \
                  bootstrapped only on servers without data. To move the data aside, run on the server as root:\n  mv -T {directory} \
                  {directory}.removed-$(date -u +%Y%m%dT%H%M%SZ) || mv -T {directory}/member {directory}/member.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf \
                  you need the data, see \"Recover data that was moved aside\" in the guide \"Disaster recovery\". If you don't need it, apply again"
             ),
-            FoundingRefusal::Unmounted(point) => write!(f, "can't bootstrap the cluster: {}", unmounted::advice(point)),
-            FoundingRefusal::OtherCluster(token) => write!(
+            BootstrapRefusal::Unmounted(point) => write!(f, "can't bootstrap the cluster: {}", unmounted::advice(point)),
+            BootstrapRefusal::OtherCluster(token) => write!(
                 f,
                 "belongs to a cluster of the same name with the token {token:?}. That cluster may be in production. First check that Terraform \
                  uses the right backend and workspace. If it does, and no state has that cluster, import it. For a second cluster, choose a different \
                  name"
             ),
-            FoundingRefusal::PortTaken(port, process) => f.write_str(&port_taken(*port, process)),
-            FoundingRefusal::HalfFounded { started, founders } => write!(
+            BootstrapRefusal::PortTaken(port, process) => f.write_str(&port_taken(*port, process)),
+            BootstrapRefusal::PartlyBootstrapped { started, initial_member_count } => write!(
                 f,
-                "holds the data of a member of this cluster, whose bootstrap is not finished. {started} of {founders} initial members have started, and \
+                "holds the data of a member of this cluster, whose bootstrap is not finished. {started} of {initial_member_count} initial members have started, and \
                  a quorum is {}. Changing the servers or their peer ports now would bootstrap a second cluster next to the first. Put `servers` back as \
                  they were, and apply. Make the change after that apply",
-                quorum(*founders)
+                quorum(*initial_member_count)
             ),
-            FoundingRefusal::PermitLost => f.write_str(
+            BootstrapRefusal::PermitLost => f.write_str(
                 "has lost its one-time bootstrap permit, and its member never got any data. The other members have data, but are too few for a quorum. \
                  Recover the cluster from one of those members: see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
             ),

@@ -3,9 +3,9 @@
 use super::refusals::ClusterRefusal;
 use super::{ClusterResource, to_model};
 use crate::backend::etcd::cluster::clearing::Before;
-use crate::blocks::ownership::founded::{is_lost, seen_founded};
+use crate::blocks::ownership::bootstrapped::{is_lost, observed_bootstrapped};
+use crate::config::model::bootstrap_phase::phase;
 use crate::config::model::cluster as model;
-use crate::config::model::founding::phase;
 use crate::config::schema::cluster::CLUSTER;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -14,15 +14,15 @@ use crate::plugin::value::{Value, from_value};
 
 impl ClusterResource {
     /// Whether the cluster was founded, for a plan. The servers are asked if it may hang on that. `None` if they don't say.
-    pub(super) async fn founded_for(&self, prior: &Value, planned: &Value) -> Option<bool> {
-        match seen_founded(&self.connections, prior, CLUSTER.token()) {
+    pub(super) async fn is_bootstrapped_for_plan(&self, prior: &Value, planned: &Value) -> Option<bool> {
+        match observed_bootstrapped(&self.connections, prior, CLUSTER.token()) {
             None if is_at_stake(prior, planned) => {
                 let before = Before {
                     cluster: to_model(prior).ok()?,
                     topology: model::topology(prior, &Path::root(), &mut Diagnostics::new())?,
                     phase: phase(prior),
                 };
-                before.ask_founded(&self.connections).await
+                before.query_bootstrapped(&self.connections).await
             }
             seen => seen,
         }

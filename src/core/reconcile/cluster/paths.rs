@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{Backend, Each, Establishing, Kind, Obstacle};
+use super::{Backend, ClusterReconciler, Each, Kind, Obstacle};
 use crate::core::membership::replacing::Relocation;
 use crate::core::membership::rerouting::{late_listeners, verdict};
 
-impl<B: Backend> Establishing<'_, B> {
+impl<B: Backend> ClusterReconciler<'_, B> {
     /// Refuses to take the members that the quorum needs away from their machines.
     pub(super) async fn keep_old_machines(&self, staying: &Each) -> Result<(), Obstacle> {
         let Some(before) = self.change.before.as_ref().filter(|before| !before.recovers) else {

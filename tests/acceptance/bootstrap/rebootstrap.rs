@@ -40,7 +40,7 @@ pub(crate) fn by_another_alias(text: &str, blocks: &[&str]) -> Result<String> {
 }
 
 #[test]
-fn a_founded_cluster_is_not_replaced_by_an_empty_one() -> Result<()> {
+fn a_bootstrapped_cluster_is_not_replaced_by_an_empty_one() -> Result<()> {
     is_not_replaced("refound", Extent::Core)
 }
 
@@ -53,7 +53,7 @@ fn three_members_are_not_replaced_and_come_back_after_a_destroy() -> Result<()> 
 fn is_not_replaced(name: &str, extent: Extent) -> Result<()> {
     let hosts = extent.pick(&HOSTS[..1], &HOSTS[..]);
     let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
-    let scene = Scene::found(&lab, hosts)?;
+    let scene = Scene::bootstrap(&lab, hosts)?;
     let terraform = &scene.terraform;
     terraform.apply()?;
     ctl(&lab, "a1", "put kept yes")?;

@@ -13,7 +13,7 @@ use crate::core::membership::preflight::{self, Findings, Outcome, Pair};
 use crate::core::membership::rerouting::NewPath;
 use crate::core::membership::whereabouts::{self, Misplaced};
 use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
-use crate::core::reconcile::establish::{Backend, Change, Each, Observed, ObservedFleet, Permit};
+use crate::core::reconcile::cluster::{Backend, Change, Each, Observed, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
 use crate::core::reconcile::world::etcd::{Survey, World};
@@ -34,8 +34,8 @@ pub(super) struct View<'a> {
 
 #[async_trait]
 impl Clear for View<'_> {
-    async fn founded(&self) -> Option<bool> {
-        self.cluster.founded().await
+    async fn is_bootstrapped(&self) -> Option<bool> {
+        self.cluster.is_bootstrapped().await
     }
 
     async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
@@ -271,7 +271,7 @@ impl Backend for View<'_> {
             if world.k3s {
                 machine.token = Some(token);
             }
-            let permit = permit.filter(|permit| permit.founders.contains(&name(self.places.machine(server))));
+            let permit = permit.filter(|permit| permit.initial_members.contains(&name(self.places.machine(server))));
             if permit.is_some() {
                 if machine.log.is_some() {
                     // `not_founded.sh`: another run has founded it meanwhile.
@@ -286,13 +286,13 @@ impl Backend for View<'_> {
                 return Err(went_down(server, world));
             }
             if let Some(permit) = permit {
-                if let Err(violation) = world.may_found(token, self.ports) {
+                if let Err(violation) = world.check_bootstrap_invariants(token, self.ports) {
                     world.violated(violation);
                 }
                 let machine = &mut world.machines[server];
                 machine.restores = permit.snapshot.is_some();
-                machine.founding.clear();
-                machine.founded = false;
+                machine.bootstrap_peers.clear();
+                machine.has_bootstrapped_marker = false;
                 machine.permit = Some(token);
                 machine.permit_peers.clone_from(self.ports);
             }

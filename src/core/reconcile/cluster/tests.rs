@@ -12,7 +12,7 @@ use crate::core::reconcile::turn::Lock;
 #[derive(Default)]
 struct Scripted {
     fleet: ObservedFleet,
-    founded: Option<bool>,
+    is_bootstrapped: Option<bool>,
     members: Option<BTreeMap<String, u64>>,
     /// Whether another run adds `c1` again before the lock is had.
     added_again: bool,
@@ -51,15 +51,15 @@ impl Scripted {
         self.calls().iter().any(|call| call.starts_with("write"))
     }
 
-    async fn establish(&self, change: &Change) -> Established<()> {
-        establish(self, &Session::default(), change, Duration::from_secs(1)).await
+    async fn reconcile_cluster(&self, change: &Change) -> ClusterOutcome<()> {
+        reconcile_cluster(self, &Session::default(), change, Duration::from_secs(1)).await
     }
 }
 
 #[async_trait]
 impl Clear for Scripted {
-    async fn founded(&self) -> Option<bool> {
-        self.founded
+    async fn is_bootstrapped(&self) -> Option<bool> {
+        self.is_bootstrapped
     }
 
     async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
@@ -196,7 +196,7 @@ fn change(servers: &[&str], before: Option<&[&str]>) -> Change {
         servers: servers.iter().enumerate().map(place).collect(),
         before: before.map(|before| Before {
             servers: names(before),
-            founders: names(before),
+            initial_members: names(before),
             stranded: false,
             recovers: false,
         }),
@@ -255,21 +255,21 @@ async fn a_server_that_is_cut_off_does_not_keep_the_others_from_their_views() {
             staying: running(&ALL),
             ..ObservedFleet::default()
         },
-        founded: Some(true),
+        is_bootstrapped: Some(true),
         failing: BTreeMap::from([("b1".to_owned(), Cause::CutOff), ("c1".to_owned(), Cause::Failed)]),
         ..Scripted::default()
     };
-    let done = backend.establish(&change(&ALL, Some(&ALL))).await;
+    let done = backend.reconcile_cluster(&change(&ALL, Some(&ALL))).await;
     assert!(done.unwritten.keys().eq(["b1"]) && done.failed.keys().eq(["c1"]));
     assert_eq!(backend.calls(), ["write views"], "nothing else is to be known");
     // To found it takes all of them.
     backend.fleet.staying = clean(&ALL);
-    let done = backend.establish(&change(&ALL, None)).await;
+    let done = backend.reconcile_cluster(&change(&ALL, None)).await;
     assert!(done.unwritten.is_empty() && done.failed.keys().eq(["b1", "c1"]));
 }
 
 #[tokio::test]
-async fn a_cluster_is_founded_after_everything_was_looked_at() {
+async fn permits_are_written_only_after_observation_and_preflight() {
     let mut backend = Scripted {
         fleet: ObservedFleet {
             staying: clean(&ALL),
@@ -278,7 +278,7 @@ async fn a_cluster_is_founded_after_everything_was_looked_at() {
         snapshot: Some(Ok(())),
         ..Scripted::default()
     };
-    let done = backend.establish(&change(&ALL, None)).await;
+    let done = backend.reconcile_cluster(&change(&ALL, None)).await;
     assert_eq!(
         backend.calls(),
         [
@@ -290,17 +290,17 @@ async fn a_cluster_is_founded_after_everything_was_looked_at() {
         ]
     );
     assert!(done.wrote && done.restored.is_some() && done.obstacle.is_none());
-    assert_eq!(done.founders, Some(names(&ALL)));
+    assert_eq!(done.initial_members, Some(names(&ALL)));
     // A server that has no snapshot would found an empty cluster.
     backend
         .not_brought
         .insert("b1".to_owned(), "its disk is full".to_owned());
     backend.calls = Mutex::default();
-    let done = backend.establish(&change(&ALL, None)).await;
+    let done = backend.reconcile_cluster(&change(&ALL, None)).await;
     assert!(!backend.wrote() && done.wrote && done.not_brought.len() == 1);
     backend.snapshot = Some(Err("it is damaged".to_owned()));
     backend.calls = Mutex::default();
-    let done = backend.establish(&change(&ALL, None)).await;
+    let done = backend.reconcile_cluster(&change(&ALL, None)).await;
     assert_eq!(backend.calls(), ["read snapshot"]);
     assert!(matches!(done.obstacle, Some(Obstacle::Snapshot(_))));
 }
@@ -309,7 +309,7 @@ async fn a_cluster_is_founded_after_everything_was_looked_at() {
 #[tokio::test]
 async fn a_refusal_changes_nothing() {
     let refused = async |backend: &Scripted, change: &Change| {
-        let done = backend.establish(change).await;
+        let done = backend.reconcile_cluster(change).await;
         assert!(!done.wrote && !backend.wrote(), "{:?}", backend.calls());
         // A survey for the error's text may follow.
         let last = backend.calls().into_iter().rfind(|call| call != "survey");
@@ -321,13 +321,13 @@ async fn a_refusal_changes_nothing() {
             staying,
             ..ObservedFleet::default()
         },
-        founded: Some(true),
+        is_bootstrapped: Some(true),
         ..Scripted::default()
     };
     let mut unreached = clean(&ALL);
     unreached.insert("b1".to_owned(), Err("no route".to_owned()));
     let obstacle = refused(&on(unreached), &change(&ALL, None)).await;
-    assert!(matches!(obstacle, Obstacle::Founding(reasons) if reasons.keys().eq(["b1"])));
+    assert!(matches!(obstacle, Obstacle::BootstrapRefused(reasons) if reasons.keys().eq(["b1"])));
 
     let mut swapped = running(&ALL);
     let (a1, b1) = (swapped["a1"].clone(), swapped["b1"].clone());
@@ -370,12 +370,12 @@ async fn a_server_leaves_after_the_others_have_their_views() {
             staying: running(&["a1", "b1"]),
             leaving: running(&["c1"]),
         },
-        founded: Some(true),
+        is_bootstrapped: Some(true),
         members: Some(BTreeMap::from([("a1".to_owned(), 1), ("b1".to_owned(), 2)])),
         ..Scripted::default()
     };
     let leaves = change(&["a1", "b1"], Some(&ALL));
-    let done = backend.establish(&leaves).await;
+    let done = backend.reconcile_cluster(&leaves).await;
     let calls = [
         "observe",
         "survey",
@@ -389,7 +389,7 @@ async fn a_server_leaves_after_the_others_have_their_views() {
     assert!(matches!(done.left.as_slice(), [(name, Left::Cleared(_))] if name == "c1"));
     backend.calls = Mutex::default();
     backend.added_again = true;
-    let done = backend.establish(&leaves).await;
+    let done = backend.reconcile_cluster(&leaves).await;
     assert!(matches!(done.left.as_slice(), [(name, Left::Untouched(_))] if name == "c1"));
     // The machine stays, under another name.
     backend.calls = Mutex::default();
@@ -399,31 +399,31 @@ async fn a_server_leaves_after_the_others_have_their_views() {
     (same.runs, same.holding, same.machine.member) = (false, Holding::default(), None);
     backend.fleet.leaving = BTreeMap::from([("c1".to_owned(), Ok(same.clone()))]);
     backend.fleet.staying.insert("d1".to_owned(), Ok(same));
-    let done = backend.establish(&renamed).await;
+    let done = backend.reconcile_cluster(&renamed).await;
     assert!(done.obstacle.is_none() && done.left.is_empty() && backend.wrote());
     assert!(!backend.calls().iter().any(|call| call.starts_with("clear")));
 }
 
 #[tokio::test]
-async fn a_founding_that_was_begun_is_found_again() {
+async fn an_interrupted_bootstrap_is_resumed() {
     let mut backend = Scripted {
         fleet: ObservedFleet {
             staying: clean(&ALL),
             ..ObservedFleet::default()
         },
-        founded: Some(false),
+        is_bootstrapped: Some(false),
         snapshot: Some(Ok(())),
         ..Scripted::default()
     };
     let again = change(&ALL, Some(&ALL));
     // These machines have forgotten the cluster, and may have had its data.
-    assert!(backend.establish(&again).await.founded);
+    assert!(backend.reconcile_cluster(&again).await.is_bootstrapped);
     assert_eq!(backend.calls(), ["observe", "write views"]);
     backend.calls.lock().unwrap().clear();
     for seen in backend.fleet.staying.values_mut().flatten() {
         seen.holding.token = Some("t".to_owned());
     }
-    let done = backend.establish(&again).await;
+    let done = backend.reconcile_cluster(&again).await;
     assert_eq!(backend.calls(), ["observe", "read snapshot", "bring", "write permits"]);
     assert!(done.restored.is_some());
     // The right to found is there still.
@@ -431,13 +431,13 @@ async fn a_founding_that_was_begun_is_found_again() {
         seen.holding.permit = true;
     }
     backend.calls = Mutex::default();
-    backend.establish(&again).await;
+    backend.reconcile_cluster(&again).await;
     assert_eq!(backend.calls(), ["observe", "write views"]);
 }
 
 /// A server that does not answer may have a member with a vote.
 #[tokio::test]
-async fn a_cluster_that_may_be_founded_gets_no_new_permits() {
+async fn a_cluster_that_may_be_bootstrapped_gets_no_new_permits() {
     let unreached = || Err("no route".to_owned());
     let mut staying = running(&["a1"]);
     staying.extend(clean(&["b1"]));
@@ -455,9 +455,9 @@ async fn a_cluster_that_may_be_founded_gets_no_new_permits() {
     };
     let mut leaves = change(&ALL, Some(&["a1", "b1", "c1", "d1"]));
     if let Some(before) = &mut leaves.before {
-        before.founders = names(&ALL);
+        before.initial_members = names(&ALL);
     }
-    let done = backend.establish(&leaves).await;
+    let done = backend.reconcile_cluster(&leaves).await;
     assert!(matches!(done.obstacle, Some(Obstacle::Vacating(refused)) if refused.keys().eq(["d1"])));
     assert!(!backend.wrote());
 }
@@ -466,7 +466,7 @@ async fn a_cluster_that_may_be_founded_gets_no_new_permits() {
 async fn no_address_is_forgotten_without_a_quorum() {
     let all = ["a1", "b1", "c1"];
     let mut servers = Scripted {
-        founded: Some(true),
+        is_bootstrapped: Some(true),
         ..Scripted::default()
     };
     servers.fleet.staying = clean(&all);
@@ -475,7 +475,7 @@ async fn no_address_is_forgotten_without_a_quorum() {
         renewed: names(&["c1"]),
         ..change(&all, Some(&all))
     };
-    let done = servers.establish(&change).await;
+    let done = servers.reconcile_cluster(&change).await;
     assert!(matches!(
         done.obstacle,
         Some(Obstacle::NotRetired(NotRetired::NoQuorum))
@@ -494,7 +494,7 @@ async fn empty_machines_are_refused_only_while_the_old_ones_hold_the_quorum() {
     };
     let is_refused = async |relocated: &[&str], intact: &[&str]| {
         let mut servers = Scripted {
-            founded: Some(true),
+            is_bootstrapped: Some(true),
             old_machines: intact.iter().map(|name| machine(name, true)).collect(),
             ..Scripted::default()
         };
@@ -504,7 +504,7 @@ async fn empty_machines_are_refused_only_while_the_old_ones_hold_the_quorum() {
             relocated: names(relocated),
             ..change(&ALL, Some(&ALL))
         };
-        let obstacle = servers.establish(&change).await.obstacle;
+        let obstacle = servers.reconcile_cluster(&change).await.obstacle;
         assert_eq!(obstacle.is_none(), servers.wrote());
         matches!(obstacle, Some(Obstacle::QuorumOnOldMachines(old)) if old == names(intact))
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Backend, Establishing};
+use super::{Backend, ClusterReconciler};
 use crate::core::membership::k3s::addresses::{NotRetired, to_retire};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::survey_under_lock;
@@ -16,7 +16,7 @@ use crate::core::reconcile::turn::Turn;
 const ELECTION: Duration = Duration::from_secs(20);
 const AGAIN: Duration = Duration::from_secs(1);
 
-impl<B: Backend> Establishing<'_, B> {
+impl<B: Backend> ClusterReconciler<'_, B> {
     pub(super) async fn retire(&self) -> Result<(), NotRetired> {
         if self.change.renewed.is_empty() {
             return Ok(());

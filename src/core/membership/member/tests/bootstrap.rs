@@ -3,8 +3,8 @@
 use super::*;
 
 #[test]
-fn a_permit_founds() {
-    assert_eq!(next_step(&permitted(), &desired()), Step::Install(Start::Found));
+fn a_member_with_a_permit_bootstraps() {
+    assert_eq!(next_step(&permitted(), &desired()), Step::Install(Start::Bootstrap));
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn restored_data_is_allowed_beside_a_permit() {
         restored: true,
         ..permitted()
     };
-    assert_eq!(next_step(&observed, &desired()), Step::Install(Start::Found));
+    assert_eq!(next_step(&observed, &desired()), Step::Install(Start::Bootstrap));
     // For another cluster it is nothing.
     let other = Case {
         permit: None,
@@ -75,17 +75,17 @@ fn the_first_of_three_does_not_wait_for_the_others() {
         data: Data::Member,
         service: Service::Running,
         installed: true,
-        founders_started: Some(1),
+        initial_members_started: Some(1),
         ..permitted()
     };
     assert_eq!(next_step(&observed, &desired()), Step::Leave);
     let second = Case {
-        founders_started: Some(2),
+        initial_members_started: Some(2),
         ..observed.clone()
     };
     assert_eq!(next_step(&second, &desired()), Step::AwaitHealth);
     let third = Case {
-        founders_started: Some(3),
+        initial_members_started: Some(3),
         answers: Some(Answer::Voter),
         ..observed
     };
@@ -128,7 +128,7 @@ fn data_without_a_token_is_said_to_be_that() {
 }
 
 #[test]
-fn a_founder_that_was_given_up_makes_room() {
+fn an_abandoned_initial_member_is_removed_first() {
     let joins = |healthy, given_up| Case {
         permit: None,
         cluster: Some(Cluster::Lives(Lives {

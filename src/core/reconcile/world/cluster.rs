@@ -1,5 +1,5 @@
 //! Performs the steps of making, changing and destroying a cluster on simulated servers. The loop is the one that ships:
-//! [`crate::core::reconcile::establish`]. All servers are worked on at once, each at its own moment.
+//! [`crate::core::reconcile::cluster`]. All servers are worked on at once, each at its own moment.
 
 mod view;
 
@@ -15,18 +15,18 @@ use super::etcd::World;
 use super::machine::{Machine, Ports, Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, servers};
-use crate::core::membership::founding::{Holding, Seen, known};
+use crate::core::membership::bootstrap::{Holding, Seen, known};
 use crate::core::membership::phase::Phase;
 use crate::core::membership::{k3s, whereabouts};
 use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Left, Members, clear_all, remaining};
-use crate::core::reconcile::establish::{self, Before, Change, Established, Kind, establish};
+use crate::core::reconcile::cluster::{self, Before, Change, ClusterOutcome, Kind, reconcile_cluster};
 use view::View;
 
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// A change of the cluster that was planned.
 #[derive(Clone, Debug)]
-pub(super) enum Establish {
+pub(super) enum ClusterCall {
     /// Creates the cluster, after clearing the leftovers of a failed create.
     Create {
         ports: Ports,
@@ -69,9 +69,9 @@ impl Places {
 pub(super) struct Previous {
     pub token: u32,
     pub servers: Servers,
-    pub founders: Servers,
+    pub initial_members: Servers,
     /// Whether the plan has seen that it is founded.
-    pub founded: bool,
+    pub is_bootstrapped: bool,
     /// Whether the refresh has seen that its permits are gone.
     pub stranded: bool,
     pub recovers: bool,
@@ -83,9 +83,9 @@ pub(super) struct Made {
     /// The leftovers of a failed create were cleared.
     pub cleared: bool,
     pub wrote: bool,
-    pub founded: bool,
+    pub is_bootstrapped: bool,
     pub stranded: bool,
-    pub founders: Option<Servers>,
+    pub initial_members: Option<Servers>,
     /// Servers that don't have their view.
     pub unwritten: Servers,
     /// Servers that are still the cluster's.
@@ -106,9 +106,9 @@ fn holding(machine: &Machine, ports: &Ports) -> Holding {
         token: machine.token.map(|token| token.to_string()),
         permit: machine.permit.is_some() && machine.permit_peers == *ports,
         data: machine.log.map(|_| "data".to_owned()),
-        founders: Some(machine.founding.keys().copied().map(name).collect())
+        initial_members: Some(machine.bootstrap_peers.keys().copied().map(name).collect())
             .filter(|founders: &BTreeSet<_>| !founders.is_empty()),
-        founded: machine.founded,
+        has_bootstrapped_marker: machine.has_bootstrapped_marker,
         ports_taken: Vec::new(),
         token_damaged: machine.has_damaged_token(),
         unmounted: machine.missing_mount(),
@@ -144,7 +144,7 @@ pub(super) fn names(servers: &Servers) -> BTreeSet<String> {
     servers.iter().copied().map(name).collect()
 }
 
-impl Establish {
+impl ClusterCall {
     pub(super) async fn run(&self, world: &Shared, process: &Process, token: u32) -> (Made, Outcome) {
         let on = |previous| Cluster::of(previous, world, process);
         match self {
@@ -162,7 +162,7 @@ impl Establish {
                     token,
                     previous: None,
                 };
-                let (made, outcome) = new.establish(ports, &Places::default(), &Servers::new()).await;
+                let (made, outcome) = new.create_or_update(ports, &Places::default(), &Servers::new()).await;
                 let cleared = cleared.is_some();
                 (Made { cleared, ..made }, outcome)
             }
@@ -171,7 +171,7 @@ impl Establish {
                 before,
                 places,
                 moved,
-            } => on(before).establish(ports, places, moved).await,
+            } => on(before).create_or_update(ports, places, moved).await,
         }
     }
 }
@@ -198,7 +198,7 @@ impl<'a> Cluster<'a> {
         outcome(&clear_all(self, &servers.unwrap_or_default()).await)
     }
 
-    async fn establish(&self, ports: &Ports, places: &Places, moved: &Servers) -> (Made, Outcome) {
+    async fn create_or_update(&self, ports: &Ports, places: &Places, moved: &Servers) -> (Made, Outcome) {
         let servers: &Servers = &ports.keys().copied().collect();
         let place = |server: &Server| {
             let place = whereabouts::Server {
@@ -228,7 +228,7 @@ impl<'a> Cluster<'a> {
             servers: servers.iter().map(place).collect(),
             before: before.map(|before| Before {
                 servers: names(&before.servers),
-                founders: names(&before.founders),
+                initial_members: names(&before.initial_members),
                 stranded: before.stranded,
                 recovers: before.recovers,
             }),
@@ -251,7 +251,7 @@ impl<'a> Cluster<'a> {
             change: &change,
             borrowed: false.into(),
         };
-        let done = establish(&view, &self.process.session, &change, WITHIN).await;
+        let done = reconcile_cluster(&view, &self.process.session, &change, WITHIN).await;
         self.world.lock().cluster_changed(&done);
         let outcome = match &done.obstacle {
             Some(obstacle) => Outcome::Failed(why(obstacle)),
@@ -332,23 +332,25 @@ fn address(server: Server) -> IpAddr {
     Ipv4Addr::new(10, 0, 0, u8::try_from(server).unwrap_or(u8::MAX)).into()
 }
 
-fn made(done: &Established<()>) -> Made {
+fn made(done: &ClusterOutcome<()>) -> Made {
     let unwritten = done.unwritten.keys().chain(done.failed.keys());
     Made {
         cleared: false,
         wrote: done.wrote,
-        founded: done.founded,
+        is_bootstrapped: done.is_bootstrapped,
         stranded: done.stranded,
-        founders: done.founders.as_ref().map(servers),
+        initial_members: done.initial_members.as_ref().map(servers),
         unwritten: servers(unwritten),
         remaining: servers(&remaining(&done.left)),
     }
 }
 
-fn why(obstacle: &establish::Obstacle) -> Why {
+fn why(obstacle: &cluster::Obstacle) -> Why {
     match obstacle {
-        establish::Obstacle::Founding(reasons) => Why::Founding(reasons.values().flatten().cloned().collect()),
-        establish::Obstacle::Vacating(refused) => Why::Vacating(refused.values().cloned().collect()),
+        cluster::Obstacle::BootstrapRefused(reasons) => {
+            Why::BootstrapRefused(reasons.values().flatten().cloned().collect())
+        }
+        cluster::Obstacle::Vacating(refused) => Why::Vacating(refused.values().cloned().collect()),
         obstacle => Why::Cluster(format!("{obstacle:?}")),
     }
 }
@@ -367,12 +369,17 @@ fn outcome(left: &[(String, Left)]) -> Outcome {
 
 #[async_trait]
 impl Clear for Cluster<'_> {
-    async fn founded(&self) -> Option<bool> {
+    async fn is_bootstrapped(&self) -> Option<bool> {
         self.world.moment().await;
         match self.previous {
             None => Some(false),
-            Some(previous) if previous.founded => Some(true),
-            Some(previous) => is_known(&self.world.lock(), self.token, &previous.founders, &previous.servers),
+            Some(previous) if previous.is_bootstrapped => Some(true),
+            Some(previous) => is_known(
+                &self.world.lock(),
+                self.token,
+                &previous.initial_members,
+                &previous.servers,
+            ),
         }
     }
 
@@ -394,7 +401,7 @@ impl Clear for Cluster<'_> {
                 cleared.runs = true;
                 return Ok(cleared);
             }
-            let needed = members == Members::RefuseRunning && machine.founded && !machine.resting;
+            let needed = members == Members::RefuseRunning && machine.has_bootstrapped_marker && !machine.resting;
             if (members == Members::Refuse || needed) && machine.log.is_some() {
                 cleared.holds = Some("data".to_owned());
                 return Ok(cleared);

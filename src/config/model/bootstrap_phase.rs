@@ -8,13 +8,13 @@ use crate::plugin::value::Value;
 pub const STRANDED: &str = "stranded";
 /// See [`Phase::Prepared`].
 pub const PREPARED: &str = "prepared";
-/// See [`Phase::Founded`].
-pub const FOUNDED: &str = "founded";
+/// See [`Phase::Bootstrapped`].
+pub const BOOTSTRAPPED: &str = "founded";
 
 /// The phase that the state of a cluster has.
 pub fn phase(state: &Value) -> Phase {
     match state.known(CLUSTER.founding()) {
-        Some(FOUNDED) => Phase::Founded,
+        Some(BOOTSTRAPPED) => Phase::Bootstrapped,
         Some(STRANDED) => Phase::Stranded,
         _ => Phase::Prepared,
     }
@@ -24,7 +24,7 @@ pub fn set_phase(state: &mut Value, phase: Phase) {
     let text = match phase {
         Phase::Prepared => PREPARED,
         Phase::Stranded => STRANDED,
-        Phase::Founded => FOUNDED,
+        Phase::Bootstrapped => BOOTSTRAPPED,
     };
     state.set(CLUSTER.founding(), text);
 }

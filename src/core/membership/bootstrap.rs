@@ -1,13 +1,13 @@
 //! Whether a cluster may be founded. A second cluster under the name of a first one is the worst that this
 //! provider could do, so everything that is not plainly clean is refused.
 //!
-#![doc = include_str!("founding.md")]
+#![doc = include_str!("bootstrap.md")]
 
 use std::collections::{BTreeMap, BTreeSet};
 
 mod refusal;
 
-pub use refusal::FoundingRefusal;
+pub use refusal::BootstrapRefusal;
 pub(super) use refusal::port_taken;
 
 use super::quorum;
@@ -42,9 +42,9 @@ pub struct Holding {
     /// The data directory that holds an etcd member's data, if one does.
     pub data: Option<String>,
     /// The servers that its member founds with or has founded with, if it is or was one of the founders.
-    pub founders: Option<BTreeSet<String>>,
+    pub initial_members: Option<BTreeSet<String>>,
     /// Its member was one of a quorum once, in the cluster with that token. The mark outlives the data.
-    pub founded: bool,
+    pub has_bootstrapped_marker: bool,
     /// Ports that the member needs and some other process has: port and process.
     pub ports_taken: Vec<(u16, String)>,
     /// A mount point for its data at which nothing is mounted.
@@ -52,21 +52,21 @@ pub struct Holding {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Founding {
+pub enum BootstrapDecision {
     /// Every server was reached and none holds data: leave a permit on each of these.
     Permit(Vec<String>),
     /// Permits are in place or members hold data: nothing to decide any more.
     Underway,
     /// Not allowed, for these reasons, a list for each server.
-    Refused(BTreeMap<String, Vec<FoundingRefusal>>),
+    Refused(BTreeMap<String, Vec<BootstrapRefusal>>),
 }
 
 /// Decides the founding of a new cluster: on all servers or on none.
-pub fn found(token: &str, servers: &BTreeMap<String, Seen>) -> Founding {
-    let mut refused: BTreeMap<String, Vec<FoundingRefusal>> = BTreeMap::new();
+pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, Seen>) -> BootstrapDecision {
+    let mut refused: BTreeMap<String, Vec<BootstrapRefusal>> = BTreeMap::new();
     for (name, seen) in servers {
         let reasons = match seen {
-            Seen::Unreached(why) => vec![FoundingRefusal::Unreached(why.clone())],
+            Seen::Unreached(why) => vec![BootstrapRefusal::Unreached(why.clone())],
             Seen::Reached(holding) => obstacles(token, holding),
         };
         if !reasons.is_empty() {
@@ -74,9 +74,9 @@ pub fn found(token: &str, servers: &BTreeMap<String, Seen>) -> Founding {
         }
     }
     if refused.is_empty() {
-        Founding::Permit(servers.keys().cloned().collect())
+        BootstrapDecision::Permit(servers.keys().cloned().collect())
     } else {
-        Founding::Refused(refused)
+        BootstrapDecision::Refused(refused)
     }
 }
 
@@ -85,19 +85,19 @@ pub fn found(token: &str, servers: &BTreeMap<String, Seen>) -> Founding {
 ///
 /// Permits are issued again only while no server holds data. They are good for exactly the servers that they were issued for, at the peer ports
 /// that these had then: members that start with different ones would be of different clusters. `other_ports`: whether any port has changed.
-pub fn found_again(
+pub fn decide_resumed_bootstrap(
     token: &str,
     founders: &BTreeSet<String>,
     servers: &BTreeMap<String, Seen>,
     removed: &BTreeMap<String, Seen>,
     other_ports: bool,
-) -> Founding {
+) -> BootstrapDecision {
     let mut all = servers.values().chain(removed.values());
-    if all.any(|seen| was_founded(seen, token)) {
-        return Founding::Underway;
+    if all.any(|seen| has_bootstrapped_marker_for(seen, token)) {
+        return BootstrapDecision::Underway;
     }
     if other_ports || !servers.keys().eq(founders) {
-        return found_others(token, founders, servers, removed);
+        return decide_changed_bootstrap(token, founders, servers, removed);
     }
     let reached: BTreeMap<&String, &Holding> = servers
         .iter()
@@ -110,10 +110,10 @@ pub fn found_again(
         .map(|(name, _)| *name)
         .collect();
     if stranded.is_empty() || with_data >= quorum(servers.len()) {
-        return Founding::Underway;
+        return BootstrapDecision::Underway;
     }
     if with_data == 0 {
-        return found(token, servers);
+        return decide_bootstrap(token, servers);
     }
     // Permits that are still there may bring the quorum; only what can never come about is refused.
     let may_come = reached
@@ -122,55 +122,58 @@ pub fn found_again(
         .count();
     let unreached = servers.len() - reached.len();
     if may_come + unreached >= quorum(servers.len()) {
-        return Founding::Underway;
+        return BootstrapDecision::Underway;
     }
-    Founding::Refused(
+    BootstrapDecision::Refused(
         stranded
             .into_iter()
-            .map(|name| (name.clone(), vec![FoundingRefusal::PermitLost]))
+            .map(|name| (name.clone(), vec![BootstrapRefusal::PermitLost]))
             .collect(),
     )
 }
 
 /// Other servers are wanted than those that permits were issued for, or other peer ports.
-fn found_others(
+fn decide_changed_bootstrap(
     token: &str,
     founders: &BTreeSet<String>,
     servers: &BTreeMap<String, Seen>,
     removed: &BTreeMap<String, Seen>,
-) -> Founding {
+) -> BootstrapDecision {
     let all = || servers.iter().chain(removed);
-    if is_founded(founders, all()) || is_founded_by_others(token, all()) {
-        return Founding::Underway;
+    if initial_quorum_has_data(founders, all()) || is_bootstrapped_with_other_members(token, all()) {
+        return BootstrapDecision::Underway;
     }
-    let mut refused: BTreeMap<String, Vec<FoundingRefusal>> = BTreeMap::new();
+    let mut refused: BTreeMap<String, Vec<BootstrapRefusal>> = BTreeMap::new();
     let mut held = Vec::new();
     for (name, seen) in all() {
         match seen {
-            Seen::Unreached(why) => drop(refused.insert(name.clone(), vec![FoundingRefusal::Unreached(why.clone())])),
+            Seen::Unreached(why) => drop(refused.insert(name.clone(), vec![BootstrapRefusal::Unreached(why.clone())])),
             Seen::Reached(holding) if holding.data.is_some() && founders.contains(name) => held.push(name.clone()),
             Seen::Reached(Holding {
                 unmounted: Some(point), ..
             }) => {
-                refused.insert(name.clone(), vec![FoundingRefusal::Unmounted(point.clone())]);
+                refused.insert(name.clone(), vec![BootstrapRefusal::Unmounted(point.clone())]);
             }
             Seen::Reached(_) => {}
         }
     }
-    let half = FoundingRefusal::HalfFounded {
+    let half = BootstrapRefusal::PartlyBootstrapped {
         started: held.len(),
-        founders: founders.len(),
+        initial_member_count: founders.len(),
     };
     refused.extend(held.into_iter().map(|name| (name, vec![half.clone()])));
     if refused.is_empty() {
-        found(token, servers)
+        decide_bootstrap(token, servers)
     } else {
-        Founding::Refused(refused)
+        BootstrapDecision::Refused(refused)
     }
 }
 
 /// Whether a quorum of the founders was seen to hold data. From then on the cluster lives by its member list.
-pub fn is_founded<'a>(founders: &BTreeSet<String>, seen: impl Iterator<Item = (&'a String, &'a Seen)>) -> bool {
+pub fn initial_quorum_has_data<'a>(
+    founders: &BTreeSet<String>,
+    seen: impl Iterator<Item = (&'a String, &'a Seen)>,
+) -> bool {
     let with_data = seen.filter(|(name, seen)| {
         founders.contains(*name) && seen.holding().is_some_and(|holding| holding.data.is_some())
     });
@@ -178,13 +181,15 @@ pub fn is_founded<'a>(founders: &BTreeSet<String>, seen: impl Iterator<Item = (&
 }
 
 /// Whether a server has the mark that the cluster with this token was founded once. It is never founded again, whatever has become of its data.
-fn was_founded(seen: &Seen, token: &str) -> bool {
-    matches!(seen, Seen::Reached(holding) if holding.founded && holding.token.as_ref().is_none_or(|own| own == token))
+fn has_bootstrapped_marker_for(seen: &Seen, token: &str) -> bool {
+    matches!(seen, Seen::Reached(holding) if holding.has_bootstrapped_marker && holding.token.as_ref().is_none_or(|own| own == token))
 }
 
 /// Whether the cluster was founded, as far as its servers tell: `None` if the servers that were not reached could make the difference.
 pub fn known(token: &str, founders: &BTreeSet<String>, servers: &BTreeMap<String, Seen>) -> Option<bool> {
-    if is_founded(founders, servers.iter()) || servers.values().any(|seen| was_founded(seen, token)) {
+    if initial_quorum_has_data(founders, servers.iter())
+        || servers.values().any(|seen| has_bootstrapped_marker_for(seen, token))
+    {
         return Some(true);
     }
     let unreached = servers.values().any(|seen| seen.holding().is_none());
@@ -194,11 +199,11 @@ pub fn known(token: &str, founders: &BTreeSet<String>, servers: &BTreeMap<String
 
 /// Whether a quorum of other founders than the state has was seen to hold data, by what they founded with: an earlier run has issued permits
 /// for them, and the state does not know of it.
-fn is_founded_by_others<'a>(token: &str, seen: impl Iterator<Item = (&'a String, &'a Seen)>) -> bool {
+fn is_bootstrapped_with_other_members<'a>(token: &str, seen: impl Iterator<Item = (&'a String, &'a Seen)>) -> bool {
     let ours = seen.filter_map(|(name, seen)| {
         let holding = seen.holding()?;
         let ours = holding.data.is_some() && holding.token.as_deref() == Some(token);
-        Some((name, holding.founders.as_ref().filter(|_| ours)?))
+        Some((name, holding.initial_members.as_ref().filter(|_| ours)?))
     });
     let ours: BTreeMap<&String, &BTreeSet<String>> = ours.collect();
     ours.values().any(|founders| {
@@ -209,13 +214,13 @@ fn is_founded_by_others<'a>(token: &str, seen: impl Iterator<Item = (&'a String,
     })
 }
 
-fn obstacles(token: &str, holding: &Holding) -> Vec<FoundingRefusal> {
-    let mut reasons = Vec::from_iter(holding.unmounted.clone().map(FoundingRefusal::Unmounted));
+fn obstacles(token: &str, holding: &Holding) -> Vec<BootstrapRefusal> {
+    let mut reasons = Vec::from_iter(holding.unmounted.clone().map(BootstrapRefusal::Unmounted));
     // A token without data is what an interrupted run leaves behind, and harmless; with data it is a cluster.
     match (&holding.token, &holding.data) {
-        (Some(other), Some(_)) if other != token => reasons.push(FoundingRefusal::OtherCluster(other.clone())),
-        (Some(_), Some(directory)) => reasons.push(FoundingRefusal::HoldsData(directory.clone())),
-        (None, Some(directory)) => reasons.push(FoundingRefusal::HoldsUnknownData(directory.clone())),
+        (Some(other), Some(_)) if other != token => reasons.push(BootstrapRefusal::OtherCluster(other.clone())),
+        (Some(_), Some(directory)) => reasons.push(BootstrapRefusal::HoldsData(directory.clone())),
+        (None, Some(directory)) => reasons.push(BootstrapRefusal::HoldsUnknownData(directory.clone())),
         _ => {}
     }
     // With data there, the port is most likely the same member's: one reason is enough.
@@ -224,7 +229,7 @@ fn obstacles(token: &str, holding: &Holding) -> Vec<FoundingRefusal> {
             holding
                 .ports_taken
                 .iter()
-                .map(|(port, by)| FoundingRefusal::PortTaken(*port, by.clone())),
+                .map(|(port, by)| BootstrapRefusal::PortTaken(*port, by.clone())),
         );
     }
     reasons
@@ -248,22 +253,25 @@ mod tests {
 
     #[test]
     fn clean_servers_get_permits() {
-        let decision = found("t", &servers(vec![clean(), clean(), clean()]));
-        assert_eq!(decision, Founding::Permit(vec!["s0".into(), "s1".into(), "s2".into()]));
+        let decision = decide_bootstrap("t", &servers(vec![clean(), clean(), clean()]));
+        assert_eq!(
+            decision,
+            BootstrapDecision::Permit(vec!["s0".into(), "s1".into(), "s2".into()])
+        );
     }
 
     #[test]
     fn one_unreached_server_is_enough_to_refuse() {
-        let decision = found(
+        let decision = decide_bootstrap(
             "t",
             &servers(vec![clean(), Seen::Unreached("no route".into()), clean()]),
         );
-        let Founding::Refused(reasons) = decision else {
+        let BootstrapDecision::Refused(reasons) = decision else {
             panic!("{decision:?}")
         };
         assert_eq!(
             reasons.into_iter().collect::<Vec<_>>(),
-            [("s1".to_owned(), vec![FoundingRefusal::Unreached("no route".into())])]
+            [("s1".to_owned(), vec![BootstrapRefusal::Unreached("no route".into())])]
         );
     }
 
@@ -275,31 +283,31 @@ mod tests {
             ..Holding::default()
         });
         let decision = again(3, vec![with_permit, clean(), clean()]);
-        assert!(matches!(decision, Founding::Permit(names) if names.len() == 3));
+        assert!(matches!(decision, BootstrapDecision::Permit(names) if names.len() == 3));
     }
 
     /// With as many founders, of which those are removed that nothing is seen of.
-    fn again(founders: usize, seen: Vec<Seen>) -> Founding {
+    fn again(founders: usize, seen: Vec<Seen>) -> BootstrapDecision {
         let founders = (0..founders).map(|number| format!("s{number}")).collect();
-        found_again("t", &founders, &servers(seen), &BTreeMap::new(), false)
+        decide_resumed_bootstrap("t", &founders, &servers(seen), &BTreeMap::new(), false)
     }
 
     /// A member's peer URL is a part of what makes the ID of a cluster.
     #[test]
-    fn other_ports_found_no_second_cluster() {
+    fn changed_peer_ports_bootstrap_no_second_cluster() {
         let founders: BTreeSet<String> = (0..3).map(|number| format!("s{number}")).collect();
-        let at_other_ports = |seen| found_again("t", &founders, &servers(seen), &BTreeMap::new(), true);
+        let at_other_ports = |seen| decide_resumed_bootstrap("t", &founders, &servers(seen), &BTreeMap::new(), true);
         assert!(matches!(
             at_other_ports(vec![clean(), clean(), clean()]),
-            Founding::Permit(_)
+            BootstrapDecision::Permit(_)
         ));
         assert!(matches!(
             at_other_ports(vec![with_data(), clean(), clean()]),
-            Founding::Refused(_)
+            BootstrapDecision::Refused(_)
         ));
         assert_eq!(
             at_other_ports(vec![with_data(), with_data(), clean()]),
-            Founding::Underway
+            BootstrapDecision::Underway
         );
     }
 
@@ -313,42 +321,46 @@ mod tests {
 
     #[test]
     fn permits_are_for_the_servers_that_they_were_issued_for() {
-        let half = FoundingRefusal::HalfFounded {
+        let half = BootstrapRefusal::PartlyBootstrapped {
             started: 1,
-            founders: 3,
+            initial_member_count: 3,
         };
-        let Founding::Refused(reasons) = again(3, vec![with_data(), clean(), clean(), clean()]) else {
+        let BootstrapDecision::Refused(reasons) = again(3, vec![with_data(), clean(), clean(), clean()]) else {
             panic!("a fourth one while one of three has started")
         };
         assert_eq!(reasons["s0"], [half]);
         let two = vec![with_data(), with_data(), clean(), clean()];
-        assert_eq!(again(3, two), Founding::Underway, "a quorum of the three has started");
+        assert_eq!(
+            again(3, two),
+            BootstrapDecision::Underway,
+            "a quorum of the three has started"
+        );
         let none = again(3, vec![clean(), clean()]);
         assert!(
-            matches!(none, Founding::Permit(names) if names.len() == 2),
+            matches!(none, BootstrapDecision::Permit(names) if names.len() == 2),
             "no founder has started"
         );
         let founders = BTreeSet::from(["s0".to_owned(), "s9".to_owned()]);
         let removed = BTreeMap::from([("s9".to_owned(), Seen::Unreached("gone".to_owned()))]);
-        let unknown = found_again("t", &founders, &servers(vec![clean()]), &removed, false);
-        assert!(matches!(unknown, Founding::Refused(reasons) if reasons.contains_key("s9")));
+        let unknown = decide_resumed_bootstrap("t", &founders, &servers(vec![clean()]), &removed, false);
+        assert!(matches!(unknown, BootstrapDecision::Refused(reasons) if reasons.contains_key("s9")));
     }
 
     #[test]
-    fn permits_of_another_run_have_founded_it_too() {
+    fn a_bootstrap_by_another_runs_permits_is_detected() {
         let founded_with = |token: &str, founders: &[&str]| {
             Seen::Reached(Holding {
                 token: Some(token.into()),
                 data: Some("/var/lib/etcd/main".into()),
-                founders: Some(founders.iter().map(|name| (*name).to_owned()).collect()),
+                initial_members: Some(founders.iter().map(|name| (*name).to_owned()).collect()),
                 ..Holding::default()
             })
         };
         // The state has five founders. Two of them can be a cluster of two, or the first ones of five.
         let of_two = || founded_with("t", &["s0", "s1"]);
         let of_five = || founded_with("t", &["s0", "s1", "s2", "s3", "s4"]);
-        assert_eq!(again(5, vec![of_two(), of_two()]), Founding::Underway);
-        assert_eq!(again(5, vec![of_two(), of_two(), clean()]), Founding::Underway);
+        assert_eq!(again(5, vec![of_two(), of_two()]), BootstrapDecision::Underway);
+        assert_eq!(again(5, vec![of_two(), of_two(), clean()]), BootstrapDecision::Underway);
         for half in [
             vec![of_five(), of_five()],
             vec![of_two(), of_five()],
@@ -356,25 +368,31 @@ mod tests {
             vec![with_data(), with_data()],
             vec![of_two(), founded_with("other", &["s0", "s1"])],
         ] {
-            assert!(matches!(again(5, half.clone()), Founding::Refused(_)), "{half:?}");
+            assert!(
+                matches!(again(5, half.clone()), BootstrapDecision::Refused(_)),
+                "{half:?}"
+            );
         }
     }
 
     #[test]
-    fn a_founded_cluster_is_never_founded_again() {
+    fn a_cluster_is_never_bootstrapped_twice() {
         let marked = |token: &str| {
             Seen::Reached(Holding {
                 token: Some(token.into()),
-                founded: true,
+                has_bootstrapped_marker: true,
                 ..Holding::default()
             })
         };
         // All data is gone, and one server has the mark.
-        assert_eq!(again(3, vec![clean(), marked("t"), clean()]), Founding::Underway);
-        assert_eq!(again(3, vec![clean(), marked("t")]), Founding::Underway);
+        assert_eq!(
+            again(3, vec![clean(), marked("t"), clean()]),
+            BootstrapDecision::Underway
+        );
+        assert_eq!(again(3, vec![clean(), marked("t")]), BootstrapDecision::Underway);
         assert!(matches!(
             again(3, vec![clean(), marked("other"), clean()]),
-            Founding::Permit(_)
+            BootstrapDecision::Permit(_)
         ));
     }
 
@@ -382,10 +400,10 @@ mod tests {
     fn a_mark_beside_a_damaged_token_counts() {
         let damaged = Seen::Reached(Holding {
             token_damaged: true,
-            founded: true,
+            has_bootstrapped_marker: true,
             ..Holding::default()
         });
-        assert_eq!(again(3, vec![clean(), damaged, clean()]), Founding::Underway);
+        assert_eq!(again(3, vec![clean(), damaged, clean()]), BootstrapDecision::Underway);
     }
 
     #[test]
@@ -396,13 +414,16 @@ mod tests {
         });
         let all = servers(vec![clean(), unmounted, clean()]);
         assert_eq!(known("t", &all.keys().cloned().collect(), &all), None);
-        let reasons = BTreeMap::from([("s1".to_owned(), vec![FoundingRefusal::Unmounted("/data".into())])]);
-        assert_eq!(found("t", &all), Founding::Refused(reasons.clone()));
-        assert_eq!(again(3, all.into_values().collect()), Founding::Refused(reasons));
+        let reasons = BTreeMap::from([("s1".to_owned(), vec![BootstrapRefusal::Unmounted("/data".into())])]);
+        assert_eq!(decide_bootstrap("t", &all), BootstrapDecision::Refused(reasons.clone()));
+        assert_eq!(
+            again(3, all.into_values().collect()),
+            BootstrapDecision::Refused(reasons)
+        );
     }
 
     #[test]
-    fn whether_it_was_founded_is_not_guessed() {
+    fn whether_a_cluster_was_bootstrapped_is_not_guessed() {
         let gone = || Seen::Unreached("gone".to_owned());
         let of = |seen: Vec<Seen>| {
             let founders = (0..3).map(|number| format!("s{number}")).collect();
@@ -424,8 +445,8 @@ mod tests {
                 token,
                 permit,
                 data: data.then(|| "/var/lib/etcd/main".to_owned()),
-                founders: founded.then(|| BTreeSet::from(["s0".to_owned(), "s1".to_owned()])),
-                founded: false,
+                initial_members: founded.then(|| BTreeSet::from(["s0".to_owned(), "s1".to_owned()])),
+                has_bootstrapped_marker: false,
                 ports_taken: if port {
                     vec![(2380, "nginx".to_owned())]
                 } else {
@@ -447,19 +468,19 @@ mod tests {
             let gone = gone.into_iter().zip(20..).map(|(seen, number)| (format!("s{number}"), seen)).collect();
             let founders = (0..before).map(|number| format!("s{number}")).chain(BTreeMap::keys(&gone).cloned()).collect();
             let decision = if again {
-                found_again("t", &founders, &servers, &gone, false)
+                decide_resumed_bootstrap("t", &founders, &servers, &gone, false)
             } else {
-                found("t", &servers)
+                decide_bootstrap("t", &servers)
             };
             let mut looked_at = servers.values().chain(gone.values().filter(|_| again));
             let clean = looked_at.all(|seen| matches!(seen, Seen::Reached(holding) if holding.data.is_none()));
             match decision {
-                Founding::Permit(names) => {
+                BootstrapDecision::Permit(names) => {
                     prop_assert!(clean);
                     prop_assert_eq!(names.len(), servers.len());
                 }
-                Founding::Refused(reasons) => prop_assert!(!reasons.is_empty()),
-                Founding::Underway => prop_assert!(again),
+                BootstrapDecision::Refused(reasons) => prop_assert!(!reasons.is_empty()),
+                BootstrapDecision::Underway => prop_assert!(again),
             }
         }
     }

@@ -1,13 +1,13 @@
-//! Refuses a plan in which a new cluster would replace a founded one. The decisions are in [`crate::core::membership::refounding`].
+//! Refuses a plan in which a new cluster would replace a founded one. The decisions are in [`crate::core::membership::rebootstrap`].
 
-use super::founded::{as_known, is_founded, is_lost, seen_founded};
+use super::bootstrapped::{as_known, is_bootstrapped_in_state, is_lost, observed_bootstrapped};
 use super::objects::refuse_twice;
 use crate::config::model::private_state::PrivateState;
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::refounding::Planned;
+use crate::core::membership::rebootstrap::Planned;
 use crate::fleet::run_notes::{self, Event, Subject};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -76,7 +76,7 @@ fn planned(block: &Value) -> Planned {
 
 /// The plan of a delete.
 pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics {
-    let prior = &as_known(prior, seen_founded(connections, prior, kind.token));
+    let prior = &as_known(prior, observed_bootstrapped(connections, prior, kind.token));
     let mut diagnostics = refuse_twice_cluster(connections, kind, prior, true);
     let cluster = planned(prior);
     if prior.known(CLUSTER.deletion_protection()) == Some(true) {
@@ -114,7 +114,7 @@ pub fn comes_or_stays(connections: &Connections, kind: Kind, prior: &Value, plan
 }
 
 fn has_data(connections: &Connections, kind: Kind, prior: &Value) -> bool {
-    is_founded(prior) && !is_lost(connections, prior, kind.token)
+    is_bootstrapped_in_state(prior) && !is_lost(connections, prior, kind.token)
 }
 
 /// Refuses a plan that keeps the cluster, and deletes it at another address.

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use super::clear::{Clear, Failure, Left};
 use super::ports::Admin;
 use super::session::Session;
-use crate::core::membership::founding::{self, Holding};
+use crate::core::membership::bootstrap::{self, Holding};
 use crate::core::membership::k3s::{self, addresses::NotRetired};
 use crate::core::membership::preflight::{Findings, Verdict};
 use crate::core::membership::rerouting::NewPath;
@@ -68,7 +68,7 @@ pub trait Backend: Clear + Admin<Error = String> {
 /// The right to found the cluster.
 pub struct Permit<'a, S> {
     /// The servers that get it: all for etcd, one for k3s.
-    pub founders: &'a BTreeSet<String>,
+    pub initial_members: &'a BTreeSet<String>,
     /// The snapshot to found it from.
     pub snapshot: Option<&'a S>,
 }
@@ -95,7 +95,7 @@ impl Observed {
     /// Files of another cluster of the same name are no member's of the one with this token.
     pub fn compare_token(&mut self, own: &str) {
         if let Some(other) = self.holding.token.as_ref().filter(|token| *token != own) {
-            self.holding.founded = false;
+            self.holding.has_bootstrapped_marker = false;
             self.machine.other_token = Some(other.clone());
             self.machine.member = None;
         }
@@ -164,7 +164,7 @@ pub struct Change {
 pub struct Before {
     pub servers: BTreeSet<String>,
     /// The servers that found it, as far as its state knows.
-    pub founders: BTreeSet<String>,
+    pub initial_members: BTreeSet<String>,
     /// Whether its state says that there never was a quorum.
     pub stranded: bool,
     /// Whether this change recovers it. Then no member list counts, and the user has accepted what is lost.
@@ -182,7 +182,7 @@ pub enum Obstacle {
     Misplaced(BTreeMap<String, Vec<Misplaced>>),
     /// The cluster can't be founded.
     #[strum(serialize = "founding")]
-    Founding(BTreeMap<String, Vec<founding::FoundingRefusal>>),
+    BootstrapRefused(BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>),
     #[strum(serialize = "vacating")]
     Vacating(BTreeMap<String, vacating::VacatingRefusal>),
     /// The previous members of [`Change::renewed`] are still listed.
@@ -195,22 +195,22 @@ pub enum Obstacle {
     ListenersFirst(BTreeSet<String>),
     /// A path that works is to be replaced by one that does not.
     NewPathClosed(Verdict),
-    /// The preflight refuses: see [`Established::verdict`] and [`Backend::last_checks`].
+    /// The preflight refuses: see [`ClusterOutcome::verdict`] and [`Backend::last_checks`].
     #[strum(serialize = "preflight-failed")]
     Preflight,
 }
 
 /// The outcome of creating or changing a cluster.
-pub struct Established<S> {
+pub struct ClusterOutcome<S> {
     pub obstacle: Option<Obstacle>,
     /// Whether anything was written on any server.
     pub wrote: bool,
     /// Whether the cluster was seen to be founded, by whatever servers.
-    pub founded: bool,
+    pub is_bootstrapped: bool,
     /// Whether permits were due, and some server may not have got its own.
     pub stranded: bool,
     /// The servers that found it together. `None` if that was not to be decided.
-    pub founders: Option<BTreeSet<String>>,
+    pub initial_members: Option<BTreeSet<String>>,
     /// Data of a previous cluster of this name, which the empty one that is founded now does not have.
     pub aside: BTreeMap<String, Vec<String>>,
     pub findings: Findings,
@@ -226,14 +226,14 @@ pub struct Established<S> {
     pub left: Vec<(String, Left)>,
 }
 
-impl<S> Default for Established<S> {
+impl<S> Default for ClusterOutcome<S> {
     fn default() -> Self {
         Self {
             obstacle: None,
             wrote: false,
-            founded: false,
+            is_bootstrapped: false,
             stranded: false,
-            founders: None,
+            initial_members: None,
             aside: BTreeMap::new(),
             findings: Findings::default(),
             verdict: Verdict::default(),
@@ -249,14 +249,14 @@ impl<S> Default for Established<S> {
 /// Observes all servers, decides, tries the network and the disks, and only then writes: views and, if the cluster is to be founded, the right
 /// to do so. Then it takes the cluster off the servers that leave. If only views are to be written, a server that can't be reached does not
 /// keep the others from theirs. `within`: how long to wait for the cluster's lock.
-pub async fn establish<B: Backend>(
+pub async fn reconcile_cluster<B: Backend>(
     backend: &B,
     session: &Session,
     change: &Change,
     within: Duration,
-) -> Established<B::Snapshot> {
-    let mut done = Established::default();
-    let establishing = Establishing {
+) -> ClusterOutcome<B::Snapshot> {
+    let mut done = ClusterOutcome::default();
+    let establishing = ClusterReconciler {
         backend,
         session,
         change,
@@ -265,7 +265,7 @@ pub async fn establish<B: Backend>(
     if let Err(obstacle) = establishing.run(&mut done).await {
         done.obstacle = Some(obstacle);
         // Terraform has removed members before this step, so the error says how small the cluster is now.
-        if done.founded {
+        if done.is_bootstrapped {
             let survey = backend.survey(None).await.ok().flatten();
             session
                 .seen
@@ -275,7 +275,7 @@ pub async fn establish<B: Backend>(
     done
 }
 
-struct Establishing<'a, B> {
+struct ClusterReconciler<'a, B> {
     backend: &'a B,
     session: &'a Session,
     change: &'a Change,
@@ -285,9 +285,9 @@ struct Establishing<'a, B> {
 /// The kind of change to make on the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DesiredState {
-    Found,
+    Bootstrap,
     /// Found a cluster that was not seen to be founded yet, if its servers have not done so.
-    FoundAgain,
+    RetryBootstrap,
     Views,
 }
 
@@ -300,25 +300,25 @@ struct Decided<S> {
     vacating: BTreeMap<String, Vacating>,
 }
 
-impl<B: Backend> Establishing<'_, B> {
-    async fn run(&self, done: &mut Established<B::Snapshot>) -> Result<(), Obstacle> {
+impl<B: Backend> ClusterReconciler<'_, B> {
+    async fn run(&self, done: &mut ClusterOutcome<B::Snapshot>) -> Result<(), Obstacle> {
         let before = self.change.before.as_ref();
         let founded = match before {
             None => Some(false),
             Some(before) if before.recovers => None,
-            Some(_) => self.backend.founded().await,
+            Some(_) => self.backend.is_bootstrapped().await,
         };
-        done.founded = founded == Some(true);
+        done.is_bootstrapped = founded == Some(true);
         let desired = match before {
-            None => DesiredState::Found,
-            Some(before) if before.recovers || done.founded => DesiredState::Views,
+            None => DesiredState::Bootstrap,
+            Some(before) if before.recovers || done.is_bootstrapped => DesiredState::Views,
             Some(_) => match self.change.kind {
-                Kind::Etcd | Kind::K3s { stranded: true } => DesiredState::FoundAgain,
+                Kind::Etcd | Kind::K3s { stranded: true } => DesiredState::RetryBootstrap,
                 Kind::K3s { stranded: false } | Kind::K3sWithoutEtcd => DesiredState::Views,
             },
         };
         let mut snapshot = None;
-        if desired == DesiredState::Found {
+        if desired == DesiredState::Bootstrap {
             snapshot = self.backend.read_snapshot().await.map_err(Obstacle::Snapshot)?;
         }
         let leave: BTreeSet<String> = before
@@ -352,8 +352,11 @@ impl<B: Backend> Establishing<'_, B> {
         }
         if done.not_brought.is_empty() {
             let snapshot = decided.snapshot.as_ref();
-            let founders = &done.founders.clone().unwrap_or_default();
-            let permit = decided.permits.then_some(Permit { founders, snapshot });
+            let initial_members = &done.initial_members.clone().unwrap_or_default();
+            let permit = decided.permits.then_some(Permit {
+                initial_members,
+                snapshot,
+            });
             self.write(desired, Some(&look), permit, done).await;
         } else {
             self.backend.end_preflight(&look).await;
@@ -378,7 +381,7 @@ impl<B: Backend> Establishing<'_, B> {
         desired: DesiredState,
         look: Option<&B::Look>,
         permit: Option<Permit<'_, B::Snapshot>>,
-        done: &mut Established<B::Snapshot>,
+        done: &mut ClusterOutcome<B::Snapshot>,
     ) {
         done.wrote = true;
         for (name, outcome) in self.backend.write(look, permit).await {

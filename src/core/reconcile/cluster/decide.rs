@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Backend, Decided, DesiredState, Each, Established, Establishing, Kind, ObservedFleet, Obstacle};
-use crate::core::membership::founding::{Founding, FoundingRefusal, Seen, found, found_again};
+use super::{Backend, ClusterOutcome, ClusterReconciler, Decided, DesiredState, Each, Kind, ObservedFleet, Obstacle};
+use crate::core::membership::bootstrap::{
+    BootstrapDecision, BootstrapRefusal, Seen, decide_bootstrap, decide_resumed_bootstrap,
+};
 use crate::core::membership::k3s;
 use crate::core::membership::phase::may_have_had_quorum;
 use crate::core::membership::preflight::judge;
@@ -12,24 +14,24 @@ use crate::core::membership::whereabouts::{Misplaced, Server, misplaced, stays_a
 
 type Places = BTreeMap<String, Server>;
 
-impl<B: Backend> Establishing<'_, B> {
+impl<B: Backend> ClusterReconciler<'_, B> {
     /// `founded`: whether the cluster was founded, if its servers say so.
     pub(super) async fn decide(
         &self,
         (desired, founded): (DesiredState, Option<bool>),
         look: &B::Look,
         mut snapshot: Option<B::Snapshot>,
-        done: &mut Established<B::Snapshot>,
+        done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<Decided<B::Snapshot>, Obstacle> {
         let fleet = self.fleet(look);
         let places = self.places(&fleet.staying);
         self.identify(desired, &places, &fleet.staying, look).await?;
         let permits = match self.change.kind {
-            Kind::Etcd => self.found(desired, &fleet, done)?,
-            Kind::K3s { .. } | Kind::K3sWithoutEtcd => self.found_k3s(desired, &fleet, done)?,
+            Kind::Etcd => self.decide_etcd_bootstrap(desired, &fleet, done)?,
+            Kind::K3s { .. } | Kind::K3sWithoutEtcd => self.decide_k3s_bootstrap(desired, &fleet, done)?,
         };
         if permits {
-            if desired == DesiredState::FoundAgain {
+            if desired == DesiredState::RetryBootstrap {
                 snapshot = self.backend.read_snapshot().await.map_err(Obstacle::Snapshot)?;
             }
             if snapshot.is_none() {
@@ -39,7 +41,7 @@ impl<B: Backend> Establishing<'_, B> {
             snapshot = None;
         }
         // If in doubt, treat the cluster as founded.
-        let votes = founded != Some(false) || done.founded;
+        let votes = founded != Some(false) || done.is_bootstrapped;
         let vacating = self.vacate(votes, &places, &fleet).await?;
         self.keep_old_machines(&fleet.staying).await?;
         let empty = self.empty(&fleet.staying);
@@ -93,61 +95,61 @@ impl<B: Backend> Establishing<'_, B> {
     }
 
     /// Whether the servers get the right to found the cluster.
-    fn found(
+    fn decide_etcd_bootstrap(
         &self,
         desired: DesiredState,
         fleet: &ObservedFleet,
-        done: &mut Established<B::Snapshot>,
+        done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<bool, Obstacle> {
         let servers = seen(&fleet.staying);
         let decision = match (desired, &self.change.before) {
-            (DesiredState::Views, _) => Founding::Underway,
-            (DesiredState::FoundAgain, Some(before)) => {
+            (DesiredState::Views, _) => BootstrapDecision::Underway,
+            (DesiredState::RetryBootstrap, Some(before)) => {
                 let mut removed = seen(&fleet.leaving);
-                removed.retain(|name, _| before.founders.contains(name));
-                let (founders, moved) = (&before.founders, !self.change.moved.is_empty());
+                removed.retain(|name, _| before.initial_members.contains(name));
+                let (founders, moved) = (&before.initial_members, !self.change.moved.is_empty());
                 let token = &self.change.token;
                 let had_quorum =
                     !before.stranded && may_have_had_quorum(token, founders, servers.iter().chain(&removed));
                 let decision = match had_quorum {
-                    true => Founding::Underway,
-                    false => found_again(token, founders, &servers, &removed, moved),
+                    true => BootstrapDecision::Underway,
+                    false => decide_resumed_bootstrap(token, founders, &servers, &removed, moved),
                 };
-                done.founded =
-                    had_quorum || (decision == Founding::Underway && (moved || !servers.keys().eq(founders)));
-                done.founders = Some(before.founders.clone());
+                done.is_bootstrapped =
+                    had_quorum || (decision == BootstrapDecision::Underway && (moved || !servers.keys().eq(founders)));
+                done.initial_members = Some(before.initial_members.clone());
                 decision
             }
-            _ => found(&self.change.token, &servers),
+            _ => decide_bootstrap(&self.change.token, &servers),
         };
         match decision {
-            Founding::Permit(_) => {
-                done.founders = Some(servers.into_keys().collect());
+            BootstrapDecision::Permit(_) => {
+                done.initial_members = Some(servers.into_keys().collect());
                 Ok(true)
             }
-            Founding::Underway => Ok(false),
-            Founding::Refused(reasons) => Err(Obstacle::Founding(reasons)),
+            BootstrapDecision::Underway => Ok(false),
+            BootstrapDecision::Refused(reasons) => Err(Obstacle::BootstrapRefused(reasons)),
         }
     }
 
     /// Whether one server gets the right to found a k3s cluster.
-    fn found_k3s(
+    fn decide_k3s_bootstrap(
         &self,
         desired: DesiredState,
         fleet: &ObservedFleet,
-        done: &mut Established<B::Snapshot>,
+        done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<bool, Obstacle> {
         let (id, has_etcd) = (&self.change.token, self.change.kind != Kind::K3sWithoutEtcd);
-        done.founded |= !has_etcd || k3s::is_founded(&fleet.k3s);
-        let founder = match k3s::misfits(id, &fleet.k3s, desired == DesiredState::Found) {
-            _ if has_etcd && desired != DesiredState::Views => k3s::found(id, &fleet.k3s).map(Some),
+        done.is_bootstrapped |= !has_etcd || k3s::any_server_has_data(&fleet.k3s);
+        let founder = match k3s::misfits(id, &fleet.k3s, desired == DesiredState::Bootstrap) {
+            _ if has_etcd && desired != DesiredState::Views => k3s::choose_bootstrap_server(id, &fleet.k3s).map(Some),
             misfits if misfits.is_empty() => Ok(None),
             misfits => Err(misfits),
         };
-        let reason = |(name, why)| (name, vec![FoundingRefusal::K3s(why)]);
-        let founder = founder.map_err(|all| Obstacle::Founding(all.into_iter().map(reason).collect()))?;
-        done.founders = founder.map(|name| BTreeSet::from([name]));
-        Ok(done.founders.is_some())
+        let reason = |(name, why)| (name, vec![BootstrapRefusal::K3s(why)]);
+        let founder = founder.map_err(|all| Obstacle::BootstrapRefused(all.into_iter().map(reason).collect()))?;
+        done.initial_members = founder.map(|name| BTreeSet::from([name]));
+        Ok(done.initial_members.is_some())
     }
 
     /// Decides about the servers that leave. `votes`: whether their members may have a vote.
@@ -218,7 +220,7 @@ impl<B: Backend> Establishing<'_, B> {
         &self,
         empty: &BTreeSet<String>,
         look: &B::Look,
-        done: &mut Established<B::Snapshot>,
+        done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<(), Obstacle> {
         if empty.is_empty() && self.change.moved.is_empty() {
             return Ok(());
