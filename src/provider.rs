@@ -33,7 +33,7 @@ use crate::blocks::resource::user::UserResource;
 use crate::config::provider::PROVIDER;
 use crate::config::refusals::stops_destroy;
 use crate::config::ssh_settings::{ConfigError, SSH, SshConfig};
-use crate::fleet::servers::connections::{AuthorityKeys, Connections};
+use crate::fleet::servers::connections::{CaKeysModel, Connections};
 use crate::fleet::{command, run_notes};
 use crate::plugin::block::{Action, Context, DataSource, Deferral, Ephemeral, Function, List, Provider, Resource};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
@@ -126,7 +126,7 @@ impl Provider for Etcd {
         let authorities = if authorities.is_null() {
             Ok(Some(BTreeMap::new()))
         } else if authorities.is_wholly_known() {
-            from_value::<BTreeMap<String, AuthorityKeys>>(authorities).map(Some)
+            from_value::<BTreeMap<String, CaKeysModel>>(authorities).map(Some)
         } else {
             Ok(None)
         };

@@ -26,7 +26,7 @@ attributes! {
         allow_unreachable: bool,
         /// The private keys of your own CAs, by the name of the cluster. The CA certificates go into `tls` of the `etcd_cluster`. Terraform never stores
         /// provider configurations.
-        certificate_authorities: BTreeMap<String, AuthorityKeys>,
+        certificate_authorities: BTreeMap<String, CaKeysModel>,
         /// The S3 settings with which the machine that runs Terraform reaches snapshots whose paths begin with `s3://`.
         s3: Store,
         /// Private keys for age encryption, one on each line. Only a `restore` from an encrypted snapshot needs them. Environment: `ETCD_AGE_IDENTITY`.
@@ -52,7 +52,7 @@ attributes! {
 
     /// The private keys of certificate authorities that were given to the provider.
     #[derive(Clone, Default, Deserialize)]
-    pub struct AuthorityKeys {
+    pub struct CaKeysModel {
         /// The private key of the peer CA, in PEM.
         pub peer_private_key: Option<String> [sensitive],
         /// The private key of the client CA, in PEM.

@@ -30,11 +30,11 @@ pub(crate) enum Code {
     AdoptionMemberUnfit,
     AdoptionMemberUnresponsive,
     #[strum(serialize = "adoption-unsupported-authority")]
-    AdoptionUnsupportedAuthority,
+    AdoptionUnsupportedCa,
     #[strum(serialize = "authority-key-mismatch")]
-    AuthorityKeyMismatch,
+    CaKeyMismatch,
     #[strum(serialize = "authority-unfit")]
-    AuthorityUnfit,
+    CaUnusable,
     HostKeyChanged,
     HostKeyUnknown,
     ImportClusterUnusable,
@@ -80,7 +80,7 @@ pub(crate) enum SharedRefusal<'a> {
         after: &'a str,
     },
     #[strum(serialize = "authority-swapped")]
-    AuthoritySwapped {
+    CaRolesSwapped {
         subject: &'a str,
     },
     /// `kind` is the type of the block without `etcd_`.
@@ -188,7 +188,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A member can't move to a different server", detail).at(MEMBER.server())
             }
-            SharedRefusal::AuthoritySwapped { subject } => {
+            SharedRefusal::CaRolesSwapped { subject } => {
                 let detail = format!(
                     "{subject} is a CA of this cluster already, in the other role: the peer CA can't become the client CA, or the reverse. Every client \
                      could act as a member of the cluster. Use a new CA, one that this cluster has not used in either role."

@@ -133,7 +133,7 @@ pub(crate) enum Warning<'a> {
     },
     /// An error if the user has `given` the authority, since the provider can't replace that one.
     #[strum(serialize = "authority-expired")]
-    AuthorityEnded {
+    CaExpired {
         subject: &'a str,
         kind: String,
         end: String,
@@ -142,7 +142,7 @@ pub(crate) enum Warning<'a> {
         runs: bool,
     },
     #[strum(serialize = "authority-expires-soon")]
-    AuthorityEndsSoon {
+    CaExpiresSoon {
         subject: &'a str,
         kind: String,
         end: String,
@@ -151,12 +151,12 @@ pub(crate) enum Warning<'a> {
         days: i64,
     },
     #[strum(serialize = "authority-shared")]
-    AuthorityInCommon {
+    PeersAndClientsShareCa {
         reason: String,
         severity: Severity,
     },
     #[strum(serialize = "authority-of-unknown-issuer")]
-    AuthorityOfUnknownIssuer {
+    ClientCaHasUnknownIssuer {
         client: &'a CertificateInfo,
         peer: &'a CertificateInfo,
     },
@@ -426,7 +426,7 @@ impl From<Warning<'_>> for Diagnostic {
                     apply` rotates the keys if it reaches all servers that have links. No other action is needed.";
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(server))
             }
-            Warning::AuthorityEnded {
+            Warning::CaExpired {
                 subject,
                 kind,
                 end,
@@ -452,7 +452,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let said = Diagnostic::warning(code, "A CA has expired", detail).at(at.clone());
                 Diagnostic { severity, ..said }
             }
-            Warning::AuthorityEndsSoon {
+            Warning::CaExpiresSoon {
                 subject,
                 kind,
                 end,
@@ -472,7 +472,7 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "A CA expires soon", detail).at(at.clone())
             }
-            Warning::AuthorityInCommon { reason, severity } => {
+            Warning::PeersAndClientsShareCa { reason, severity } => {
                 let detail = format!(
                     "Peers and clients have a CA in common: {reason}. With a shared CA, every client could act as a member of the cluster. Use two \
                      unrelated CAs. Or configure only the two intermediate CAs, without the CA that signed them: members trust an intermediate CA \
@@ -481,7 +481,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let said = Diagnostic::warning(code, "Peers and clients need separate CAs", detail);
                 Diagnostic { severity, ..said }.at(CLUSTER.tls().client_ca_certificate())
             }
-            Warning::AuthorityOfUnknownIssuer { client, peer } => {
+            Warning::ClientCaHasUnknownIssuer { client, peer } => {
                 let detail = format!(
                     "{} signed {}, the client CA. The configuration does not include the certificate of {}. If {}, the peer CA, signed that \
                      certificate, every client can act as a member of the cluster. If you know that the peer CA did not sign that certificate, directly \

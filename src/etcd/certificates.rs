@@ -32,7 +32,7 @@ const CA_LIFETIME: Duration = Duration::days(3650);
 /// How long a client's certificate lives unless something else is asked for.
 pub const LEAF_LIFETIME: Duration = Duration::days(365);
 /// A lifetime that the end of every authority cuts short.
-pub const AS_AUTHORITY: Duration = Duration::days(200 * 365);
+pub const LIFETIME_UNTIL_CA_EXPIRES: Duration = Duration::days(200 * 365);
 /// etcd's user that may do everything, where access control is on. It takes a client for the user of its certificate's common name, so this
 /// is the name by which the provider talks to members.
 pub const ROOT: &str = "root";

@@ -38,8 +38,8 @@ pub struct ForeignMember {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CertificateFiles {
-    pub peer_authority: String,
-    pub client_authority: String,
+    pub peer_ca_file: String,
+    pub client_ca_file: String,
     /// The certificate that it shows to clients.
     pub certificate: String,
     /// The key of that.
@@ -228,8 +228,8 @@ impl ForeignMember {
                 option(key, "")
             };
             certificates = CertificateFiles {
-                peer_authority: file("peer-trusted-ca-file"),
-                client_authority: file("trusted-ca-file"),
+                peer_ca_file: file("peer-trusted-ca-file"),
+                client_ca_file: file("trusted-ca-file"),
                 certificate: file("cert-file"),
                 key: file("key-file"),
             };

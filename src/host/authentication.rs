@@ -75,9 +75,9 @@ pub(super) fn handshake_and_authenticate(
         .into());
     };
     // Before this, nothing that is secret is sent.
-    let unused = match known.authorities() {
+    let unused = match known.ca_keys() {
         [] => judge(target, &known, &key)?,
-        _ => judge_with_authorities(target, &known, &key, certificate.as_ref()).map(|()| Vec::new())?,
+        _ => verify_host_key_with_cas(target, &known, &key, certificate.as_ref()).map(|()| Vec::new())?,
     };
     fits_pin(target, &key)?;
     authenticate(&session, target, |fault| broken("authenticating", fault))?;
@@ -135,7 +135,7 @@ fn host_key_preference(known: &Known) -> Vec<&'static str> {
         |all: &[&'static str]| -> (Vec<&'static str>, Vec<&'static str>) { all.iter().copied().partition(is_known) };
     let ((keys, other_keys), (certified, other_certified)) =
         (split(methods::HOST_KEYS), split(methods::HOST_CERTIFICATES));
-    match known.authorities() {
+    match known.ca_keys() {
         [] => [keys, certified, other_keys, other_certified].concat(),
         _ => [keys, certified, other_certified, other_keys].concat(),
     }
@@ -189,14 +189,14 @@ fn judge(target: &Target, known: &Known, key: &HostKey) -> Result<Vec<String>, C
 }
 
 /// A known key is right without a certificate. An unknown one is refused without one, also with `accept_new`: the user has named an authority.
-fn judge_with_authorities(
+fn verify_host_key_with_cas(
     target: &Target,
     known: &Known,
     key: &HostKey,
     certificate: Option<&HostCertificate>,
 ) -> Result<(), ConnectError> {
     for shown in certificate
-        .map(|certificate| &certificate.authority)
+        .map(|certificate| &certificate.ca_key)
         .into_iter()
         .chain([key])
     {
@@ -211,10 +211,10 @@ fn judge_with_authorities(
     let now = clock::since_1970().as_secs();
     let why = match certificate {
         None => "the server presented no host certificate".to_owned(),
-        Some(shown) if known.authorities().iter().all(|(key, _)| *key != shown.authority) => {
+        Some(shown) if known.ca_keys().iter().all(|(key, _)| *key != shown.ca_key) => {
             format!(
                 "the server's host certificate is from a different CA, {}",
-                shown.authority.fingerprint()
+                shown.ca_key.fingerprint()
             )
         }
         Some(shown) => match shown.check(host, now) {
@@ -222,7 +222,7 @@ fn judge_with_authorities(
             Err(flaw) => format!("the server's host certificate {flaw}"),
         },
     };
-    let lines: Vec<&str> = known.authorities().iter().map(|(_, origin)| origin.as_str()).collect();
+    let lines: Vec<&str> = known.ca_keys().iter().map(|(_, origin)| origin.as_str()).collect();
     Err(ConnectError::NotCertified {
         server: target.to_string(),
         known_from: lines.join(", "),

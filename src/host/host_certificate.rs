@@ -12,7 +12,7 @@ use super::said::one_line;
 pub(super) struct HostCertificate {
     /// The machine has proven that it has this key.
     pub(super) key: HostKey,
-    pub(super) authority: HostKey,
+    pub(super) ca_key: HostKey,
     certificate: Certificate,
     signed: Vec<u8>,
 }
@@ -40,7 +40,7 @@ impl HostCertificate {
         let tail = 12 + signature.algorithm().as_str().len() + signature.as_bytes().len();
         Some(Self {
             key: plain(certificate.public_key())?,
-            authority: plain(certificate.signature_key())?,
+            ca_key: plain(certificate.signature_key())?,
             signed: blob.get(..blob.len().checked_sub(tail)?)?.to_vec(),
             certificate,
         })

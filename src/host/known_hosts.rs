@@ -93,7 +93,7 @@ enum Names {
 #[derive(Clone, Debug)]
 enum Says {
     Right(HostKey),
-    Authority(HostKey),
+    CaKey(HostKey),
     Revoked(HostKey),
     /// It can't be used, and what it says could at most have made a key right.
     Unused(&'static str),
@@ -119,7 +119,7 @@ impl Entry {
         let names = Names::parse(names);
         let unreadable = matches!(names, Names::Unreadable);
         let says = match (marker, HostKey::from_line(key)) {
-            (Some("@cert-authority"), Some(key)) if !unreadable => Says::Authority(key),
+            (Some("@cert-authority"), Some(key)) if !unreadable => Says::CaKey(key),
             (Some("@cert-authority"), _) => Says::Unused("its CA key or its host names can't be read"),
             (Some("@revoked"), Some(key)) => Says::Revoked(key),
             (Some("@revoked"), None) => Says::MayRevoke("its key can't be read"),
@@ -207,7 +207,7 @@ pub struct Known {
     right: Vec<(HostKey, String)>,
     /// The keys of the same host at port 22. OpenSSH accepts them at another port of which it knows no key.
     at_usual_port: Vec<HostKey>,
-    authorities: Vec<(HostKey, String)>,
+    ca_keys: Vec<(HostKey, String)>,
     revoked: Vec<(HostKey, String)>,
     unused: Vec<String>,
 }
@@ -269,8 +269,8 @@ impl Known {
                 Says::Right(key) if about => known.right.push((key, origin)),
                 Says::Right(key) if elsewhere => known.at_usual_port.push(key),
                 Says::Unused(reason) if about => known.unused.push(format!("{origin}: {reason}")),
-                Says::Authority(key) if about || elsewhere => known.authorities.push((key, origin)),
-                Says::Authority(_) | Says::Revoked(_) | Says::Right(_) | Says::Unused(_) => {}
+                Says::CaKey(key) if about || elsewhere => known.ca_keys.push((key, origin)),
+                Says::CaKey(_) | Says::Revoked(_) | Says::Right(_) | Says::Unused(_) => {}
             }
         }
         Ok(known)
@@ -281,7 +281,7 @@ impl Known {
     pub fn pinned(mut self, key: HostKey, origin: &str) -> Self {
         self.right = vec![(key, origin.to_owned())];
         self.unused.clear();
-        self.authorities.clear();
+        self.ca_keys.clear();
         self
     }
 
@@ -294,8 +294,8 @@ impl Known {
     }
 
     /// The authorities that may vouch for the machine, each with its file and line.
-    pub fn authorities(&self) -> &[(HostKey, String)] {
-        &self.authorities
+    pub fn ca_keys(&self) -> &[(HostKey, String)] {
+        &self.ca_keys
     }
 
     /// Judges the key that the machine showed. Stricter than OpenSSH: a machine of which a key is known, but that now

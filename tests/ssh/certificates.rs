@@ -60,7 +60,7 @@ const TRUSTED: &str = "@cert-authority 127.0.* AUTHORITY";
 const RIGHT: &str = "-h -n other,127.0.0.1";
 
 #[tokio::test]
-async fn an_authority_vouches_for_a_host() {
+async fn a_host_certificate_from_a_trusted_ca_is_accepted() {
     for kind in ["ed25519", "ecdsa", "rsa"] {
         assert_eq!(outcome(kind, RIGHT, TRUSTED).await, Ok(()), "{kind}");
     }

@@ -32,12 +32,12 @@ fn binaries() -> Vec<PathBuf> {
     cached.chain(installed).filter(|path| path.is_file()).collect()
 }
 
-struct Authority {
+struct TestCa {
     ca: Ca,
     folder: PathBuf,
 }
 
-impl Authority {
+impl TestCa {
     fn new(folder: &Path, name: &str) -> Self {
         let cluster: ClusterName = name.parse().expect("a name");
         let ca = Ca::generate(&cluster, CaPurpose::Clients, OffsetDateTime::now_utc()).expect("an authority");
@@ -177,8 +177,8 @@ async fn a_member_answers_through_the_tunnel() {
 
 async fn with_tls(binary: &Path, server: &Sshd, host: &Host) {
     let folder = server.folder.path();
-    let authority = Authority::new(folder, "main");
-    let stranger = Authority::new(folder, "other");
+    let authority = TestCa::new(folder, "main");
+    let stranger = TestCa::new(folder, "other");
     let mut etcd = Etcd::start(binary, folder, &authority.server_flags());
     let api = when_up(host, &etcd.target(Some(authority.material(&authority)))).await;
 

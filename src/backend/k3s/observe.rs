@@ -38,7 +38,7 @@ pub struct Observation {
     /// Its options, as this provider wrote them.
     pub options: Option<String>,
     /// The authority of the certificates that its etcd shows to peers.
-    pub peer_authority: Option<String>,
+    pub peer_ca_pem: Option<String>,
     /// Whether it was stopped when no other member of its cluster was left, with its data in place.
     pub resting: bool,
     /// Whether its delete left it running, since its cluster may stay.
@@ -115,7 +115,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         had_agent_token: output.value("had-agent-token").is_some(),
         aside: output.values("aside").map(str::to_owned).collect(),
         options: output.text("options").map(str::to_owned),
-        peer_authority: output.text("peer-authority").map(str::to_owned),
+        peer_ca_pem: output.text("peer-authority").map(str::to_owned),
         resting: output.value("resting").is_some(),
         left_running: output.value("object").is_some_and(was_left_running),
         stopped: output.values("stopped").map(said::name).collect(),

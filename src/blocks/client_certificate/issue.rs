@@ -57,7 +57,7 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<Issued, Diagno
     let given = text(CERTIFICATE.client_ca_private_key_wo()).or_else(|| text(CERTIFICATE.client_ca_private_key()));
     let key = given
         .or_else(|| text(client.private_key()))
-        .or_else(|| connections.authority_keys(&name).client_private_key);
+        .or_else(|| connections.ca_keys(&name).client_private_key);
     // Without the old key, the new CA of a rotation issues from the first step on, in which the members come to trust it.
     let (issuer, key) = match (key, text(client.next_certificate())) {
         (None, Some(next)) => (next, text(client.next_private_key())),

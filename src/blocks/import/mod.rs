@@ -75,7 +75,7 @@ pub(crate) struct ImportedMember {
     bootstrap_configuration: Option<String>,
     pub bootstrapped_empty_at: Option<String>,
     leader_networks: Option<BTreeSet<String>>,
-    authorities: BTreeMap<&'static str, String>,
+    ca_pems: BTreeMap<&'static str, String>,
     /// The executable that the service starts.
     pub executable: Option<String>,
     /// The version that it says it is.
@@ -205,7 +205,7 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
             bootstrap_configuration: decoded("founding"),
             bootstrapped_empty_at: text("founded-empty")
                 .filter(|time| crate::config::model::cluster::time_of(time).is_some()),
-            authorities: ["peer-ca", "client-ca"].into_iter().filter_map(authority).collect(),
+            ca_pems: ["peer-ca", "client-ca"].into_iter().filter_map(authority).collect(),
             leader_networks: text("leader-networks").and_then(|json| serde_json::from_str(&json).ok()),
             executable: text("binary"),
             version: text("version"),
@@ -279,7 +279,7 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, ImportedMemb
         ));
     };
     let authority = |kind: &'static str| {
-        let certificate = members.values().find_map(|member| member.authorities.get(kind));
+        let certificate = members.values().find_map(|member| member.ca_pems.get(kind));
         let certificate = certificate.map(String::as_str);
         object!(AUTHORITY {
             certificate,
@@ -289,11 +289,7 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, ImportedMemb
     };
     let secured = scheme == "https";
     let several = |text: &String| certificates::count(text) > 1;
-    if members
-        .values()
-        .flat_map(|member| member.authorities.values())
-        .any(several)
-    {
+    if members.values().flat_map(|member| member.ca_pems.values()).any(several) {
         return Err(
             "The members trust more than one CA, because a CA rotation was in progress when the state was lost. No file records which step the \
              rotation had reached, so the cluster can't be imported. Restore a backup of the state."

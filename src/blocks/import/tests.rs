@@ -25,7 +25,7 @@ fn servers(names: &[&str]) -> Value {
 #[test]
 fn the_servers_answers_make_the_cluster() {
     let mut a1 = member(Some("t"), "https://a1.corp.example:2380");
-    a1.authorities = BTreeMap::from([("peer-ca", "PEER".to_owned()), ("client-ca", "CLIENT".to_owned())]);
+    a1.ca_pems = BTreeMap::from([("peer-ca", "PEER".to_owned()), ("client-ca", "CLIENT".to_owned())]);
     // b1 joined later: it has no founding configuration.
     let b1 = member(Some("t"), "https://b1.corp.example:2380");
     a1.bootstrap_configuration =

@@ -12,7 +12,7 @@ pub(crate) enum OlderState {
     #[strum(serialize = "token")]
     Token(Vec<String>),
     #[strum(serialize = "authorities")]
-    Authorities(Vec<String>),
+    UnknownCas(Vec<String>),
     /// The rules of a k3s cluster would lose these voters.
     #[strum(serialize = "voters")]
     Voters(Vec<String>),
@@ -26,7 +26,7 @@ impl OlderState {
                 "The servers {} share a cluster token that is in neither the state nor the configuration. This happens after a restore or a recovery.",
                 servers.join(", ")
             ),
-            Self::Authorities(servers) => format!(
+            Self::UnknownCas(servers) => format!(
                 "The servers {} trust only CAs that are in neither the state nor the configuration. This happens after a CA rotation. An apply would \
                  make these servers trust the retired CA again.",
                 servers.join(", ")

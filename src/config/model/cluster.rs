@@ -6,8 +6,8 @@ use crate::core::membership::leadership::Preference;
 use crate::etcd::certificates::Serial;
 
 use super::server::{self, ServerModel};
-pub use crate::config::schema::cluster::{Authorities, Authority, ClusterModel, RestoreModel, TlsModel};
 use crate::config::schema::cluster::{CLUSTER, TLS};
+pub use crate::config::schema::cluster::{CaModel, ClusterCas, ClusterModel, RestoreModel, TlsModel};
 use crate::core::topology::{ClusterName, Domain, Scheme, Topology, ViewError, timing};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -19,14 +19,14 @@ pub fn not_written(server: &str) -> String {
     format!("{server} was not written to")
 }
 
-impl Authority {
+impl CaModel {
     /// The certificates that members and clients trust, in PEM.
     pub fn trusted(&self) -> &str {
         self.trusted.as_deref().unwrap_or(&self.certificate)
     }
 }
 
-impl std::fmt::Debug for Authority {
+impl std::fmt::Debug for CaModel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Authority(key: {})", self.private_key.is_some())
     }

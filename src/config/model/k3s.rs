@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn members_come_and_go_under_one_authority() {
+    fn changed_members_under_one_ca_are_the_same_datastore() {
         let at =
             |endpoint: Value, authority: &str| Value::object([("endpoint", endpoint), ("ca_file", authority.into())]);
         let before = at("https://a1.main:2379,https://b1.main:2379".into(), "ca");

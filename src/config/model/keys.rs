@@ -1,6 +1,6 @@
 //! The private keys of a cluster's certificate authorities.
 
-use super::cluster::Authorities;
+use super::cluster::ClusterCas;
 use crate::ambient::clock;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::api::TlsMaterial;
@@ -34,7 +34,7 @@ pub struct Keys {
 impl Keys {
     pub(crate) fn client_ca(&self, certificate: &str) -> Result<Ca, KeyError> {
         let keys = self.client.as_ref();
-        authority(
+        ca_with_matching_key(
             certificate,
             keys.ok_or(KeyError::NoKey("clients", MEMBER.client_ca_private_key_wo().as_str()))?,
         )
@@ -44,7 +44,7 @@ impl Keys {
     ///
     /// # Errors
     /// If the key is missing or not the certificate's.
-    pub fn for_this_run(&self, authorities: &Authorities) -> Result<TlsMaterial, KeyError> {
+    pub fn for_this_run(&self, authorities: &ClusterCas) -> Result<TlsMaterial, KeyError> {
         let request = LeafRequest::operator(ROOT).with_lifetime(RUN_LIFETIME);
         let leaf = self.issue(&authorities.client.certificate, &request)?;
         Ok(TlsMaterial {
@@ -64,7 +64,7 @@ impl Keys {
 
     pub(crate) fn peer_ca(&self, certificate: &str) -> Result<Ca, KeyError> {
         let keys = self.peer.as_ref();
-        authority(
+        ca_with_matching_key(
             certificate,
             keys.ok_or(KeyError::NoKey("peers", MEMBER.peer_ca_private_key_wo().as_str()))?,
         )
@@ -73,7 +73,7 @@ impl Keys {
 
 /// The authority of this certificate. Of several keys, as they are given while one authority takes the place of another, it is
 /// the one that fits.
-fn authority(certificate: &str, keys: &PrivateKeyPem) -> Result<Ca, KeyError> {
+fn ca_with_matching_key(certificate: &str, keys: &PrivateKeyPem) -> Result<Ca, KeyError> {
     let each = keys.each();
     if each.len() < 2 {
         return Ok(Ca::from_pem(certificate, keys)?);

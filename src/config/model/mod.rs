@@ -1,8 +1,8 @@
 //! Reads and checks the attributes that several blocks have. No I/O.
 
 pub mod another_server;
-pub mod authority_checks;
 pub mod bootstrap_phase;
+pub mod ca_checks;
 pub mod cluster;
 pub(crate) mod flows;
 pub mod k3s;

@@ -81,7 +81,7 @@ attributes! {
         /// bootstrapped again. `stranded`: there never was a quorum, and the next apply issues new permits.
         founding: String [computed, use_state],
         /// The CAs of the cluster. The private keys of CAs that the cluster created are stored here and nowhere else.
-        pub certificate_authorities: Option<Authorities> [computed, use_state, verbatim],
+        pub certificate_authorities: Option<ClusterCas> [computed, use_state, verbatim],
         /// The step that a CA rotation has reached. `trusting`: the members start to trust both the old and the new CAs. `trusted`: all members trust both.
         /// `issuing`: the new CAs start to issue the certificates. `issued`: the new CAs have issued all certificates. Null if no rotation is in progress.
         rotation: String [computed],
@@ -121,17 +121,17 @@ attributes! {
 
     /// The attribute `certificate_authorities`.
     #[derive(Clone, Debug, Deserialize)]
-    pub struct Authorities as AUTHORITIES {
+    pub struct ClusterCas as AUTHORITIES {
         /// The peer CA, for connections between members. It signs nothing else.
-        pub peer: Authority [computed],
+        pub peer: CaModel [computed],
         /// The client CA, for connections of clients.
-        pub client: Authority [computed],
+        pub client: CaModel [computed],
     }
 
     /// One certificate authority: the one that issues, and those that are trusted while another takes its place.
     #[derive(Clone, Default, Serialize, Deserialize)]
     #[serde(default)]
-    pub struct Authority as AUTHORITY {
+    pub struct CaModel as AUTHORITY {
         /// The certificate of the CA, in PEM.
         pub certificate: String [computed],
         /// The private key of the CA, in PEM.
@@ -331,7 +331,7 @@ pub fn inputs_of_leadership() -> Vec<Attribute> {
 }
 
 /// The `cluster` of a block that only looks at it, with these attributes of each authority.
-pub fn inputs_with_authority(authority: Vec<Attribute>) -> Vec<Attribute> {
+pub fn inputs_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Attribute> {
     let peer = AUTHORITIES
         .peer()
         .input("The peer CA, for connections between members.");
@@ -352,7 +352,7 @@ pub fn inputs_with_authority(authority: Vec<Attribute>) -> Vec<Attribute> {
 /// The same with certificates. Keys would get into the block's state.
 pub fn inputs_without_keys() -> Vec<Attribute> {
     let trusted = "The CA certificates that members and clients must trust, in PEM.";
-    inputs_with_authority(vec![
+    inputs_with_ca_attributes(vec![
         AUTHORITY.certificate().as_input(),
         AUTHORITY.trusted().input(trusted),
     ])

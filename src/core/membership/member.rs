@@ -75,7 +75,7 @@ pub struct Observed {
     /// Whether a certificate has ended that it shows, which etcd reads again at each handshake, and nothing else of its trust changes.
     pub expired: bool,
     /// Whether an authority has ended that it trusts alone, and another one takes its place. No new connection between members can be made.
-    pub authority_ended: bool,
+    pub ca_has_expired: bool,
     /// Another process that has one of the member's ports.
     pub port_taken: Option<(u16, String)>,
     /// The minor version of etcd that a member which does not run ran last, as far as that is known.
@@ -105,7 +105,7 @@ impl Observed {
             installed: true,
             restart_needed: true,
             expired: false,
-            authority_ended: false,
+            ca_has_expired: false,
             port_taken: None,
             last_minor: None,
             adoption: None,
@@ -249,11 +249,11 @@ fn step_towards(observed: &Observed, memory: &Memory, desired: &Desired) -> Step
         if observed.expired {
             return Step::Perform(Operation::Renew);
         }
-        if observed.authority_ended {
+        if observed.ca_has_expired {
             // These would have it started with the files that it has.
             let as_it_is = observed.other_peer_url || memory.old_entries == Some(true);
             return match as_it_is {
-                true => Step::Refuse(MemberRefusal::AuthorityEnded),
+                true => Step::Refuse(MemberRefusal::CaExpired),
                 false => Step::Perform(Operation::Stop),
             };
         }

@@ -11,14 +11,14 @@ use super::member_list::MemberList;
 pub struct Shown {
     pub token: Option<String>,
     /// The CAs for peers and those for clients. Each set is empty if its file is missing or unreadable, or all in it have expired.
-    pub authorities: [BTreeSet<String>; 2],
+    pub trusted_cas: [BTreeSet<String>; 2],
 }
 
 /// The tokens and CAs of state and configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
     pub tokens: BTreeSet<String>,
-    pub authorities: BTreeSet<String>,
+    pub cas: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum Evidence {
     /// These servers share a token that is not known.
     Token(Vec<String>),
     /// These servers trust only CAs that are not known.
-    Authorities(Vec<String>),
+    UnknownCas(Vec<String>),
 }
 
 /// `servers` has those that were reached. One server that agrees with the state makes the others' differences drift.
@@ -40,11 +40,11 @@ pub fn evidence(known: &Known, servers: &BTreeMap<String, Shown>) -> Option<Evid
         return Some(Evidence::Token(names(&|shown| shown.token.is_some())));
     }
     (0..2).find_map(|kind| {
-        let trusting = names(&|shown| !shown.authorities[kind].is_empty());
+        let trusting = names(&|shown| !shown.trusted_cas[kind].is_empty());
         let is_unknown = servers
             .values()
-            .all(|shown| shown.authorities[kind].is_disjoint(&known.authorities));
-        (is_unknown && !trusting.is_empty() && !known.authorities.is_empty()).then_some(Evidence::Authorities(trusting))
+            .all(|shown| shown.trusted_cas[kind].is_disjoint(&known.cas));
+        (is_unknown && !trusting.is_empty() && !known.cas.is_empty()).then_some(Evidence::UnknownCas(trusting))
     })
 }
 
@@ -72,18 +72,18 @@ mod tests {
         };
         let shown = |text: &str| Shown {
             token: set(&text[..1]).pop_first(),
-            authorities: [set(&text[1..]), set(&text[1..])],
+            trusted_cas: [set(&text[1..]), set(&text[1..])],
         };
         let known = Known {
             tokens: set("t"),
-            authorities: set("A"),
+            cas: set("A"),
         };
         let servers = (0..)
             .zip(servers.split(' '))
             .map(|(at, text): (u8, _)| (at.to_string(), shown(text)));
         evidence(&known, &servers.collect()).map(|evidence| match evidence {
             Evidence::Token(_) => "token",
-            Evidence::Authorities(_) => "CAs",
+            Evidence::UnknownCas(_) => "CAs",
         })
     }
 

@@ -10,7 +10,7 @@ pub enum RestartReason {
     #[strum(serialize = "unit")]
     Unit,
     #[strum(serialize = "authorities")]
-    Authorities,
+    TrustedCas,
     /// Only a restart closes the connections that were accepted with a revoked certificate.
     #[strum(serialize = "revocations")]
     Revocations,

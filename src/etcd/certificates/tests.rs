@@ -156,7 +156,7 @@ fn renewal_has_its_reasons() {
 }
 
 #[test]
-fn an_authority_is_taken_up_again_only_with_its_key() {
+fn a_ca_loads_only_with_its_own_key() {
     let now = datetime!(2026-03-01 12:00 UTC);
     let ca = Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap();
     let other = Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap();
@@ -184,7 +184,7 @@ fn an_authority_is_taken_up_again_only_with_its_key() {
 }
 
 #[test]
-fn a_certificate_that_a_server_lends_is_the_authoritys() {
+fn a_borrowed_certificate_must_be_signed_by_the_ca() {
     let now = datetime!(2026-03-01 12:00 UTC);
     let ca = Ca::generate(&cluster(), CaPurpose::Clients, now).unwrap();
     // Of the same name.
@@ -206,7 +206,7 @@ fn a_certificate_that_a_server_lends_is_the_authoritys() {
 }
 
 #[test]
-fn an_authority_that_openssl_made_is_taken() {
+fn a_ca_from_openssl_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let now = OffsetDateTime::now_utc();
     for algorithm in ["rsa:2048", "ec"] {

@@ -36,8 +36,8 @@ pub struct Bucket {
     pub max_age: Option<Duration>,
     /// How many snapshots stay there; all, unless it is set.
     pub keep: Option<u32>,
-    /// Whether the store's certificate is checked with [`authority_file`].
-    pub own_authority: bool,
+    /// Whether the store's certificate is checked with [`ca_file`].
+    pub has_custom_ca: bool,
 }
 
 /// A part of a [`Bucket`] that a user writes.
@@ -103,7 +103,7 @@ pub fn secret_file(layout: &Layout) -> String {
 
 /// Where the certificates are that the store's is checked with.
 #[must_use]
-pub fn authority_file(layout: &Layout) -> String {
+pub fn ca_file(layout: &Layout) -> String {
     format!("{}/s3-ca.crt", layout.etc_dir())
 }
 
@@ -166,7 +166,7 @@ impl Bucket {
             .settings()
             .map(|(name, value)| format!("{name}={value}\n"))
             .concat();
-        let authority = self.own_authority.then(|| authority_file(layout));
+        let authority = self.has_custom_ca.then(|| ca_file(layout));
         let secret = self
             .access_key
             .as_ref()

@@ -46,7 +46,7 @@ fn the_units_keep_their_bytes() {
             recipients: Vec::new(),
             max_age: None,
             keep: None,
-            own_authority: false,
+            has_custom_ca: false,
         }),
         ..plain.clone()
     };

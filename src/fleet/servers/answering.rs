@@ -27,7 +27,7 @@ pub struct Answering<'a> {
     /// The servers that connect, and the addresses that they connect to.
     pub topology: &'a Topology,
     /// The authority of the certificates that members show to peers.
-    pub authority_pem: &'a str,
+    pub peer_ca_pem: &'a str,
     /// Names that the certificate of one member alone is for, and its server.
     pub names: BTreeMap<String, String>,
     /// The servers that were reached, and whether the member of each runs there.
@@ -73,7 +73,7 @@ impl Answering<'_> {
     pub async fn server_at(&self, viewer: &str, place: SocketAddr) -> Option<String> {
         let connected = self.connections.connect(self.servers.get(viewer)?, QUESTION, false);
         let names: Vec<String> = self.names.keys().cloned().collect();
-        let answers = member_at(&connected.await.ok()?, place, self.authority_pem, &names, QUESTION).await?;
+        let answers = member_at(&connected.await.ok()?, place, self.peer_ca_pem, &names, QUESTION).await?;
         self.names.get(&answers).cloned()
     }
 }

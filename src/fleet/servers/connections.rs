@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::contact::{Connecting, Contact, Denied};
 use super::coordination::{Coordination, SharedConnection};
 use crate::config::model::server::ServerModel;
-pub use crate::config::provider::AuthorityKeys;
+pub use crate::config::provider::CaKeysModel;
 use crate::config::ssh_settings::{ConfigError, Pins, SshConfig};
 use crate::core::membership::k3s::shared::Shared;
 use crate::core::membership::rebootstrap::Clusters;
@@ -38,7 +38,7 @@ pub struct Connections {
 struct Configured {
     ssh: SshConfig,
     /// `None` while they are not known.
-    authorities: Option<BTreeMap<String, AuthorityKeys>>,
+    ca_keys_by_cluster: Option<BTreeMap<String, CaKeysModel>>,
     hosts: Hosts,
     stop: CancellationToken,
     /// By their target without a pinned key: a server that `etcd_server` has just reached without a pin and one that
@@ -67,7 +67,7 @@ impl Configured {
     }
 }
 
-impl fmt::Debug for AuthorityKeys {
+impl fmt::Debug for CaKeysModel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("AuthorityKeys(…)")
     }
@@ -94,13 +94,13 @@ impl Connections {
     pub fn configure(
         &self,
         ssh: SshConfig,
-        authorities: Option<BTreeMap<String, AuthorityKeys>>,
+        ca_keys_by_cluster: Option<BTreeMap<String, CaKeysModel>>,
         allow_unreachable: bool,
         stop: CancellationToken,
     ) {
         let configured = Configured {
             ssh,
-            authorities,
+            ca_keys_by_cluster,
             hosts: Hosts::new(stop.clone()),
             stop,
             contacts: Mutex::default(),
@@ -367,16 +367,16 @@ impl Connections {
     }
 
     /// The private keys that the provider was given for a cluster.
-    pub fn authority_keys(&self, cluster: &str) -> AuthorityKeys {
-        self.known_authority_keys(cluster).unwrap_or_default()
+    pub fn ca_keys(&self, cluster: &str) -> CaKeysModel {
+        self.ca_keys_if_known(cluster).unwrap_or_default()
     }
 
     /// The same, or `None` in a plan that does not know them yet.
-    pub fn known_authority_keys(&self, cluster: &str) -> Option<AuthorityKeys> {
+    pub fn ca_keys_if_known(&self, cluster: &str) -> Option<CaKeysModel> {
         let configured = self.configured().ok()?;
         Some(
             configured
-                .authorities
+                .ca_keys_by_cluster
                 .as_ref()?
                 .get(cluster)
                 .cloned()

@@ -24,7 +24,7 @@ const JOINING: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(super) struct Connector {
-    pub authorities: Option<String>,
+    pub ca_certificates: Option<String>,
     pub stop: CancellationToken,
 }
 
@@ -49,7 +49,7 @@ impl Connector {
             true => builder.no_proxy().connect_timeout(Duration::from_secs(1)),
             false => builder.https_only(true).connect_timeout(Duration::from_secs(10)),
         };
-        if let Some(authorities) = &self.authorities {
+        if let Some(authorities) = &self.ca_certificates {
             let authorities = reqwest::Certificate::from_pem_bundle(crate::input::tidy(authorities).as_bytes())?;
             builder = authorities
                 .into_iter()
@@ -72,7 +72,7 @@ impl HttpConnector for Connector {
             for_key,
             stop,
             rest: Mutex::default(),
-            flaw: self.authorities.as_deref().and_then(crate::input::flaw),
+            flaw: self.ca_certificates.as_deref().and_then(crate::input::flaw),
         }))
     }
 }

@@ -115,7 +115,7 @@ impl Settings {
         let environment = std::env::vars_os();
         let environment = environment.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let connector = http::Connector {
-            authorities: self.ca_certificate.clone(),
+            ca_certificates: self.ca_certificate.clone(),
             stop: stop.clone(),
         };
         let retry = RetryConfig {

@@ -159,7 +159,7 @@ fn a_cluster_bootstrapped_empty_keeps_the_snapshots_of_its_predecessor() -> Resu
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn new_authorities_shut_out_the_quorum_that_a_recovery_left_behind() -> Result<()> {
+fn new_cas_shut_out_the_quorum_that_a_recovery_left_behind() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("old-quorum")).only(&hosts).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

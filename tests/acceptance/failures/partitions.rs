@@ -13,8 +13,8 @@ use crate::harness::outside::{member_list, one_cluster, started, watch};
 use crate::harness::scene::{Scene, VERSION};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
-use crate::security::authorities::make_authorities;
 use crate::security::certificates::{grow_old, sums};
+use crate::security::user_cas::make_user_cas;
 use crate::takeover::plain::{self, Kind};
 
 use change::Change;
@@ -78,7 +78,7 @@ fn while_the_version_changes() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow cuts"]
-fn while_the_authorities_are_replaced() -> Result<()> {
+fn a_cut_during_a_ca_rotation_converges() -> Result<()> {
     cut_in_a_roll("cut-rotate", "other authorities", 3, CHOSEN, |lab| {
         Ok(Configuration::new(lab, &FIVE, CHOSEN)?.cluster("tls", "{ ca_rotation = \"2027\" }"))
     })
@@ -210,7 +210,7 @@ fn while_certificates_are_issued_anew() -> Result<()> {
 fn while_a_plain_cluster_is_taken_over() -> Result<()> {
     let lab = lab("cut-adopt")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_authorities(&terraform.work())?;
+    make_user_cas(&terraform.work())?;
     plain::make(&lab, &THREE, VERSION, Kind::Own, &terraform.work())?;
     let ids = member_list(&lab, "a1")?.into_iter().map(|one| one.id).collect();
     let wanted = plain::configuration(&lab, &THREE, VERSION, Kind::Own)?;

@@ -24,7 +24,7 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
 pub(crate) struct User {
     home: TempDir,
     program: PathBuf,
-    authority: Option<PathBuf>,
+    trusted_ca_file: Option<PathBuf>,
 }
 
 impl User {
@@ -36,13 +36,13 @@ impl User {
         Ok(Self {
             home,
             program: program(minor)?,
-            authority: None,
+            trusted_ca_file: None,
         })
     }
 
     /// The same, who trusts the certificate authority of this file and no other.
     pub(crate) fn trusting(mut self, authority: &Path) -> Self {
-        self.authority = Some(authority.to_owned());
+        self.trusted_ca_file = Some(authority.to_owned());
         self
     }
 
@@ -92,7 +92,7 @@ impl User {
         for name in ["TF_LOG", "XDG_DATA_HOME", "XDG_CONFIG_HOME"] {
             command.env_remove(name);
         }
-        if let Some(authority) = &self.authority {
+        if let Some(authority) = &self.trusted_ca_file {
             command.env("SSL_CERT_FILE", authority);
         }
         command

@@ -15,34 +15,34 @@ use crate::SERVER;
 
 /// One authority, in PEM.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Authority {
+pub(crate) struct Ca {
     pub certificate: String,
     pub key: String,
 }
 
 /// All authorities, as a joining server gets them.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Authorities {
-    pub server: Authority,
-    pub etcd_server: Authority,
-    pub etcd_peer: Authority,
+pub(crate) struct ClusterCas {
+    pub server: Ca,
+    pub etcd_server: Ca,
+    pub etcd_peer: Ca,
 }
 
 const FILES: [&str; 3] = ["tls/server-ca", "tls/etcd/server-ca", "tls/etcd/peer-ca"];
 
-impl Authorities {
+impl ClusterCas {
     pub(crate) fn make() -> Result<Self> {
         let made = Self {
-            server: Authority::make("k3s-server-ca")?,
-            etcd_server: Authority::make("etcd-server-ca")?,
-            etcd_peer: Authority::make("etcd-peer-ca")?,
+            server: Ca::make("k3s-server-ca")?,
+            etcd_server: Ca::make("etcd-server-ca")?,
+            etcd_peer: Ca::make("etcd-peer-ca")?,
         };
         made.store()?;
         Ok(made)
     }
 
     pub(crate) fn load() -> Result<Self> {
-        let [server, etcd_server, etcd_peer] = FILES.map(Authority::load);
+        let [server, etcd_server, etcd_peer] = FILES.map(Ca::load);
         Ok(Self {
             server: server?,
             etcd_server: etcd_server?,
@@ -109,7 +109,7 @@ fn write(name: &str, text: &str) -> Result<()> {
     Ok(())
 }
 
-impl Authority {
+impl Ca {
     fn make(name: &str) -> Result<Self> {
         let mut wanted = CertificateParams::default();
         wanted.distinguished_name.push(DnType::CommonName, name);

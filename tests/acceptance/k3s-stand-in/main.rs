@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use certificates::Authorities;
+use certificates::ClusterCas;
 use etcd::{Etcd, Initial};
 use terraform_provider_etcd::etcd::yaml;
 
@@ -147,7 +147,7 @@ fn main() -> Result<()> {
             etcd::local(&["put", ROTATED, new])?;
             Ok(fs::write(
                 format!("{SERVER}/token"),
-                Authorities::load()?.token(new) + "\n",
+                ClusterCas::load()?.token(new) + "\n",
             )?)
         }
         _ => bail!("this only plays `k3s server`"),
@@ -183,9 +183,9 @@ fn serve(arguments: &[String]) -> Result<()> {
     let (authorities, join) = match options.one("server") {
         _ if reset => {
             initial = Initial::Forced;
-            (Authorities::load().or_else(|_| Authorities::make())?, None)
+            (ClusterCas::load().or_else(|_| ClusterCas::make())?, None)
         }
-        _ if has_log => (Authorities::load()?, None),
+        _ if has_log => (ClusterCas::load()?, None),
         Some(url) => {
             supervisor::compare(url, &token, &credentials::of_agents(&options)?, &critical)?;
             (supervisor::bootstrap(url, &token)?, Some(url))
@@ -193,7 +193,7 @@ fn serve(arguments: &[String]) -> Result<()> {
         // As older releases do, without a word of it.
         None if options.one("cluster-init") == Some("true") || was_removed => {
             initial = Initial::New;
-            (Authorities::load().or_else(|_| Authorities::make())?, None)
+            (ClusterCas::load().or_else(|_| ClusterCas::make())?, None)
         }
         None => {
             fs::write(format!("{SERVER}/db/state.db"), "")?;

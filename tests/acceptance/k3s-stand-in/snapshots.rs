@@ -5,10 +5,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::certificates::Authorities;
+use crate::certificates::ClusterCas;
 use crate::{Options, SERVER, etcd};
 
-const AUTHORITIES: &str = "/stand-in/authorities";
+const CAS_KEY: &str = "/stand-in/authorities";
 
 pub(crate) fn save() -> Result<()> {
     fs::create_dir_all(format!("{SERVER}/db/snapshots"))?;
@@ -50,13 +50,13 @@ pub(crate) fn restore(options: &Options) -> Result<bool> {
 }
 
 /// The authorities of the datastore. Only a restore replaces those on the disk.
-pub(crate) fn reconcile(own: &Authorities, restored: bool) -> Result<Authorities> {
-    let stored = etcd::local(&["get", "--consistency=s", "--print-value-only", AUTHORITIES])?;
+pub(crate) fn reconcile(own: &ClusterCas, restored: bool) -> Result<ClusterCas> {
+    let stored = etcd::local(&["get", "--consistency=s", "--print-value-only", CAS_KEY])?;
     if stored.trim().is_empty() {
-        etcd::local(&["put", AUTHORITIES, &serde_json::to_string(own)?])?;
+        etcd::local(&["put", CAS_KEY, &serde_json::to_string(own)?])?;
         return Ok(own.clone());
     }
-    let stored: Authorities = serde_json::from_str(&stored)?;
+    let stored: ClusterCas = serde_json::from_str(&stored)?;
     if !restored {
         stored.refuse_others_on_disk()?;
     }

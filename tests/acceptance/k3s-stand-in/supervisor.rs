@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 
-use crate::certificates::{Authorities, sum};
+use crate::certificates::{ClusterCas, sum};
 use crate::etcd::{Etcd, Member};
 use crate::{Critical, Options, SERVER, credentials, critical, password};
 
@@ -78,7 +78,7 @@ fn answer(mut stream: TcpStream, configuration: Arc<ServerConfig>, answers: &Ans
     if first[0] == b'G' {
         let mut line = String::new();
         BufReader::new(stream.try_clone()?).read_line(&mut line)?;
-        let body = Authorities::load()?.server.certificate;
+        let body = ClusterCas::load()?.server.certificate;
         stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{body}").as_bytes())?;
         return Ok(());
     }
@@ -100,7 +100,7 @@ fn answer(mut stream: TcpStream, configuration: Arc<ServerConfig>, answers: &Ans
     }
     let body = match (request.split(' ').nth(1), &answers.etcd) {
         (Some("/v1-k3s/config"), _) if is_agent => Some(serde_json::to_string(&answers.critical)?),
-        (Some("/v1-k3s/server-bootstrap"), _) if is_server => Some(serde_json::to_string(&Authorities::load()?)?),
+        (Some("/v1-k3s/server-bootstrap"), _) if is_server => Some(serde_json::to_string(&ClusterCas::load()?)?),
         (Some("/db/info"), Some(etcd)) if is_server => Some(serde_json::to_string(&etcd.members()?)?),
         _ => None,
     };
@@ -128,7 +128,7 @@ fn dial(url: &str) -> Result<(TcpStream, String)> {
 }
 
 /// The authority of the server to join, if it is the one that the token speaks of.
-fn authority(url: &str, token: &str) -> Result<String> {
+fn fetch_server_ca(url: &str, token: &str) -> Result<String> {
     let (mut stream, _) = dial(url)?;
     stream.write_all(b"GET /cacerts HTTP/1.0\r\n\r\n")?;
     let mut text = String::new();
@@ -148,7 +148,7 @@ fn get(url: &str, path: &str, token: &str) -> Result<String> {
 
 fn get_as(login: &str, url: &str, path: &str, token: &str) -> Result<String> {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(authority(url, token)?.as_bytes())?)?;
+    roots.add(CertificateDer::from_pem_slice(fetch_server_ca(url, token)?.as_bytes())?)?;
     let configuration = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
@@ -166,8 +166,8 @@ fn get_as(login: &str, url: &str, path: &str, token: &str) -> Result<String> {
 }
 
 /// Fetches the authorities that a joining server needs to issue certificates itself.
-pub(crate) fn bootstrap(url: &str, token: &str) -> Result<Authorities> {
-    let authorities: Authorities = serde_json::from_str(&get(url, "/v1-k3s/server-bootstrap", token)?)?;
+pub(crate) fn bootstrap(url: &str, token: &str) -> Result<ClusterCas> {
+    let authorities: ClusterCas = serde_json::from_str(&get(url, "/v1-k3s/server-bootstrap", token)?)?;
     authorities.refuse_others_on_disk()?;
     authorities.store()?;
     Ok(authorities)

@@ -149,7 +149,7 @@ fn the_translation_carries_wireguard_and_stays_under_another_program() -> Result
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn k3s_trusts_a_new_authority_before_its_datastore_uses_it() -> Result<()> {
+fn k3s_trusts_a_new_ca_before_its_datastore_uses_it() -> Result<()> {
     let lab = lab("k3s-trust", &["a1"])?;
     lab.give("a1", Trait::ReadOnlyUsr)?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -12,7 +12,7 @@ use crate::harness::printed::has;
 use crate::harness::terraform::Terraform;
 use crate::messages::advice::{ETCD, Night, THREE, between, command, usual};
 use crate::prefix;
-use crate::security::authorities::make_authorities;
+use crate::security::user_cas::make_user_cas;
 use crate::takeover::plain::{Kind, configuration, imports, make};
 use crate::takeover::plain_faults::import_ids;
 
@@ -327,7 +327,7 @@ fn of_refusals_about_members() -> Result<()> {
 fn of_refusals_to_take_a_cluster_over() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-plain")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_authorities(&terraform.work())?;
+    make_user_cas(&terraform.work())?;
     make(&lab, &THREE, ETCD, Kind::Debian, &terraform.work())?;
     ctl(&lab, "a1", "put kept yes")?;
     let usual =

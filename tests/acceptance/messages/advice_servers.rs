@@ -12,7 +12,7 @@ use crate::harness::outside::{ctl, eventually, on, to_lead};
 use crate::harness::terraform::Terraform;
 use crate::messages::advice::{ETCD, Night, THREE, between, usual};
 use crate::prefix;
-use crate::security::authorities::make_authorities;
+use crate::security::user_cas::make_user_cas;
 use crate::takeover::plain::{Kind, configuration, imports, make};
 
 #[test]
@@ -167,7 +167,7 @@ fn of_refusals_about_a_token() -> Result<()> {
 fn of_refusals_to_take_over_a_cluster_with_half_of_tls() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-half")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_authorities(&terraform.work())?;
+    make_user_cas(&terraform.work())?;
     make(&lab, &THREE, ETCD, Kind::Own, &terraform.work())?;
     ctl(&lab, "a1", "put kept yes")?;
     let all_options = |host: &str, edit: &str| -> Result<()> {

@@ -47,13 +47,13 @@ fn trusted(lab: &Lab, hosts: &[&str]) -> Result<Vec<usize>> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_authorities_are_replaced_in_three_steps() -> Result<()> {
+fn the_cas_are_rotated_in_three_steps() -> Result<()> {
     rotation("rotate", 0.0)
 }
 
 #[test]
 #[ignore = "by name: tests/slow at-a-distance"]
-fn the_authorities_are_replaced_at_a_distance() -> Result<()> {
+fn the_cas_are_rotated_at_a_distance() -> Result<()> {
     rotation("rotate-far", 50.0)
 }
 

@@ -2,8 +2,8 @@
 
 pub(crate) mod access;
 mod attackers;
-pub(crate) mod authorities;
 pub(crate) mod certificates;
 mod ephemeral;
 mod secrets;
 mod stolen;
+pub(crate) mod user_cas;

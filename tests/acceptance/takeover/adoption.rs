@@ -150,7 +150,7 @@ fn a_cluster_whose_state_is_gone_is_taken_over() -> Result<()> {
 /// The keys were only in the lost state. The provider must not silently make new authorities.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn without_the_keys_of_its_authorities_a_cluster_keeps_them() -> Result<()> {
+fn a_cluster_imported_without_its_ca_keys_keeps_its_cas() -> Result<()> {
     let lab = Builder::standard(&prefix("adopt-keys")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
     let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;

@@ -10,7 +10,7 @@ use crate::harness::etcd_version::USUAL;
 use crate::harness::outside::{ctl, eventually, member_list, on, one_cluster};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
-use crate::security::authorities::make_authorities;
+use crate::security::user_cas::make_user_cas;
 
 const OWNERS: &str = "find /var/lib/etcd -type d -printf '%p %u:%g %m\\n' | sort; find /var/lib/etcd ! -type d -printf '%u:%g\\n' | sort -u";
 
@@ -25,7 +25,7 @@ struct Old<'a> {
 impl<'a> Old<'a> {
     fn new(lab: &'a Lab, hosts: &'a [&'a str], kind: Kind) -> Result<Self> {
         let terraform = Terraform::new(lab, "1.15")?;
-        make_authorities(&terraform.work())?;
+        make_user_cas(&terraform.work())?;
         make(lab, hosts, USUAL, kind, &terraform.work())?;
         ctl(lab, "c1", "put kept yes")?;
         Ok(Self {

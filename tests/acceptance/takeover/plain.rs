@@ -20,7 +20,7 @@ use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
 use crate::prefix;
 use crate::scripts::flows::{ADOPT, Recording};
-use crate::security::authorities::make_authorities;
+use crate::security::user_cas::make_user_cas;
 
 /// Where the members are.
 pub(crate) const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
@@ -32,21 +32,21 @@ pub(crate) enum Kind {
     /// A hand-written unit and configuration file, TLS, and the data right in `/var/lib/etcd`.
     Own,
     /// The same with one authority for peers and clients.
-    OneAuthority,
+    HandWrittenSingleCa,
 }
 
 impl Kind {
     fn service(self) -> &'static str {
         match self {
             Self::Debian => "etcd.service",
-            Self::Own | Self::OneAuthority => "kv-store.service",
+            Self::Own | Self::HandWrittenSingleCa => "kv-store.service",
         }
     }
 
     fn scheme(self) -> &'static str {
         match self {
             Self::Debian => "http",
-            Self::Own | Self::OneAuthority => "https",
+            Self::Own | Self::HandWrittenSingleCa => "https",
         }
     }
 
@@ -59,7 +59,7 @@ impl Kind {
                  LimitNOFILE=65536\n[Install]\nWantedBy=multi-user.target\n",
                 "/etc/default/etcd",
             ),
-            Self::Own | Self::OneAuthority => (
+            Self::Own | Self::HandWrittenSingleCa => (
                 "[Service]\nExecStart=/opt/etcd/VERSION/etcd --config-file /etc/kv-store.yaml\nRestart=always\n\
                  [Install]\nWantedBy=multi-user.target\n",
                 "/etc/kv-store.yaml",
@@ -75,7 +75,7 @@ impl Kind {
                  ETCD_ADVERTISE_CLIENT_URLS=http://{address}:2379\nETCD_INITIAL_CLUSTER={initial}\n\
                  ETCD_INITIAL_CLUSTER_TOKEN=plain\nETCD_SNAPSHOT_COUNT=20000\n"
             ),
-            Self::Own | Self::OneAuthority => format!(
+            Self::Own | Self::HandWrittenSingleCa => format!(
                 "name: n-{host}\ndata-dir: /var/lib/etcd\nlisten-peer-urls: https://0.0.0.0:2380\n\
                  listen-client-urls: https://0.0.0.0:2379\ninitial-advertise-peer-urls: https://{address}:2380\n\
                  advertise-client-urls: https://{address}:2379\ninitial-cluster: {initial}\nsnapshot-count: 20000\n\
@@ -141,7 +141,7 @@ fn issue(lab: &Lab, host: &str, folder: &Path, authority: &str) -> Result<(Strin
 /// A cluster of members named `n-<host>` on these hosts, with the addresses that all of them are reached by. The authorities lie in
 /// `folder`.
 pub(crate) fn make(lab: &Lab, hosts: &[&str], version: &str, kind: Kind, folder: &Path) -> Result<()> {
-    if kind == Kind::OneAuthority {
+    if kind == Kind::HandWrittenSingleCa {
         for ending in ["crt", "key"] {
             fs::copy(
                 folder.join(format!("peer.{ending}")),
@@ -263,7 +263,7 @@ pub(crate) fn configuration(lab: &Lab, hosts: &[&str], version: &str, kind: Kind
                 "{ peer_ca_certificate = file(\"peer.crt\"), client_ca_certificate = file(\"client.crt\") }",
             )
             .provider("certificate_authorities", keys),
-        Kind::OneAuthority => configuration.provider("certificate_authorities", keys),
+        Kind::HandWrittenSingleCa => configuration.provider("certificate_authorities", keys),
     })
 }
 
@@ -292,8 +292,8 @@ fn a_plain_cluster_with_tls_grows_after_it_was_taken_over() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_plain_cluster_of_3_4_with_one_authority_is_taken_over() -> Result<()> {
-    taken_over("plain-tls-34", "3.4.23", Kind::OneAuthority, true, Extent::Full)
+fn a_plain_cluster_of_3_4_with_one_ca_is_taken_over() -> Result<()> {
+    taken_over("plain-tls-34", "3.4.23", Kind::HandWrittenSingleCa, true, Extent::Full)
 }
 
 fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent) -> Result<()> {
@@ -303,7 +303,7 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
         .up()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let recording = Recording::start(&mut terraform)?;
-    make_authorities(&terraform.work())?;
+    make_user_cas(&terraform.work())?;
     make(&lab, &HOSTS, version, kind, &terraform.work())?;
     let cluster = one_cluster(&lab, &HOSTS)?;
     let ids: BTreeSet<u64> = member_list(&lab, "a1")?.into_iter().map(|one| one.id).collect();

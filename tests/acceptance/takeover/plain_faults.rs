@@ -11,7 +11,7 @@ use crate::harness::outside::{ctl, eventually, member_list, one_cluster};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
 use crate::prefix;
-use crate::security::authorities::make_authorities;
+use crate::security::user_cas::make_user_cas;
 use crate::takeover::plain::{HOSTS, Kind, by_names, configuration, imports, make};
 
 const VERSION: &str = CHOSEN;
@@ -41,7 +41,7 @@ fn refused(terraform: &Terraform, text: &str, words: &[&str]) -> Result<()> {
 fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     let lab = Builder::standard(&prefix("plain-no")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_authorities(&terraform.work())?;
+    make_user_cas(&terraform.work())?;
     make(&lab, &HOSTS, VERSION, Kind::Debian, &terraform.work())?;
     let configured = configuration(&lab, &HOSTS, VERSION, Kind::Debian)?.render();
     let imports_of = |hosts: &[&str]| imports(&lab, hosts, Kind::Debian, true);
@@ -217,7 +217,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
 fn a_member_that_was_imported_and_has_lost_its_data_is_replaced_as_the_refusal_says() -> Result<()> {
     let lab = Builder::standard(&prefix("plain-lost")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_authorities(&terraform.work())?;
+    make_user_cas(&terraform.work())?;
     make(&lab, &HOSTS, VERSION, Kind::Debian, &terraform.work())?;
     let configured = configuration(&lab, &HOSTS, VERSION, Kind::Debian)?.render();
     terraform.configure(&configured)?;
@@ -283,7 +283,7 @@ pub(crate) fn import_ids(lab: &Lab) -> Result<Vec<(String, String)>> {
 fn taking_over_goes_on_wherever_it_was_cut_off() -> Result<()> {
     let lab = Builder::standard(&prefix("plain-cut")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_authorities(&terraform.work())?;
+    make_user_cas(&terraform.work())?;
     make(&lab, &HOSTS, VERSION, Kind::Own, &terraform.work())?;
     let cluster = one_cluster(&lab, &HOSTS)?;
     let ids: BTreeSet<u64> = member_list(&lab, "a1")?.into_iter().map(|one| one.id).collect();

@@ -53,7 +53,7 @@ impl Registry {
 
     /// A user with the configuration.
     fn user(&self, minor: &str, settings: &str) -> Result<User> {
-        let user = User::new(minor, settings)?.trusting(&self.served.authority);
+        let user = User::new(minor, settings)?.trusting(&self.served.ca_file);
         fs::write(user.work().join("main.tf"), CONFIGURATION)?;
         Ok(user)
     }

@@ -2,7 +2,7 @@
 
 use super::READ;
 use crate::backend::k3s::TRUST;
-use crate::config::model::cluster::{Authorities, ClusterModel};
+use crate::config::model::cluster::{ClusterCas, ClusterModel};
 use crate::etcd::certificates::{Serial, parse};
 use crate::fleet::members::certificates;
 use crate::fleet::servers::connections::Connections;
@@ -27,7 +27,7 @@ pub(crate) async fn observe(connections: &Connections, cluster: &ClusterModel) -
 
 impl Certificates {
     /// Whether the member, and a k3s beside it, run with both authorities. A file that one was not restarted for is not read yet.
-    pub(crate) fn trusts(&self, authorities: &Authorities) -> bool {
+    pub(crate) fn trusts(&self, authorities: &ClusterCas) -> bool {
         self.0.value("running").is_some()
             && self.0.value("restart-pending").is_none()
             && self.0.values("stale-client").next().is_none()
@@ -35,7 +35,7 @@ impl Certificates {
             && certificates::pem(&self.0, "client-ca") == Some(authorities.client.trusted())
     }
 
-    pub(crate) fn is_issued(&self, authorities: &Authorities) -> bool {
+    pub(crate) fn is_issued(&self, authorities: &ClusterCas) -> bool {
         [
             ("peer", &authorities.peer),
             ("peer-client", &authorities.peer),

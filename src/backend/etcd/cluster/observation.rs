@@ -41,11 +41,11 @@ pub(crate) struct Observation {
     /// Whether its keys for links are to be replaced.
     pub keys_due: bool,
     /// The CAs that its member trusts for peers and for clients, unless they have expired.
-    pub authorities: [BTreeSet<String>; 2],
+    pub trusted_ca_digests: [BTreeSet<String>; 2],
 }
 
 /// The certificates in a bundle of PEM, each as its digest.
-pub(crate) fn authorities_in(bundle: &str) -> BTreeSet<String> {
+pub(crate) fn ca_digests(bundle: &str) -> BTreeSet<String> {
     let all = pem::parse_many(bundle).unwrap_or_default();
     all.iter()
         .map(|one| format!("{:x}", Sha256::digest(one.contents())))
@@ -53,10 +53,10 @@ pub(crate) fn authorities_in(bundle: &str) -> BTreeSet<String> {
 }
 
 /// The same, but none if all have expired. Such CAs are replaced in one step, so the state forgets them before the members do.
-pub(super) fn valid_authorities(bundle: &str, now: OffsetDateTime) -> BTreeSet<String> {
+pub(super) fn unexpired_ca_digests(bundle: &str, now: OffsetDateTime) -> BTreeSet<String> {
     match have_ended(bundle, now) {
         true => BTreeSet::new(),
-        false => authorities_in(bundle),
+        false => ca_digests(bundle),
     }
 }
 
@@ -64,7 +64,7 @@ impl Observation {
     pub(crate) fn shown(&self) -> Shown {
         Shown {
             token: self.holding.token.clone(),
-            authorities: self.authorities.clone(),
+            trusted_cas: self.trusted_ca_digests.clone(),
         }
     }
 

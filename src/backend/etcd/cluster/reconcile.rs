@@ -161,7 +161,7 @@ impl<'a> ClusterBackend<'a> {
             connections: self.connections,
             servers: &self.cluster.servers,
             topology,
-            authority_pem: authorities.peer.trusted(),
+            peer_ca_pem: authorities.peer.trusted(),
             names: names
                 .map(|name| (topology.domain().stable_name(name), name.to_string()))
                 .collect(),

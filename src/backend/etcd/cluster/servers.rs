@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use super::observation::{Observation, valid_authorities};
+use super::observation::{Observation, unexpired_ca_digests};
 use super::preflight::Preflight;
 use crate::ambient::clock;
 use crate::backend::etcd::member::parts::with_removal;
@@ -178,8 +178,8 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         machine,
         lent: Lent::of(output),
         addresses,
-        authorities: ["peer-ca", "client-ca"]
-            .map(|name| valid_authorities(output.text(name).unwrap_or_default(), clock::now())),
+        trusted_ca_digests: ["peer-ca", "client-ca"]
+            .map(|name| unexpired_ca_digests(output.text(name).unwrap_or_default(), clock::now())),
         keys_due: output.value("link-keys-due").is_some(),
         stopped: output.values("stopped").map(said::name).collect(),
     }

@@ -66,7 +66,7 @@ pub(super) struct CertificateFiles {
     /// All of them in PEM, by file.
     pub leaves: BTreeMap<String, String>,
     /// Whether an authority has ended that the member trusts alone, and another one takes its place.
-    pub authority_ended: bool,
+    pub replaces_expired_ca: bool,
     /// The files of those that have ended.
     pub expired: Vec<WantedFile>,
 }

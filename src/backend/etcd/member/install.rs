@@ -43,7 +43,7 @@ pub(super) struct Plan {
 impl Plan {
     /// Whether certificates have ended that can be renewed by themselves.
     pub(super) fn has_expired(&self) -> bool {
-        !self.restarts.contains(&RestartReason::Authorities) && !self.certificates.expired.is_empty()
+        !self.restarts.contains(&RestartReason::TrustedCas) && !self.certificates.expired.is_empty()
     }
 
     pub(super) fn has_other_configuration(&self) -> bool {
@@ -52,7 +52,7 @@ impl Plan {
 
     /// Whether other CAs are trusted, or other certificates revoked.
     fn trusts_others(&self) -> bool {
-        self.restarts.contains(&RestartReason::Authorities) || self.restarts.contains(&RestartReason::Revocations)
+        self.restarts.contains(&RestartReason::TrustedCas) || self.restarts.contains(&RestartReason::Revocations)
     }
 }
 

@@ -284,7 +284,7 @@ impl Backend for Reached<'_, '_> {
             installed: plan.installed,
             restart_needed: !plan.restarts.is_empty(),
             expired: plan.has_expired(),
-            authority_ended: plan.certificates.authority_ended,
+            ca_has_expired: plan.certificates.replaces_expired_ca,
             port_taken: seen.port_taken.clone(),
             last_minor: seen.last_minor(),
             adoption: match self.member.adoption(seen) {

@@ -21,7 +21,7 @@ pub(super) fn answering<'a>(
             .iter()
             .filter_map(|(name, outcome)| Some((name, outcome.as_ref().ok()?)))
     };
-    let authority_pem = seen().find_map(|(_, seen)| seen.peer_authority.as_deref())?;
+    let peer_ca_pem = seen().find_map(|(_, seen)| seen.peer_ca_pem.as_deref())?;
     let is_own = |name: &String| {
         let machine = places.get(name).and_then(|place| place.machine.as_ref());
         machine.is_some_and(|machine| machine.member.as_ref() == Some(name))
@@ -30,7 +30,7 @@ pub(super) fn answering<'a>(
         connections,
         servers: &decoded.cluster.servers,
         topology: &decoded.topology,
-        authority_pem,
+        peer_ca_pem,
         names: seen()
             .filter_map(|(name, seen)| Some((seen.option("node-name")?, name.clone())))
             .collect(),

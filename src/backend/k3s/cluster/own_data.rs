@@ -13,7 +13,7 @@ impl K3sClusterBackend<'_> {
         };
         let reached = staying.iter().filter_map(|(name, seen)| {
             let seen = seen.as_ref().ok()?;
-            Some((name.as_str(), (&seen.holding, seen.peer_authority.as_deref())))
+            Some((name.as_str(), (&seen.holding, seen.peer_ca_pem.as_deref())))
         });
         let own = recognised(cluster.id(), staying.len(), &reached.collect());
         // A server that is new in the map had no member.

@@ -25,7 +25,7 @@ const LOOK: Fragment = Fragment::steps(
     include_str!("look.sh"),
     &[AWAIT_START, PRIVILEGE, TELL_HEAD, PROBES, PROGRAM, PLACE_OF, TRUST],
 );
-const OLD_AUTHORITIES: Fragment = Fragment::steps(include_str!("old_authorities.sh"), &[HAS_LOG]);
+const MOVE_OLD_CAS_ASIDE_SCRIPT: Fragment = Fragment::steps(include_str!("old_authorities.sh"), &[HAS_LOG]);
 const STOP_JOINING: Fragment = Fragment::steps(include_str!("stop_joining.sh"), &[HAS_LOG]);
 
 #[derive(Clone, Debug, Default)]
@@ -309,7 +309,7 @@ pub(super) fn start(
         .line("services_reload\nservice_reset k3s.service")
         .line("service_enable k3s.service\nservice_do stop k3s.service 2>/dev/null || true");
     if let Permit::Join(_) = permit {
-        script = script.set("stamp", stamp()).include(OLD_AUTHORITIES);
+        script = script.set("stamp", stamp()).include(MOVE_OLD_CAS_ASIDE_SCRIPT);
     }
     flannel::delete_outdated(script, configuration, seen.configuration.as_deref())
         .line("service_begin start k3s.service")

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::config::model::flows::{FlowObject, flows_type};
-use crate::config::schema::cluster::{AUTHORITY, CLUSTER, ClusterModel, inputs_with_authority};
+use crate::config::schema::cluster::{AUTHORITY, CLUSTER, ClusterModel, inputs_with_ca_attributes};
 use crate::config::schema::member::{Certificates, MEMBER};
 use crate::config::schema::timeouts;
 use crate::plugin::declare::attributes;
@@ -21,7 +21,7 @@ attributes! {
     /// The data source.
     pub(super) struct Status as STATUS {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
-        cluster: ClusterModel [required, nested(inputs_with_authority(vec![AUTHORITY.certificate().as_input()]))],
+        cluster: ClusterModel [required, nested(inputs_with_ca_attributes(vec![AUTHORITY.certificate().as_input()]))],
         /// How long each server and its member may take to respond, from `1s` to `7d`. All servers are queried in parallel. Default: `10s`.
         timeout: String [check(timeouts::check)],
         /// Whether to show values that change with use: `raft_index`, `raft_applied_index`, `db_size`, `db_size_in_use`, and connections from non-members

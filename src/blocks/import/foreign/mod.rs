@@ -81,7 +81,7 @@ pub(super) async fn look(
     let mut trust = trust::Trust::default();
     if tls {
         trust = trust::look(connections, name, &models, &seen).await?;
-        cluster.set(CLUSTER.certificate_authorities(), trust.authorities.clone());
+        cluster.set(CLUSTER.certificate_authorities(), trust.cas.clone());
     }
     let ignores_common_names = seen.values().any(|one| tls && !one.foreign_member.client_cert_auth);
     let no_user = || {
@@ -215,10 +215,7 @@ async fn ask(
         return Err(diagnostics);
     };
     let keys = Keys {
-        client: connections
-            .authority_keys(name)
-            .client_private_key
-            .map(PrivateKeyPem::new),
+        client: connections.ca_keys(name).client_private_key.map(PrivateKeyPem::new),
         ..Keys::default()
     };
     let tls = match (&model.certificate_authorities, &keys.client) {

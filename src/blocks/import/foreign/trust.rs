@@ -20,7 +20,7 @@ use crate::plugin::value::Value;
 #[derive(Default)]
 pub(super) struct Trust {
     /// As `certificate_authorities` has them, without keys.
-    pub authorities: Value,
+    pub cas: Value,
     /// One member's certificate and key, borrowed to ask all members.
     pub borrowed: Option<(String, Secret)>,
     /// The certificate that each member shows to clients.
@@ -41,8 +41,8 @@ pub(super) async fn look(
         let files = seen[server].foreign_member.certificates.clone();
         async move {
             let script = Script::new("reading the CA certificates")
-                .set("peer", &files.peer_authority)
-                .set("client", &files.client_authority)
+                .set("peer", &files.peer_ca_file)
+                .set("client", &files.client_ca_file)
                 .set("certificate", &files.certificate)
                 .set("key", &files.key)
                 .set("main", seen[server].sight.process.as_deref().unwrap_or("0"))
@@ -73,12 +73,12 @@ pub(super) async fn look(
             return Err(hindered(Code::AdoptionMemberUnfit, name, &problem));
         }
         for (what, file, all) in [("peers", peer, 0), ("clients", client, 1)] {
-            let Some((fingerprint, text)) = file.as_deref().and_then(authority) else {
+            let Some((fingerprint, text)) = file.as_deref().and_then(parse_single_ca) else {
                 let problem = format!(
                     "Server {server}: the member's trusted-ca-file for {what} has to contain exactly one CA certificate. The file is missing, has \
                      several certificates, or has a certificate that is not a CA's. Correct that file first, and import again."
                 );
-                return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
+                return Err(hindered(Code::AdoptionUnsupportedCa, name, &problem));
             };
             authorities[all].entry(fingerprint).or_insert(text);
         }
@@ -93,7 +93,7 @@ pub(super) async fn look(
                 members' CA files (`peer-trusted-ca-file` for peers, `trusted-ca-file` for clients) with `openssl x509 -noout -fingerprint -in FILE`. \
                 With the tool that manages the cluster now, give all members the same CA and certificates from that CA. Then import again."
             );
-            return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
+            return Err(hindered(Code::AdoptionUnsupportedCa, name, &problem));
         };
         let authority = object!(AUTHORITY {
             certificate: certificate.as_str(),
@@ -102,12 +102,12 @@ pub(super) async fn look(
         });
         kinds.insert(kind.to_string(), authority);
     }
-    trust.authorities = Value::Map(kinds);
+    trust.cas = Value::Map(kinds);
     Ok(trust)
 }
 
 /// The one authority in a file, and what it is told by.
-fn authority(text: &str) -> Option<(String, String)> {
+fn parse_single_ca(text: &str) -> Option<(String, String)> {
     let info = parse(text).ok()?;
     let one = count(text) == 1;
     (one && info.is_ca).then(|| (info.fingerprint, text.to_owned()))

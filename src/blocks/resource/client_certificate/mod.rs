@@ -78,7 +78,7 @@ fn with_same_certificate(prior: &Value, mut planned: Value) -> Value {
     planned
 }
 
-fn authority(block: &Value) -> &Value {
+fn client_ca_certificate(block: &Value) -> &Value {
     block.get(CERTIFICATE.cluster().certificate_authorities().client().certificate())
 }
 
@@ -87,7 +87,7 @@ fn is_another(prior: &Value, planned: &Value) -> bool {
     let arguments = [CERTIFICATE.common_name(), CERTIFICATE.lifetime()];
     prior.is_null()
         || arguments.iter().any(|name| prior.get(name) != planned.get(name))
-        || authority(prior) != authority(planned)
+        || client_ca_certificate(prior) != client_ca_certificate(planned)
 }
 
 /// Whether the one of the state is to be followed by another.
@@ -102,7 +102,9 @@ fn is_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool {
         return true;
     };
     // One that ends with its authority gains nothing by being issued again.
-    let authority = authority(planned).as_str().and_then(|text| parse(text).ok());
+    let authority = client_ca_certificate(planned)
+        .as_str()
+        .and_then(|text| parse(text).ok());
     let last = authority.is_some_and(|authority| end >= authority.not_after);
     end <= now || (end - before <= now && !last)
 }

@@ -10,7 +10,7 @@ use crate::blocks::ownership::bootstrapped::{as_known, is_lost};
 use crate::blocks::ownership::older_state::note_servers;
 use crate::blocks::ownership::{cluster_fate, rebootstrap, replacing, size};
 use crate::blocks::snapshot::planned::note_restore;
-use crate::config::model::authority_checks;
+use crate::config::model::ca_checks;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
 use crate::core::membership::intent::Intent::{
@@ -141,7 +141,7 @@ impl ClusterResource {
             (KEEPS_DATA,       self.check_replaced_machines(prior, planned).boxed()),
             (&[Change],        async { size::check_plan(prior, planned).into_iter().collect() }.boxed()),
             (NEW,              async { self.refuse_token_of_lost(prior, planned) }.boxed()),
-            (ALL,              async { self.check_authority_keys(planned) }.boxed()),
+            (ALL,              async { self.check_ca_keys(planned) }.boxed()),
             (ALL,              async { self.check_logins(prior, planned) }.boxed()),
             (ALL,              async { links::check_plan(connections, prior, planned) }.boxed()),
             (&[Change, Adopt], async { older::check_plan(connections, prior, planned).into_iter().collect() }.boxed()),
@@ -189,17 +189,17 @@ impl ClusterResource {
         replacing::judge_plan(&session, prior, planned, Box::pin(self.members_down(prior))).await
     }
 
-    fn check_authority_keys(&self, planned: &Value) -> Diagnostics {
+    fn check_ca_keys(&self, planned: &Value) -> Diagnostics {
         let Some(name) = planned.known(CLUSTER.name()) else {
             return Diagnostics::new();
         };
-        let keys = self.connections.authority_keys(name);
+        let keys = self.connections.ca_keys(name);
         [
             (AUTHORITIES.peer(), keys.peer_private_key),
             (AUTHORITIES.client(), keys.client_private_key),
         ]
         .into_iter()
-        .filter_map(|(kind, keys)| authority_checks::key(planned, kind, keys.as_deref(), None))
+        .filter_map(|(kind, keys)| ca_checks::key(planned, kind, keys.as_deref(), None))
         .collect()
     }
 

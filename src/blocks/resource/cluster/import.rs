@@ -56,11 +56,11 @@ impl ClusterResource {
             CLUSTER.founding(),
             if foreign { BOOTSTRAPPED.into() } else { Value::Null },
         );
-        let keys = self.connections.authority_keys(&given.cluster);
+        let keys = self.connections.ca_keys(&given.cluster);
         let secured = !state.get(CLUSTER.certificate_authorities()).is_null();
         if secured && (keys.peer_private_key.is_none() || keys.client_private_key.is_none()) {
             let cluster = given.cluster.as_str();
-            diagnostics.push(Warning::AuthorityKeysUnknown { cluster, foreign }.into());
+            diagnostics.push(Warning::CaKeysUnknown { cluster, foreign }.into());
         }
         Ok((state, diagnostics))
     }

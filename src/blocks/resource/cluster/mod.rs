@@ -2,8 +2,8 @@
 //! founding permit on each.
 
 mod advertising;
-mod authorities;
 mod bootstrap_status;
+mod cas;
 mod checks;
 mod diagnostics;
 mod endpoints;
@@ -291,7 +291,7 @@ fn complete(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Dia
     restoring::complete(&mut planned);
     let failed = |error: &dyn std::fmt::Display| Diagnostic::error("The CAs could not be created", error.to_string());
     let name = ClusterName::parse(&cluster.name).map_err(|error| failed(&error))?;
-    authorities::complete(&mut planned, &name).map_err(|error| failed(&error))?;
+    cas::complete(&mut planned, &name).map_err(|error| failed(&error))?;
     Ok(planned)
 }
 
@@ -349,7 +349,7 @@ impl Resource for ClusterResource {
     }
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
-        authorities::repair(&mut request.state);
+        cas::repair(&mut request.state);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.state, &Path::root(), &mut diagnostics);
         let mut private = ClusterPrivateState::read(&request.private);

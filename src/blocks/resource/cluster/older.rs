@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::backend::etcd::cluster::observation::authorities_in;
+use crate::backend::etcd::cluster::observation::ca_digests;
 use crate::blocks::ownership::older_state::OlderState;
-use crate::config::model::cluster::Authorities;
+use crate::config::model::cluster::ClusterCas;
 use crate::config::model::preflight::fresh;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::older_state::{Evidence, Known, evidence};
@@ -12,11 +12,11 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
 
-fn authorities(block: &Value) -> BTreeSet<String> {
-    let both = from_value::<Authorities>(&block.get(CLUSTER.certificate_authorities()).unknown_as_null());
+fn trusted_cas(block: &Value) -> BTreeSet<String> {
+    let both = from_value::<ClusterCas>(&block.get(CLUSTER.certificate_authorities()).unknown_as_null());
     both.map_or_else(
         |_| BTreeSet::new(),
-        |both| &authorities_in(both.peer.trusted()) | &authorities_in(both.client.trusted()),
+        |both| &ca_digests(both.peer.trusted()) | &ca_digests(both.client.trusted()),
     )
 }
 
@@ -31,11 +31,11 @@ pub(super) fn check_plan(connections: &Connections, prior: &Value, planned: &Val
             .filter_map(|block| block.known(CLUSTER.token()))
             .map(str::to_owned)
             .collect(),
-        authorities: &authorities(prior) | &authorities(planned),
+        cas: &trusted_cas(prior) | &trusted_cas(planned),
     };
     let found = match evidence(&known, &shown)? {
         Evidence::Token(servers) => OlderState::Token(servers),
-        Evidence::Authorities(servers) => OlderState::Authorities(servers),
+        Evidence::UnknownCas(servers) => OlderState::UnknownCas(servers),
     };
     Some(found.refusal(prior.known(CLUSTER.name())?))
 }

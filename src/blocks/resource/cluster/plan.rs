@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
-use super::{advertising, authorities, failure_domains, measured, recovering};
+use super::{advertising, cas, failure_domains, measured, recovering};
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, PREPARED, STRANDED};
 use crate::config::model::cluster as model;
 use crate::config::model::renamed::renames;
@@ -110,7 +110,7 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
         diagnostics.extend(super::plain_ports::warning(prior, &planned));
     }
     diagnostics.extend(advertising::refine(prior, &mut planned, config, topology.as_ref()));
-    authorities::refine(prior, &mut planned, &mut diagnostics);
+    cas::refine(prior, &mut planned, &mut diagnostics);
     plan_bootstrap_attributes(prior, &mut planned, founded, &mut diagnostics);
     measured::refine(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);
     if let Some(diagnostic) = timing(config) {

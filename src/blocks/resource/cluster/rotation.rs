@@ -1,8 +1,8 @@
 //! How far the servers have come in replacing their authorities.
 
-use super::authorities::{ISSUED, ISSUING, TRUSTED, TRUSTING};
+use super::cas::{ISSUED, ISSUING, TRUSTED, TRUSTING};
 use crate::backend::etcd::cluster::certificates::{self, Certificates};
-use crate::config::model::cluster::{Authorities, ClusterModel};
+use crate::config::model::cluster::{ClusterCas, ClusterModel};
 use crate::config::schema::cluster::CLUSTER;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::value::{Value, from_value};
@@ -12,7 +12,7 @@ pub(super) async fn refresh(connections: &Connections, cluster: &ClusterModel, s
     let Some(step) = state.known(CLUSTER.rotation()).map(str::to_owned) else {
         return;
     };
-    let Ok(authorities) = from_value::<Authorities>(&state.get(CLUSTER.certificate_authorities()).unknown_as_null())
+    let Ok(authorities) = from_value::<ClusterCas>(&state.get(CLUSTER.certificate_authorities()).unknown_as_null())
     else {
         return;
     };

@@ -3,8 +3,8 @@
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
 
-use super::authorities::{ISSUING, TRUSTING, refine};
-use crate::config::model::authority_checks::{check, key};
+use super::cas::{ISSUING, TRUSTING, refine};
+use crate::config::model::ca_checks::{check, key};
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::config::schema::member::MEMBER;
 use crate::plugin::diagnostics::Diagnostics;
@@ -60,7 +60,7 @@ fn said(prior: &Value, planned: &Value) -> (Vec<String>, bool) {
 }
 
 #[test]
-fn two_authorities_with_nothing_in_common_are_good() {
+fn two_unrelated_cas_are_accepted() {
     let (one, other) = (root("one"), root("other"));
     assert_eq!(said(&Value::Null, &given(&one.pem, &other.pem)), (vec![], false));
     // Two intermediate ones of one root, without the root: each is trusted as it is, and no more.
@@ -72,7 +72,7 @@ fn two_authorities_with_nothing_in_common_are_good() {
 }
 
 #[test]
-fn an_authority_that_both_lead_to_is_refused() {
+fn peer_and_client_cas_with_a_common_issuer_are_refused() {
     let one = root("one");
     let (peers, clients) = (
         made("peers", Some(&one), true, 900),
@@ -133,7 +133,7 @@ fn an_issuer_that_the_plan_does_not_see_is_named() {
 }
 
 #[test]
-fn an_invalid_or_expiring_authority_is_reported() {
+fn an_invalid_or_expiring_ca_is_reported() {
     let good = root("good");
     for (pem, word, refused) in [
         (made("leaf", None, false, 900).pem, "not a CA certificate", true),
@@ -170,7 +170,7 @@ fn an_invalid_or_expiring_authority_is_reported() {
 }
 
 #[test]
-fn an_authority_that_has_ended_is_replaced_in_one_step() {
+fn an_expired_ca_is_replaced_in_one_step() {
     let (old, good, next) = (made("old", None, true, -1), root("good"), root("next"));
     let kind = |now: &Made, next: Value| {
         let pem = || now.pem.as_str().into();
@@ -255,7 +255,7 @@ fn a_key_that_does_not_fit_is_refused() {
 }
 
 #[test]
-fn an_authority_for_clients_does_not_sign_for_peers() {
+fn the_client_ca_is_refused_as_the_new_peer_ca() {
     let (peers, clients, new) = (root("peers"), root("clients"), root("new"));
     let mut prior = given(&peers.pem, &clients.pem);
     let authority = |made: &Made| Value::object([("certificate", made.pem.as_str().into())]);
@@ -279,7 +279,7 @@ fn stored(planned: &Value) -> Value {
 }
 
 #[test]
-fn authorities_as_people_save_them_give_the_same_state() {
+fn differently_saved_ca_files_give_the_same_state() {
     let (peers, clients) = (root("peers"), root("clients"));
     let plan = |prior: &Value, peer: &str| {
         let (mut planned, mut said) = (given(peer, &clients.pem), Diagnostics::new());

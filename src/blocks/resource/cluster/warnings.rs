@@ -21,7 +21,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "all-members-restart")]
     AllRestarted,
     #[strum(serialize = "authorities-replaced")]
-    AuthoritiesReplaced {
+    CaRotationInProgress {
         step: u8,
     },
     /// `new` is `None` while the names of the networks are unknown.
@@ -101,7 +101,7 @@ pub(crate) enum Warning<'a> {
         directory: &'a str,
     },
     #[strum(serialize = "authority-keys-unknown")]
-    AuthorityKeysUnknown {
+    CaKeysUnknown {
         cluster: &'a str,
         foreign: bool,
     },
@@ -165,7 +165,7 @@ impl From<Warning<'_>> for Diagnostic {
                     Apply when your clients can tolerate that pause.";
                 Diagnostic::warning(code, "All members are restarted at once", detail)
             }
-            Warning::AuthoritiesReplaced { step } => {
+            Warning::CaRotationInProgress { step } => {
                 let detail = if step == 3 {
                     "Step 3 of 3: a rolling restart removes the old CAs. A client whose certificate is from the old client CA can't connect after this \
                      step. Any apply takes this step, even an apply for a different change. Apply only when all clients have their new certificates."
@@ -341,7 +341,7 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Data was kept on server {name}"), detail)
             }
-            Warning::AuthorityKeysUnknown { cluster, foreign } => {
+            Warning::CaKeysUnknown { cluster, foreign } => {
                 let detail = if foreign {
                     "The cluster was imported, but the provider's configuration lacks a private key of the CAs that the members trust now. Adopted \
                      members get new certificates, and issuing them needs the private keys of the peer CA and the client CA. Set both keys in the \

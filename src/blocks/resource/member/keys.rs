@@ -31,7 +31,7 @@ impl MemberResource {
 
     /// For peers and for clients, each in the order in which they count.
     fn sources(&self, config: &Value, cluster: &str) -> [[Value; 3]; 2] {
-        let [peer, client] = match self.connections.known_authority_keys(cluster) {
+        let [peer, client] = match self.connections.ca_keys_if_known(cluster) {
             Some(given) => [given.peer_private_key, given.client_private_key].map(Value::from),
             None => [Value::Unknown, Value::Unknown],
         };

@@ -11,7 +11,7 @@ use crate::backend::etcd::member::model::default_data_dir;
 use crate::backend::etcd::member::parts::certificates::issued;
 use crate::backend::etcd::member::parts::configuration::configurations;
 use crate::config::model::service_state::ServiceState;
-use crate::config::model::{another_server, authority_checks, cluster, reference, server};
+use crate::config::model::{another_server, ca_checks, cluster, reference, server};
 use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
@@ -182,7 +182,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         return;
     }
     let mut known = planned.unknown_as_null();
-    forget_authorities(&mut known);
+    remove_cas(&mut known);
     let (Ok(member), Some(Ok(version))) = (
         from_value::<MemberModel>(&known),
         planned.known(MEMBER.version()).map(Version::parse),
@@ -225,7 +225,7 @@ pub(super) fn wrong_keys(planned: &Value, config: &Value) -> Diagnostics {
     ];
     let wrong = given.iter().filter_map(|(kind, attribute)| {
         let keys = config.known(attribute);
-        authority_checks::key(planned.get(MEMBER.cluster()), *kind, keys, Some(*attribute))
+        ca_checks::key(planned.get(MEMBER.cluster()), *kind, keys, Some(*attribute))
     });
     wrong.collect()
 }
@@ -300,7 +300,7 @@ pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
 }
 
 /// Nothing of a plan depends on the authorities, and their keys may not be known yet.
-fn forget_authorities(block: &mut Value) {
+fn remove_cas(block: &mut Value) {
     block.set(MEMBER.cluster().certificate_authorities(), Value::Null);
 }
 

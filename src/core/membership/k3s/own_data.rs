@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_of_the_cluster_vouches_for_data_of_its_authority() {
+    fn data_with_the_same_ca_as_a_known_server_is_recognized() {
         assert_eq!(of(&[(Some("own"), "x"), (None, "x"), (None, "y")]), ["b"]);
         assert!(of(&[(Some("other"), "x"), (None, "x")]).is_empty());
     }

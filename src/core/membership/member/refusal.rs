@@ -94,7 +94,7 @@ pub enum MemberRefusal {
     StartedOnly,
     /// An authority that it trusts has ended, and it gets more than another one.
     #[strum(serialize = "authority-expired")]
-    AuthorityEnded,
+    CaExpired,
     /// It runs at its wanted peer URL, the list has others too, and no member answers as one of a cluster with a leader.
     #[strum(serialize = "peer-url-change-unfinished")]
     Unsettled,
@@ -295,7 +295,7 @@ impl fmt::Display for MemberRefusal {
                  the list below says that this member has no leader, stop its service. Then apply again: a stopped member keeps its data, and starts with \
                  the new settings",
             ),
-            MemberRefusal::AuthorityEnded => f.write_str(
+            MemberRefusal::CaExpired => f.write_str(
                 "the CA that the member trusts has expired, and this apply rotates it. The apply also changes `version` or `peer_port`, which only works \
                  while the members can connect to each other. With an expired CA they cannot. Put both attributes back as they were, and apply. Change \
                  them after the CA is rotated",

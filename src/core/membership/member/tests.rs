@@ -17,7 +17,7 @@ struct Case {
     installed: bool,
     restart_needed: bool,
     expired: bool,
-    authority_ended: bool,
+    ca_has_expired: bool,
     peers_moved: bool,
     port_taken: Option<(u16, String)>,
     initial_members_started: Option<usize>,
@@ -45,7 +45,7 @@ impl Case {
             installed: self.installed,
             restart_needed: self.restart_needed,
             expired: self.expired,
-            authority_ended: self.authority_ended,
+            ca_has_expired: self.ca_has_expired,
             port_taken: self.port_taken.clone(),
             last_minor: self.last_minor,
             adoption: self.adoption,
@@ -97,7 +97,7 @@ fn permitted() -> Case {
         installed: false,
         restart_needed: false,
         expired: false,
-        authority_ended: false,
+        ca_has_expired: false,
         peers_moved: false,
         port_taken: None,
         initial_members_started: None,
@@ -186,13 +186,13 @@ fn a_wiped_member_leaves_before_it_joins_again() {
 }
 
 #[test]
-fn members_whose_authority_has_ended_start_without_a_quorum() {
+fn members_whose_ca_has_expired_start_without_a_quorum() {
     let runs = Case {
         permit: None,
         data: Data::Member,
         service: Service::Running,
         restart_needed: true,
-        authority_ended: true,
+        ca_has_expired: true,
         ..permitted()
     };
     assert_eq!(next_step(&runs, &desired()), Step::Perform(Operation::Stop));
@@ -212,10 +212,7 @@ fn members_whose_authority_has_ended_start_without_a_quorum() {
         ..runs
     };
     for case in [moves, upgrades] {
-        assert_eq!(
-            next_step(&case, &desired()),
-            Step::Refuse(MemberRefusal::AuthorityEnded)
-        );
+        assert_eq!(next_step(&case, &desired()), Step::Refuse(MemberRefusal::CaExpired));
     }
 }
 

@@ -252,7 +252,7 @@ impl Backend for Member<'_> {
                 || machine.restart_pending
                 || (self.k3s && !self.is_installed(machine)),
             expired: false,
-            authority_ended: false,
+            ca_has_expired: false,
             port_taken: (machine.port_taken && !machine.runs()).then(|| (2380, "nginx".to_owned())),
             last_minor: machine.last_minor(),
             adoption: match (machine.foreign, machine.adopting, machine.runs()) {

@@ -55,7 +55,7 @@ pub(super) struct World {
     pub restores: bool,
     pub k3s: bool,
     /// The CA of the state that is applied.
-    pub authority: u32,
+    pub ca_generation: u32,
     /// Whether the cluster had three voters when the run was planned, and is to keep three members.
     pub keeps_three: bool,
     /// Objects that had no quorum to record their claim. While their server is down, no delete can know of them.
@@ -109,7 +109,7 @@ impl World {
             lacks_keys: false,
             restores: false,
             k3s: false,
-            authority: 0,
+            ca_generation: 0,
             keeps_three: false,
             unrecorded: Vec::new(),
             killed: Vec::new(),

@@ -128,7 +128,7 @@ pub(super) struct Machine {
     /// The cluster's block in the hosts file: by which address it reaches each other one.
     pub view: Addresses,
     /// The CA that its member trusts. Each rotation has a higher number.
-    pub authority: u32,
+    pub ca_generation: u32,
     /// Servers whose connections with its etcd are stale: they lead to previous addresses.
     pub stale: Servers,
     pub log: Option<Log>,
@@ -184,7 +184,7 @@ impl Machine {
             resting: false,
             address: 0,
             view: Addresses::new(),
-            authority: 0,
+            ca_generation: 0,
             stale: Servers::new(),
             log: None,
             wal_deleted: false,

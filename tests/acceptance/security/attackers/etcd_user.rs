@@ -10,7 +10,7 @@ use crate::harness::etcd_version::CHOSEN;
 use crate::harness::outside::{ctl, eventually, on, one_cluster, status};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
-use crate::security::authorities::make_authorities;
+use crate::security::user_cas::make_user_cas;
 use crate::takeover::plain::{Kind, configuration, imports, make};
 
 const ETCD: &str = CHOSEN;
@@ -195,7 +195,7 @@ fn traps_in_the_data_directory_catch_nothing() -> Result<()> {
 fn a_link_in_the_place_of_the_data_deletes_nothing_else() -> Result<()> {
     let lab = Builder::standard(&prefix("swapped")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_authorities(&terraform.work())?;
+    make_user_cas(&terraform.work())?;
     make(&lab, &["a1"], CHOSEN, Kind::Debian, &terraform.work())?;
     let text = configuration(&lab, &["a1"], CHOSEN, Kind::Debian)?
         .member("on_destroy", "\"delete_data\"")

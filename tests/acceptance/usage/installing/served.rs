@@ -17,7 +17,7 @@ pub(super) struct Served {
     /// Where it is, with a `/` at the end.
     pub url: String,
     /// A file with the authority that signed its certificate.
-    pub authority: PathBuf,
+    pub ca_file: PathBuf,
 }
 
 /// Serves files until this process ends. `authority` is written.
@@ -48,7 +48,7 @@ pub(super) fn serve(folder: &Path, authority: &Path) -> Result<Served> {
     });
     Ok(Served {
         url: format!("https://localhost:{port}/"),
-        authority: authority.to_owned(),
+        ca_file: authority.to_owned(),
     })
 }
 

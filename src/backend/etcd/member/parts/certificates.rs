@@ -13,14 +13,15 @@ use crate::backend::etcd::member::file::CertificateFiles;
 use crate::backend::etcd::member::file::WantedFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::seen::Seen;
-use crate::config::model::cluster::{Authorities, Authority};
+use crate::config::model::cluster::{CaModel, ClusterCas};
 use crate::config::model::keys::Keys;
 use crate::config::schema::member::CERTIFICATES;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
 use crate::core::topology::{Domain, Topology, ViewError};
 use crate::etcd::certificates::{
-    AS_AUTHORITY, CertificateError, LeafRequest, ROOT, has_other_lifetime, have_ended, needs_renewal, parse,
+    CertificateError, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, ROOT, has_other_lifetime, have_ended, needs_renewal,
+    parse,
 };
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
@@ -57,13 +58,13 @@ impl Part for Certificates {
 
     /// etcd reads its own certificates at each handshake, but those of the CAs only when it starts.
     fn restart_for_drift(&self, _: &Layout, _: &str, kind: Kind) -> Option<RestartReason> {
-        (kind == Kind::CertificateDiffers).then_some(RestartReason::Authorities)
+        (kind == Kind::CertificateDiffers).then_some(RestartReason::TrustedCas)
     }
 
     fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
         let [before, after] =
-            [before, after].map(|one| one.member.cluster.certificate_authorities.as_ref().map(authority_files));
-        (before != after).then_some(RestartReason::Authorities)
+            [before, after].map(|one| one.member.cluster.certificate_authorities.as_ref().map(ca_files));
+        (before != after).then_some(RestartReason::TrustedCas)
     }
 
     fn removal(&self) -> Option<Removal> {
@@ -92,16 +93,16 @@ pub(in crate::backend::etcd::member) fn issue(
     };
     let now = clock::now();
     let mut certificates = CertificateFiles::default();
-    for (file, certificate) in authority_files(authorities) {
+    for (file, certificate) in ca_files(authorities) {
         let before = seen.certificates.get(file);
         let replaced = before.filter(|before| before.as_str() != certificate);
-        certificates.authority_ended |= replaced.is_some_and(|before| have_ended(before, now));
+        certificates.replaces_expired_ca |= replaced.is_some_and(|before| have_ended(before, now));
         certificates
             .files
             .push(secret(layout, &format!("{file}.crt"), certificate));
     }
     for leaf in leaves(member, topology, version, hosts)? {
-        let (kind, file, authority) = (leaf.kind, leaf.file, leaf.authority(authorities));
+        let (kind, file, authority) = (leaf.kind, leaf.file, leaf.issuing_ca(authorities));
         let ca = || match leaf.is_for_clients() {
             true => keys.client_ca(&authority.certificate),
             false => keys.peer_ca(&authority.certificate),
@@ -164,7 +165,7 @@ fn drift(decoded: &Decoded, seen: &Seen) -> Drift {
     };
     let now = clock::now();
     let mut found = Drift::default();
-    for (file, certificate) in authority_files(authorities) {
+    for (file, certificate) in ca_files(authorities) {
         let kind = match seen.certificates.get(file) {
             None => Kind::CertificateMissing,
             Some(before) if before.as_str() != certificate => Kind::CertificateDiffers,
@@ -173,7 +174,7 @@ fn drift(decoded: &Decoded, seen: &Seen) -> Drift {
         found.note(pki(layout, &format!("{file}.crt")), kind);
     }
     for leaf in leaves {
-        let authority = leaf.authority(authorities);
+        let authority = leaf.issuing_ca(authorities);
         if let Ok(Err((path, difference))) = leaf.good(layout, authority, seen, now, member.renew_before()) {
             found.note(path, difference);
         }
@@ -181,7 +182,7 @@ fn drift(decoded: &Decoded, seen: &Seen) -> Drift {
     found
 }
 
-fn authority_files(authorities: &Authorities) -> [(&'static str, &str); 2] {
+fn ca_files(authorities: &ClusterCas) -> [(&'static str, &str); 2] {
     [
         ("peer-ca", authorities.peer.trusted()),
         ("client-ca", authorities.client.trusted()),
@@ -205,7 +206,10 @@ fn leaves(
 ) -> Result<[WantedLeaf; 4], ViewError> {
     let (name, server) = topology.find(&member.server)?;
     let domain: &Domain = topology.domain();
-    let lifetime = member.cluster.certificate_lifetime().unwrap_or(AS_AUTHORITY);
+    let lifetime = member
+        .cluster
+        .certificate_lifetime()
+        .unwrap_or(LIFETIME_UNTIL_CA_EXPIRES);
     let leaf = |kind, file, request: LeafRequest| WantedLeaf {
         kind,
         file,
@@ -251,7 +255,7 @@ pub(crate) fn issued(
 ) -> Result<Vec<(LeafRequest, Option<String>)>, ViewError> {
     let authorities = member.cluster.certificate_authorities.as_ref();
     let leaves = leaves(member, topology, version, &[])?.into_iter();
-    let certificate = |leaf: &WantedLeaf| authorities.map(|all| leaf.authority(all).certificate.clone());
+    let certificate = |leaf: &WantedLeaf| authorities.map(|all| leaf.issuing_ca(all).certificate.clone());
     Ok(leaves.map(|leaf| (leaf.request.clone(), certificate(&leaf))).collect())
 }
 
@@ -260,7 +264,7 @@ impl WantedLeaf {
         [CERTIFICATES.client().as_str(), CERTIFICATES.operator().as_str()].contains(&self.kind)
     }
 
-    fn authority<'a>(&self, authorities: &'a Authorities) -> &'a Authority {
+    fn issuing_ca<'a>(&self, authorities: &'a ClusterCas) -> &'a CaModel {
         if self.is_for_clients() {
             &authorities.client
         } else {
@@ -272,7 +276,7 @@ impl WantedLeaf {
     fn good(
         &self,
         layout: &Layout,
-        authority: &Authority,
+        authority: &CaModel,
         seen: &Seen,
         now: OffsetDateTime,
         window: Duration,

@@ -14,7 +14,7 @@ use crate::config::schema::member::KEEP;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
 use crate::etcd::restoring;
-use crate::etcd::scheduled::bucket::{self as copying, authority_file, secret_file};
+use crate::etcd::scheduled::bucket::{self as copying, ca_file, secret_file};
 use crate::etcd::scheduled::{self, Scheduled};
 use crate::etcd::version::Version;
 use crate::fleet::scripts::SCHEDULED_SNAPSHOTS;
@@ -127,7 +127,7 @@ fn wanted(decoded: &Decoded, seen: &Seen) -> Result<Option<Wanted>, BringUpError
     });
     let authority = s3.and_then(|s3| {
         Some(file(
-            authority_file(layout),
+            ca_file(layout),
             0o600,
             crate::input::tidy(s3.ca_certificate.as_ref()?),
         ))
@@ -159,7 +159,7 @@ fn snapshot_paths(layout: &Layout) -> [String; 7] {
         scheduled::service_file(cluster),
         scheduled::timer_file(cluster),
         secret_file(layout),
-        authority_file(layout),
+        ca_file(layout),
         copying::script_file(layout),
         copying::service_file(cluster),
     ]
@@ -189,11 +189,7 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
 ) -> Result<Option<String>, BringUpError> {
     let (Decoded { member, layout, .. }, wanted) = (decoded, wanted(decoded, seen)?);
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
-    let settings = [
-        copying::script_file(layout),
-        secret_file(layout),
-        authority_file(layout),
-    ];
+    let settings = [copying::script_file(layout), secret_file(layout), ca_file(layout)];
     let mut files = wanted.iter().flat_map(|wanted| &wanted.files);
     let changes = files.any(|file| settings.contains(&file.path) && !file.is_there(seen));
     let Some(s3) = s3.filter(|_| changes) else {

@@ -40,7 +40,7 @@ impl World {
             }
             Step::Install(start) => {
                 observed.installed = true;
-                (observed.expired, observed.authority_ended) = (false, false);
+                (observed.expired, observed.ca_has_expired) = (false, false);
                 match start {
                     Start::Bootstrap => {
                         prop_assert!(observed.permit.is_some() && observed.data == Data::Empty);
@@ -102,7 +102,7 @@ impl World {
                 observed.expired = false;
             }
             Step::Perform(Operation::Stop) => {
-                prop_assert!(observed.authority_ended && observed.service == Service::Running);
+                prop_assert!(observed.ca_has_expired && observed.service == Service::Running);
                 observed.service = Service::Stopped;
             }
             Step::LookAtCluster => {
@@ -298,7 +298,7 @@ fn any_world() -> impl Strategy<Value = World> {
                 installed,
                 restart_needed: restart_needed && !installed,
                 expired: expired && !ended && restart_needed && !installed,
-                authority_ended: ended && restart_needed && !installed,
+                ca_has_expired: ended && restart_needed && !installed,
                 peers_moved,
                 port_taken,
                 ..permitted()

@@ -52,8 +52,8 @@ impl Member<'_> {
         let BringUp {
             server, ports, wanted, ..
         } = self.plan;
-        let authority = world.authority;
-        if std::mem::replace(&mut world.machines[*server].authority, authority) > authority {
+        let authority = world.ca_generation;
+        if std::mem::replace(&mut world.machines[*server].ca_generation, authority) > authority {
             world.violated(format!("s{server} trusts a retired CA again"));
         }
         let machine = &mut world.machines[*server];

@@ -50,17 +50,23 @@ impl World {
     pub(crate) fn is_newer_than(&self, token: u32, authority: u32, servers: &Servers) -> bool {
         let known = Known {
             tokens: [token.to_string()].into(),
-            authorities: [authority.to_string()].into(),
+            cas: [authority.to_string()].into(),
         };
         let reached = servers
             .iter()
             .filter(|server| self.machines[**server].up)
             .map(|server| {
                 let machine = &self.machines[*server];
-                let trusted = || machine.files.iter().map(|_| machine.authority.to_string()).collect();
+                let trusted = || {
+                    machine
+                        .files
+                        .iter()
+                        .map(|_| machine.ca_generation.to_string())
+                        .collect()
+                };
                 let shown = Shown {
                     token: machine.token.map(|token| token.to_string()),
-                    authorities: [trusted(), trusted()],
+                    trusted_cas: [trusted(), trusted()],
                 };
                 (name(*server), shown)
             });

@@ -115,7 +115,7 @@ fn of_member(refusal: &MemberRefusal) -> Quotes {
         JoinUnreachable | Rerouted | K3s(NotNow::InDoubt | NotNow::BootstrapInProgress(_)) => vec![],
         // Their causes have ended or are not simulated, so one that lasts is a circle.
         ForeignData | Unmounted(_) | RunsElsewhere | TokenGone | DataElsewhere(_) | OtherCluster(_) => vec![],
-        PortTaken(..) | ClusterLost | Disagree(_) | AuthorityEnded | NotImported | WalDeleted | UnstartedVoter(_) => {
+        PortTaken(..) | ClusterLost | Disagree(_) | CaExpired | NotImported | WalDeleted | UnstartedVoter(_) => {
             vec![]
         }
         K3s(NotNow::Differs(..) | NotNow::InTheWay(..)) => vec![],

@@ -51,9 +51,9 @@ impl Stage {
     pub(super) async fn older_state(&mut self, rotates: bool, act: &Act) -> Result<(), Violation> {
         let older = (self.state.clone(), self.config.clone());
         if rotates {
-            self.state.authority += 1;
+            self.state.ca_generation += 1;
             for server in &self.config.members {
-                self.world().machines[*server].authority = self.state.authority;
+                self.world().machines[*server].ca_generation = self.state.ca_generation;
             }
         } else {
             let added = (0..SERVERS).filter(|server| !older.1.servers.contains(server));

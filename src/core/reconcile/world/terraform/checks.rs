@@ -15,14 +15,14 @@ impl State {
         config: Option<&Config>,
         replace: &Servers,
     ) -> Result<(), PlanRefused> {
-        (world.authority, world.lacks_keys) = (self.authority, self.lacks_keys);
+        (world.ca_generation, world.lacks_keys) = (self.ca_generation, self.lacks_keys);
         world.keeps_three = config.is_some_and(|config| config.members.len() >= 3)
             && world.damaged().1 >= 3
             && self.members.values().all(|member| member.servers.len() >= 3);
         let Some((config, cluster)) = config.zip(self.cluster.as_ref()).filter(|_| self.is_bootstrapped()) else {
             return Ok(());
         };
-        if !world.k3s && !cluster.recovers && world.is_newer_than(cluster.token, self.authority, &cluster.servers) {
+        if !world.k3s && !cluster.recovers && world.is_newer_than(cluster.token, self.ca_generation, &cluster.servers) {
             return Err(PlanRefused::OlderState);
         }
         let is_created = |server: &&usize| replace.contains(server) || !self.members.contains_key(server);

@@ -67,7 +67,7 @@ pub(crate) struct State {
     /// Objects whose successors are created first, and that are then deleted.
     pub(super) deposed: Vec<(Server, MemberState)>,
     /// The cluster's CA.
-    pub(crate) authority: u32,
+    pub(crate) ca_generation: u32,
     /// It was imported without the keys of the CAs.
     pub(crate) lacks_keys: bool,
 }

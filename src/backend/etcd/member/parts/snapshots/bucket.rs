@@ -28,7 +28,7 @@ impl BucketModel {
             keep: self.keep,
             recipients: self.age_recipients.clone().unwrap_or_default(),
             max_age: self.max_age.as_deref().and_then(|text| SNAPSHOT_AGE.parse(text).ok()),
-            own_authority: self.ca_certificate.is_some(),
+            has_custom_ca: self.ca_certificate.is_some(),
         }
     }
 

@@ -112,7 +112,7 @@ fn bucket_scripts(access_key: Option<&str>) -> [(String, &'static str); 2] {
         recipients: vec!["age1".into()],
         max_age: None,
         keep: Some(1),
-        own_authority: false,
+        has_custom_ca: false,
     };
     let what = Scheduled {
         schedule: "hourly".into(),

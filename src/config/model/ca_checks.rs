@@ -4,7 +4,7 @@ use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
 use crate::config::refusals::{Code, SharedRefusal};
-use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, Authority, CLUSTER, TLS};
+use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, CaModel, TLS};
 use crate::config::warnings::Warning;
 use crate::etcd::certificates::{Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, parse_all, trial};
 use crate::etcd::version::Minor;
@@ -18,7 +18,7 @@ use crate::plugin::value::Value;
 const WARN_BEFORE: Duration = Duration::days(90);
 
 /// An authority's kind, and the attribute by which a user gives it.
-pub(crate) const KINDS: [(Field<Authority>, Field<String>); 2] = [
+pub(crate) const KINDS: [(Field<CaModel>, Field<String>); 2] = [
     (AUTHORITIES.peer(), TLS.peer_ca_certificate()),
     (AUTHORITIES.client(), TLS.client_ca_certificate()),
 ];
@@ -41,7 +41,7 @@ pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diag
                 let present = stored(prior, kind).get(AUTHORITY.certificate());
                 let runs = present.as_str().map(tidy) == Some(tidy(text));
                 if given || !replaced {
-                    diagnostics.append(authority(kind, &all[0], (given, runs), now, &at));
+                    diagnostics.append(check_ca_validity(kind, &all[0], (given, runs), now, &at));
                 }
                 if given && !runs && all[0].is_ca && all[0].not_after > now {
                     diagnostics.extend(try_out(kind, text, planned, now).map(|refusal| refusal.at(at)));
@@ -66,7 +66,7 @@ pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diag
 }
 
 /// Refuses a new CA whose certificates would be rejected. If the servers are not known yet, the plan during the apply tries their names.
-fn try_out(kind: Field<Authority>, certificate: &str, planned: &Value, now: OffsetDateTime) -> Option<Diagnostic> {
+fn try_out(kind: Field<CaModel>, certificate: &str, planned: &Value, now: OffsetDateTime) -> Option<Diagnostic> {
     let topology = super::cluster::topology(planned, &Path::root(), &mut Diagnostics::new());
     let extra = planned.known(CLUSTER.tls().extra_names()).unwrap_or_default();
     let extra: Vec<String> = extra.iter().filter_map(Value::as_str).map(str::to_owned).collect();
@@ -84,12 +84,12 @@ fn try_out(kind: Field<Authority>, certificate: &str, planned: &Value, now: Offs
         "etcd would reject the certificates that this CA signs: {unfit}. This step changed nothing on any server. Use a different CA certificate, or leave \
          the attribute out to have the provider create a CA."
     );
-    Some(Diagnostic::error(format!("The {kind} CA can't be used"), detail).coded(Some(Code::AuthorityUnfit.into())))
+    Some(Diagnostic::error(format!("The {kind} CA can't be used"), detail).coded(Some(Code::CaUnusable.into())))
 }
 
 /// The authority that one kind has now can't become that of the other kind: certificates that it signed are still in use.
 fn swapped(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
-    let present = |kind: Field<Authority>| {
+    let present = |kind: Field<CaModel>| {
         let text = stored(prior, kind).known(AUTHORITY.certificate());
         text.and_then(|text| parse_all(text).ok()).unwrap_or_default()
     };
@@ -99,7 +99,7 @@ fn swapped(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]
     let was_others = [(peers, &of_peers, &of_clients), (clients, &of_clients, &of_peers)]
         .into_iter()
         .find_map(|(now, own, others)| now.iter().find(|one| is_in(one, others) && !is_in(one, own)));
-    let refused = was_others.map(|one| Diagnostic::from(SharedRefusal::AuthoritySwapped { subject: &one.subject }));
+    let refused = was_others.map(|one| Diagnostic::from(SharedRefusal::CaRolesSwapped { subject: &one.subject }));
     refused.into_iter().collect()
 }
 
@@ -114,8 +114,8 @@ fn sentence(error: &CertificateError) -> String {
 }
 
 /// `given`: by the user; `runs`: the cluster has it already.
-fn authority(
-    kind: Field<Authority>,
+fn check_ca_validity(
+    kind: Field<CaModel>,
     first: &CertificateInfo,
     (given, runs): (bool, bool),
     now: OffsetDateTime,
@@ -133,7 +133,7 @@ fn authority(
     }
     let kind = kind.to_string();
     if first.not_after <= now {
-        return Diagnostic::from(Warning::AuthorityEnded {
+        return Diagnostic::from(Warning::CaExpired {
             subject,
             kind,
             end,
@@ -145,7 +145,7 @@ fn authority(
     }
     if first.not_after - now < WARN_BEFORE {
         let days = (first.not_after - now).whole_days();
-        return Diagnostic::from(Warning::AuthorityEndsSoon {
+        return Diagnostic::from(Warning::CaExpiresSoon {
             subject,
             kind,
             end,
@@ -186,7 +186,7 @@ fn common(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -
         return unseen_issuer(peers, clients);
     };
     let severity = if known { Severity::Warning } else { Severity::Error };
-    Diagnostic::from(Warning::AuthorityInCommon { reason, severity }).into()
+    Diagnostic::from(Warning::PeersAndClientsShareCa { reason, severity }).into()
 }
 
 /// An authority for clients may lead to that for peers through one that is in neither bundle. A client can send that one along.
@@ -207,14 +207,14 @@ fn unseen_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diag
     let Some((client, peer)) = possible else {
         return Diagnostics::new();
     };
-    Diagnostic::from(Warning::AuthorityOfUnknownIssuer { client, peer }).into()
+    Diagnostic::from(Warning::ClientCaHasUnknownIssuer { client, peer }).into()
 }
 
 /// Refuses keys that are not the authority's. `keys` is one PEM block or several, of which one has to fit. A member has them in `attribute`, the
 /// provider's configuration in `certificate_authorities`.
 pub fn key(
     cluster: &Value,
-    kind: Field<Authority>,
+    kind: Field<CaModel>,
     keys: Option<&str>,
     attribute: Option<Field<String>>,
 ) -> Option<Diagnostic> {
@@ -263,13 +263,13 @@ pub fn key(
     };
     let text =
         format!("{given} does not match the {kind} CA of the cluster {name}. {why} This step changed nothing. {way}");
-    let diagnostic = Diagnostic::error(summary, text).coded(Some(Code::AuthorityKeyMismatch.into()));
+    let diagnostic = Diagnostic::error(summary, text).coded(Some(Code::CaKeyMismatch.into()));
     Some(match attribute {
         Some(attribute) => diagnostic.at(attribute),
         None => diagnostic,
     })
 }
 
-fn stored(cluster: &Value, kind: Field<Authority>) -> &Value {
+fn stored(cluster: &Value, kind: Field<CaModel>) -> &Value {
     cluster.get(CLUSTER.certificate_authorities()).get(kind)
 }

@@ -6,8 +6,8 @@ use time::OffsetDateTime;
 
 use super::warnings::Warning;
 use crate::ambient::clock;
-use crate::config::model::authority_checks::{self, KINDS};
-use crate::config::model::cluster::Authority;
+use crate::config::model::ca_checks::{self, KINDS};
+use crate::config::model::cluster::CaModel;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
 use crate::core::topology::ClusterName;
 use crate::etcd::certificates::{Ca, CaPurpose, count, have_ended, parse};
@@ -35,7 +35,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         return;
     }
     let now = clock::now();
-    diagnostics.append(authority_checks::check(prior, planned, now));
+    diagnostics.append(ca_checks::check(prior, planned, now));
     let mut prior = prior.clone();
     repair(&mut prior);
     let before = prior.get(CLUSTER.certificate_authorities());
@@ -102,7 +102,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         Some(step) => Some(if step == ISSUING { 2 } else { 1 }),
         None => (prior.known(CLUSTER.rotation()) == Some(ISSUED)).then_some(3),
     };
-    diagnostics.extend(step.map(|step| Warning::AuthoritiesReplaced { step }.into()));
+    diagnostics.extend(step.map(|step| Warning::CaRotationInProgress { step }.into()));
     planned.set(CLUSTER.certificate_authorities(), Value::of_fields(authorities));
     planned.set(CLUSTER.rotation(), rotation);
 }
@@ -233,7 +233,7 @@ pub(super) fn complete(planned: &mut Value, name: &ClusterName) -> Result<(), St
     let peer = completed(planned, KINDS[0], CaPurpose::Peers, name)?;
     let client = completed(planned, KINDS[1], CaPurpose::Clients, name)?;
     let rotates = peer.next_certificate.is_some() || client.next_certificate.is_some();
-    let value = |authority: &Authority| to_value(authority).map_err(|error| error.to_string());
+    let value = |authority: &CaModel| to_value(authority).map_err(|error| error.to_string());
     let authorities = object!(AUTHORITIES {
         peer: value(&peer)?,
         client: value(&client)?
@@ -247,10 +247,10 @@ pub(super) fn complete(planned: &mut Value, name: &ClusterName) -> Result<(), St
 
 fn completed(
     planned: &Value,
-    (kind, attribute): (Field<Authority>, Field<String>),
+    (kind, attribute): (Field<CaModel>, Field<String>),
     purpose: CaPurpose,
     name: &ClusterName,
-) -> Result<Authority, String> {
+) -> Result<CaModel, String> {
     let value = planned.get(CLUSTER.certificate_authorities()).get(kind);
     let made = || match planned.get(CLUSTER.tls()).known(attribute) {
         Some(given) => Ok((tidy(given), None)),
@@ -260,23 +260,23 @@ fn completed(
     };
     if value.is_unknown() {
         let (certificate, private_key) = made()?;
-        return Ok(Authority {
+        return Ok(CaModel {
             trusted: Some(certificate.clone()),
             certificate,
             private_key,
-            ..Authority::default()
+            ..CaModel::default()
         });
     }
-    let known: Authority = from_value(&value.unknown_as_null()).map_err(|error| error.to_string())?;
+    let known: CaModel = from_value(&value.unknown_as_null()).map_err(|error| error.to_string())?;
     if !value.get(AUTHORITY.next_certificate()).is_unknown() {
         return Ok(known);
     }
     let (next, next_private_key) = made()?;
     if next == known.certificate {
         let trusted = Some(next);
-        return Ok(Authority { trusted, ..known });
+        return Ok(CaModel { trusted, ..known });
     }
-    Ok(Authority {
+    Ok(CaModel {
         trusted: Some(both(&known.certificate, &next)),
         next_certificate: Some(next),
         next_private_key,
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_of_the_users_own_is_replaced_alone() {
+    fn a_user_provided_ca_is_rotated_without_the_other_ca() {
         let before = state(Value::Null, "1");
         let mut planned = before.clone();
         planned.set(

@@ -15,7 +15,7 @@ use crate::harness::printed::has;
 use crate::harness::terraform::Terraform;
 use crate::messages::advice::{ETCD, Night};
 use crate::prefix;
-use crate::security::authorities::make_authorities;
+use crate::security::user_cas::make_user_cas;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 /// Makes an authority that ends at a certain time. Given: name, end.
@@ -38,11 +38,11 @@ fn ending(folder: &Path, name: &str, end: &str) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_about_authorities() -> Result<()> {
+fn advice_about_cas_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-ca")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let folder = terraform.work();
-    make_authorities(&folder)?;
+    make_user_cas(&folder)?;
     let with = |peers: &str, clients: &str, peer_key: &str| -> Result<Configuration> {
         let certificates = format!(
             "{{ peer_ca_certificate = file(\"{peers}.crt\"), client_ca_certificate = file(\"{clients}.crt\") }}"
@@ -86,7 +86,7 @@ fn of_refusals_about_authorities() -> Result<()> {
     // It is replaced: both keys are needed as long as that takes.
     let next = folder.join("next");
     fs::create_dir(&next)?;
-    make_authorities(&next)?;
+    make_user_cas(&next)?;
     night.refused(
         &with("next/peer", "client", "next/peer")?,
         &["both the old and the new CA, one PEM block after the other"],
@@ -127,8 +127,8 @@ impl<'a> Ending<'a> {
         let folder = terraform.work();
         let next = folder.join("next");
         fs::create_dir(&next)?;
-        make_authorities(&folder)?;
-        make_authorities(&next)?;
+        make_user_cas(&folder)?;
+        make_user_cas(&next)?;
         for kind in kinds {
             ending(&folder, kind, &format!("+{} seconds", GOOD_FOR.as_secs()))?;
         }
@@ -193,20 +193,20 @@ fn of_the_users_own(test: &str, kinds: &[&str], target: Option<&str>) -> Result<
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_authority_for_peers_has_ended() -> Result<()> {
+fn advice_for_an_expired_peer_ca_works() -> Result<()> {
     of_the_users_own("ended-peers", &["peer"], None)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn both_authorities_have_ended_and_the_cluster_is_applied_first() -> Result<()> {
+fn advice_for_two_expired_cas_works_if_the_cluster_is_applied_first() -> Result<()> {
     of_the_users_own("ended-both", &["peer", "client"], Some("etcd_cluster.main"))
 }
 
 /// Ten years after the cluster was formed: those that it has made have ended.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_authorities_that_a_cluster_made_have_ended() -> Result<()> {
+fn advice_for_expired_generated_cas_works() -> Result<()> {
     let lab = Builder::standard(&prefix("ended-made")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let ending = Ending::form(&lab, &terraform, &["peer", "client"])?;

@@ -18,7 +18,7 @@ use crate::prefix;
 const HOSTS: [&str; 2] = ["a1", "b1"];
 
 /// Makes the authorities `peer` and `client`, a `.crt` and a `.key` each, in the folder.
-pub(crate) fn make_authorities(folder: &Path) -> Result<()> {
+pub(crate) fn make_user_cas(folder: &Path) -> Result<()> {
     for name in ["peer", "client"] {
         let made = Command::new("openssl")
             .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"])
@@ -81,13 +81,13 @@ fn forms(lab: &Lab, terraform: &Terraform, before: &Fingerprint) -> Result<()> {
 }
 
 #[test]
-fn authorities_of_the_users_own() -> Result<()> {
+fn a_cluster_uses_the_users_cas() -> Result<()> {
     of_the_users_own("authorities", "1.15")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow opentofu"]
-fn authorities_of_the_users_own_with_opentofu() -> Result<()> {
+fn a_cluster_uses_the_users_cas_with_opentofu() -> Result<()> {
     of_the_users_own("authorities-tofu", OPENTOFU)
 }
 
@@ -95,7 +95,7 @@ fn of_the_users_own(test: &str, terraform: &str) -> Result<()> {
     let lab = Builder::standard(&prefix(test)).only(&HOSTS).up()?;
     let before = Fingerprint::take(&lab)?;
     let terraform = Terraform::new(&lab, terraform)?;
-    make_authorities(&terraform.work())?;
+    make_user_cas(&terraform.work())?;
     let base = Configuration::new(&lab, &HOSTS, CHOSEN)?
         .member("on_destroy", quoted("delete_data"))
         .cluster(
