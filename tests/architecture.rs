@@ -170,7 +170,7 @@ fn every_room_has_its_arrows() {
 }
 
 #[test]
-fn uses_are_seen_in_all_their_forms() {
+fn every_form_of_import_is_detected() {
     let code = "use crate::topology::Server; // crate::resource\nuse crate::{etcd::{config, unit}, host};\nfn f() { crate::plugin::run() }";
     let names = used(code);
     let names: Vec<&str> = names.iter().map(String::as_str).collect();

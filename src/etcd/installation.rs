@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_and_binary_belong_to_an_installation_that_is_there() {
+    fn only_an_existing_installation_owns_data_and_binary() {
         let data_dir = Some("/data/etcd".to_owned());
         let both = OtherInstallation {
             package: true,

@@ -174,7 +174,7 @@ pub fn read(path: &Path) -> Result<Facts, SnapshotError> {
         checking.update(&piece[..count]);
     }
     let (size, sha256) = checking.finish(&name)?;
-    let inside = look(path)?;
+    let inside = read_metadata(path)?;
     Ok(Facts {
         size,
         sha256,
@@ -188,7 +188,7 @@ pub fn read(path: &Path) -> Result<Facts, SnapshotError> {
 ///
 /// # Errors
 /// [`SnapshotError::Read`], [`SnapshotError::Foreign`].
-pub fn look(path: &Path) -> Result<Inside, SnapshotError> {
+pub fn read_metadata(path: &Path) -> Result<Inside, SnapshotError> {
     let name = path.display().to_string();
     let mut file = open(path)?;
     let looked = database::Database::open(&mut file).and_then(|pages| pages.contents(&mut file));

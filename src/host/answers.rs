@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_only_so_many_answers() {
+    fn the_number_of_keys_is_limited() {
         let said = |keys: usize| (0..keys).map(|key| format!("mkey{key}[]=\n")).collect::<String>();
         assert!(answers(&said(MOST_KEYS)).is_ok());
         assert_eq!(answers(&said(MOST_KEYS + 1)), Err(AnswerFault::TooMany));

@@ -156,14 +156,14 @@ fn missing_files(target: &Target) -> Vec<String> {
 
 /// Whether the machine may be believed; with the lines that could have said more.
 fn judge(target: &Target, known: &Known, key: &HostKey) -> Result<Vec<String>, ConnectError> {
-    let (server, seen) = (target.to_string(), Box::new(key.clone()));
+    let (server, presented_key) = (target.to_string(), Box::new(key.clone()));
     match known.judge(key) {
         Verdict::Right => Ok(Vec::new()),
         Verdict::Unknown { unused } if target.host_keys.accepts_new() => Ok([unused, missing_files(target)].concat()),
         Verdict::Unknown { unused } => Err(ConnectError::HostKeyUnknown {
             server,
             name: target.known_name(),
-            seen,
+            presented_key,
             unused: [unused, missing_files(target)].concat(),
         }),
         Verdict::Changed { expected, known_from } => {
@@ -177,13 +177,13 @@ fn judge(target: &Target, known: &Known, key: &HostKey) -> Result<Vec<String>, C
                 server,
                 expected,
                 advice,
-                seen,
+                presented_key,
             })
         }
         Verdict::Revoked { known_from } => Err(ConnectError::HostKeyRevoked {
             server,
             known_from,
-            seen,
+            presented_key,
         }),
     }
 }
@@ -227,7 +227,7 @@ fn verify_host_key_with_cas(
         server: target.to_string(),
         known_from: lines.join(", "),
         why,
-        seen: Box::new(key.clone()),
+        presented_key: Box::new(key.clone()),
     })
 }
 

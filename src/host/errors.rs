@@ -52,7 +52,7 @@ pub enum ConnectError {
          /etc/ssh/ssh_host_*_key.pub` prints on the machine. If the fingerprints are equal, write this into the server's `ssh`:\n  host_key = \
          \"{}\"\nor this line into a known_hosts file:\n  {name} {}\nWith `ssh.host_key_checking = \"accept_new\"` the first key of a server is \
          accepted and pinned{}",
-        .seen.fingerprint(), .seen.algorithm(), .seen.line(), .seen.line(), not_used(.unused)
+        .presented_key.fingerprint(), .presented_key.algorithm(), .presented_key.line(), .presented_key.line(), not_used(.unused)
     )]
     HostKeyUnknown {
         /// `user@host:port`.
@@ -60,7 +60,7 @@ pub enum ConnectError {
         /// Its name in known_hosts files.
         name: String,
         /// The key that it showed.
-        seen: Box<HostKey>,
+        presented_key: Box<HostKey>,
         /// Lines about it in known_hosts files that can't be used, each with the reason.
         unused: Vec<String>,
     },
@@ -68,7 +68,7 @@ pub enum ConnectError {
     #[error(
         "{server}: {known_from} names an SSH CA for this server, but {why}. Nothing was sent. Sign the server's host key for this name. Or check the \
          fingerprint {} on the machine, and write this into the server's `ssh`:\n  host_key = \"{}\"",
-        .seen.fingerprint(), .seen.line()
+        .presented_key.fingerprint(), .presented_key.line()
     )]
     NotCertified {
         /// `user@host:port`.
@@ -78,14 +78,14 @@ pub enum ConnectError {
         /// The flaw of its certificate.
         why: String,
         /// The key that it showed.
-        seen: Box<HostKey>,
+        presented_key: Box<HostKey>,
     },
     /// Another key than the known one. Never retried.
     #[error(
         "{server}: ITS HOST KEY HAS CHANGED: expected {}, but the server presented {}. Either the machine was reinstalled, or another machine intercepts \
          the connection. Nothing was sent. Compare the new fingerprint with what `for key in /etc/ssh/ssh_host_*_key.pub; do ssh-keygen -lf $key; done` \
          prints at the machine's console. {advice}",
-        .expected.join(" or "), .seen.fingerprint()
+        .expected.join(" or "), .presented_key.fingerprint()
     )]
     HostKeyChanged {
         /// `user@host:port`.
@@ -95,12 +95,12 @@ pub enum ConnectError {
         /// Where they are known from, and what to run if the change is right.
         advice: String,
         /// The key that it showed.
-        seen: Box<HostKey>,
+        presented_key: Box<HostKey>,
     },
     /// A key that a known_hosts file marks `@revoked`.
     #[error(
         "{server}: its host key {} is marked as revoked ({known_from}). Nothing was sent. Give the machine a new host key, and pin the new key",
-        .seen.fingerprint()
+        .presented_key.fingerprint()
     )]
     HostKeyRevoked {
         /// `user@host:port`.
@@ -108,7 +108,7 @@ pub enum ConnectError {
         /// File and line.
         known_from: String,
         /// The key that it showed.
-        seen: Box<HostKey>,
+        presented_key: Box<HostKey>,
     },
     /// The source of the known host keys can't be read.
     #[error("{server}: {detail}")]
@@ -435,7 +435,7 @@ pub enum UploadError {
     },
     /// Other bytes than expected arrived; nothing was put in place.
     #[error(
-        "{server}: {path} arrived with sha256 {seen} instead of {expected}; this step changed nothing. Apply again to repeat the upload"
+        "{server}: {path} arrived with sha256 {actual} instead of {expected}; this step changed nothing. Apply again to repeat the upload"
     )]
     Checksum {
         /// `user@host:port`.
@@ -444,7 +444,7 @@ pub enum UploadError {
         /// The expected checksum, in hex.
         expected: String,
         /// The actual checksum, in hex.
-        seen: String,
+        actual: String,
     },
     /// The connection ended, or the user asked to stop, in the middle; nothing was put in place.
     #[error("{server}: the upload of {path} was interrupted: {detail}. Apply again to repeat the upload")]

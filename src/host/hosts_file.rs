@@ -87,7 +87,7 @@ const CHECK: &str = include_str!("hosts_file/names.sh");
 /// ```text
 /// look_up_names BLOCK KNOWN; all_known BLOCK; at_present PLACE...
 /// ```
-pub const LOOK_UP: Fragment = Fragment::functions(include_str!("hosts_file/look_up.sh"), &[PRIVILEGE]);
+pub const DNS_LOOKUP_FUNCTIONS: Fragment = Fragment::functions(include_str!("hosts_file/look_up.sh"), &[PRIVILEGE]);
 
 /// Tells the lines of the cluster's block. Needs [`with_marks`].
 pub const TELL: &str = include_str!("hosts_file/tell.sh");

@@ -88,13 +88,13 @@ impl Marked {
         self.make_room(piece.len());
         self.bytes.extend_from_slice(piece);
         if self.stage == Stage::Before {
-            self.look_for_start(piece.len())?;
+            self.scan_for_start_mark(piece.len())?;
         }
         if self.stage == Stage::Between {
-            self.look_for_end()?;
+            self.scan_for_end_mark()?;
         }
         if let Stage::Ending(at) = self.stage {
-            self.look_for_line(at)?;
+            self.scan_for_final_newline(at)?;
         }
         Ok(())
     }
@@ -110,7 +110,7 @@ impl Marked {
         }
     }
 
-    fn look_for_start(&mut self, came: usize) -> Result<(), Excess> {
+    fn scan_for_start_mark(&mut self, came: usize) -> Result<(), Excess> {
         self.before += came;
         let at = find(&self.bytes[self.searched..], &self.start).map(|at| self.searched + at);
         // Where the mark begins, or could at the earliest.
@@ -131,7 +131,7 @@ impl Marked {
         Ok(())
     }
 
-    fn look_for_end(&mut self) -> Result<(), Excess> {
+    fn scan_for_end_mark(&mut self) -> Result<(), Excess> {
         let at = find(&self.bytes[self.searched..], &self.end).map(|at| self.searched + at);
         let text = at.unwrap_or((self.bytes.len() + 1).saturating_sub(self.end.len()));
         if text > self.most {
@@ -144,7 +144,7 @@ impl Marked {
         Ok(())
     }
 
-    fn look_for_line(&mut self, at: usize) -> Result<(), Excess> {
+    fn scan_for_final_newline(&mut self, at: usize) -> Result<(), Excess> {
         let line = &self.bytes[at + self.end.len()..];
         match line.iter().take(LONGEST_WORD + 1).position(|&byte| byte == b'\n') {
             Some(length) => {

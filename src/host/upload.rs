@@ -31,12 +31,12 @@ pub struct Upload {
     /// The expected SHA-256 of the file on the server, in lower-case hex.
     pub sha256: String,
     /// Whether to look first if the machine has it already: a round trip. That also tells whether it can unpack the file.
-    pub look_first: bool,
+    pub skip_if_present: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UploadOutcome {
-    AlreadyThere,
+    AlreadyPresent,
     /// It was sent and put in place.
     Sent {
         bytes: u64,
@@ -49,12 +49,12 @@ impl Host {
     /// # Errors
     /// [`UploadError`]; nothing is in place then.
     pub async fn upload(&self, upload: &Upload) -> Result<UploadOutcome, UploadError> {
-        let (has_it, unpacks) = match upload.look_first {
-            true => self.look(upload).await?,
+        let (has_it, unpacks) = match upload.skip_if_present {
+            true => self.probe_upload_destination(upload).await?,
             false => (false, false),
         };
         if has_it {
-            return Ok(UploadOutcome::AlreadyThere);
+            return Ok(UploadOutcome::AlreadyPresent);
         }
         let local = |source| UploadError::Local {
             path: upload.from.display().to_string(),
@@ -146,14 +146,14 @@ impl Host {
                 server: self.target().to_string(),
                 path: upload.to.clone(),
                 expected: upload.sha256.clone(),
-                seen: output.value("sha256").unwrap_or(&sent).to_owned(),
+                actual: output.value("sha256").unwrap_or(&sent).to_owned(),
             }),
             code => Err(broken(format!("exit code {code}: {}", output.last_lines()))),
         }
     }
 
     /// Whether the machine has the file, and whether it has gzip.
-    async fn look(&self, upload: &Upload) -> Result<(bool, bool), UploadError> {
+    async fn probe_upload_destination(&self, upload: &Upload) -> Result<(bool, bool), UploadError> {
         let script = Script::new("looking for a file").set("path", &upload.to).line(format!(
             r#"if [ -f "$path" ] && [ "$(stat -c %a "$path")" = {:o} ]; then sum=$(sha256sum <"$path"); tell sha256 "${{sum%% *}}"; fi"#,
             upload.mode

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_folder_that_is_not_there_is_named() {
+    async fn the_error_names_a_missing_directory() {
         let listen = Listen::Unix {
             directory: Some("/nowhere".into()),
             group: None,

@@ -240,7 +240,7 @@ pub fn carry(schema: &Schema, state: &mut Value) {
     if state.is_null() {
         return;
     }
-    revise_those_there(schema, state);
+    update_revisions_of_set_values(schema, state);
     for (name, json) in hide(schema, state) {
         if let Some((_, next)) = all(schema).find(|(one, _)| one.name == name) {
             state.set_entry(next.carried, json.to_string());
@@ -262,7 +262,7 @@ pub fn leave_carried(schema: &Schema, stored: &Value, planned: &mut Value) {
     }
 }
 
-fn revise_those_there(schema: &Schema, state: &mut Value) {
+fn update_revisions_of_set_values(schema: &Schema, state: &mut Value) {
     let before = state.clone();
     revise(schema, state, &[&before]);
     for (one, next) in all(schema) {

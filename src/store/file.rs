@@ -107,7 +107,7 @@ mod tests {
 
     /// In a folder that others can write to.
     #[test]
-    fn nothing_is_written_into_what_another_has_put_there() {
+    fn a_draft_never_writes_to_a_planted_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("main.db");
         let place = Place::File(path.display().to_string());

@@ -70,7 +70,7 @@ pub trait Store: Send + Sync {
     async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>>;
 
     /// `None` if it is not there.
-    async fn look(&self, file: &str) -> io::Result<Option<Stored>>;
+    async fn metadata(&self, file: &str) -> io::Result<Option<Stored>>;
 
     /// A temporary copy, unless the file is on this machine.
     async fn fetch(&self, file: &str) -> io::Result<Option<Draft>>;

@@ -90,7 +90,7 @@ async fn measure() -> Result<()> {
 }
 
 /// The cost of one start.
-struct Seen {
+struct StartCost {
     took: Duration,
     memory_mb: f64,
 }
@@ -116,7 +116,7 @@ impl Client {
     }
 
     /// Starts the provider, asks for its schema, and ends it.
-    async fn start(&self, provider: &str) -> Result<Seen> {
+    async fn start(&self, provider: &str) -> Result<StartCost> {
         let directory = tempfile::tempdir()?;
         let begun = Instant::now();
         let mut process = Command::new(provider)
@@ -159,7 +159,7 @@ impl Client {
         let id = process.id().context("the provider has ended")?;
         let memory_mb = memory_mb(id)?;
         process.kill().await?;
-        Ok(Seen { took, memory_mb })
+        Ok(StartCost { took, memory_mb })
     }
 
     fn connector(&self, server: CertificateDer<'static>) -> Result<TlsConnector> {

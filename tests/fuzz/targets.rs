@@ -67,12 +67,12 @@ pub(crate) fn msgpack(data: &[u8]) {
 pub(crate) fn snapshot(data: &[u8]) {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(data).expect("written");
-    look_at(file.path());
+    parse_snapshot_file(file.path());
 }
 
-fn look_at(path: &Path) {
+fn parse_snapshot_file(path: &Path) {
     let _ = snapshot::read(path);
-    let _ = snapshot::look(path);
+    let _ = snapshot::read_metadata(path);
 }
 
 /// Lines of known_hosts files, host keys as they are on the wire, and keys to log in with.

@@ -175,7 +175,7 @@ async fn functions_answer_or_name_the_argument() {
 }
 
 #[tokio::test]
-async fn blocks_that_are_not_there_are_said_to_be_unknown() {
+async fn unknown_block_types_are_reported() {
     let mut client = client().await;
     let request = read_data_source::Request {
         type_name: "things_nothing".into(),

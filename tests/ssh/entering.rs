@@ -22,7 +22,7 @@ async fn host_keys() {
     };
     let error = connect(&target).await.expect_err("unknown");
     assert!(
-        matches!(&error, ConnectError::HostKeyUnknown { seen, .. } if seen.fingerprint() == server.fingerprint("ed25519")),
+        matches!(&error, ConnectError::HostKeyUnknown { presented_key, .. } if presented_key.fingerprint() == server.fingerprint("ed25519")),
         "{error}"
     );
     target.host_keys = HostKeyPolicy::AcceptNew {
@@ -55,7 +55,7 @@ async fn host_keys() {
             .await
             .expect_err("changed");
         assert!(
-            matches!(&error, ConnectError::HostKeyChanged { seen, .. } if error.to_string().contains(&seen.fingerprint())),
+            matches!(&error, ConnectError::HostKeyChanged { presented_key, .. } if error.to_string().contains(&presented_key.fingerprint())),
             "{error}"
         );
         assert!(started.elapsed() < Duration::from_secs(15));

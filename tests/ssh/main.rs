@@ -94,7 +94,7 @@ async fn scripts_run_in_order_and_failures_are_told() {
 }
 
 #[tokio::test]
-async fn nothing_is_seen_in_the_process_list() {
+async fn no_script_secret_is_in_the_process_list() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
     let seen = Script::new("looking")
@@ -111,7 +111,7 @@ fn upload_of(server: &Sshd, name: &str, bytes: &[u8]) -> Upload {
         to: format!("/tmp/etcd-test-{}-{}", std::process::id(), server.port),
         mode: 0o755,
         sha256,
-        look_first: true,
+        skip_if_present: true,
     }
 }
 
@@ -146,20 +146,20 @@ async fn uploads() {
     assert_eq!(sent.expect("sent"), UploadOutcome::Sent { bytes: 30_000_000 });
     assert_eq!(said.expect("it runs").stdout, "hello\n");
     assert!(std::fs::read(&upload.to).expect("there") == bytes);
-    assert_eq!(host.upload(&upload).await.expect("seen"), UploadOutcome::AlreadyThere);
+    assert_eq!(host.upload(&upload).await.expect("seen"), UploadOutcome::AlreadyPresent);
     let wrong = Upload {
         sha256: "00".repeat(32),
         ..upload.clone()
     };
     let error = host.upload(&wrong).await.expect_err("other bytes");
     assert!(
-        matches!(&error, UploadError::Checksum { seen, .. } if *seen == upload.sha256),
+        matches!(&error, UploadError::Checksum { actual, .. } if *actual == upload.sha256),
         "{error}"
     );
     assert!(std::fs::read(&upload.to).expect("still there") == bytes);
     let nowhere = Upload {
         to: "/nowhere/at/all".to_owned(),
-        look_first: false,
+        skip_if_present: false,
         ..upload.clone()
     };
     let error = host.upload(&nowhere).await.expect_err("no such directory").to_string();
@@ -218,7 +218,7 @@ async fn over_bastions() {
 }
 
 /// Waits until a script has made the file; how long that takes is no verdict.
-async fn is_there(file: &Path) {
+async fn wait_for_file(file: &Path) {
     let begun = Instant::now();
     while !file.exists() {
         assert!(
@@ -241,7 +241,7 @@ async fn a_cut_connection() {
         .set("mark", mark.display().to_string())
         .line("touch \"$begun\"; echo started; sleep 3; echo goes on; seq 100000; touch \"$mark\"");
     let cutting = async {
-        is_there(&begun).await;
+        wait_for_file(&begun).await;
         server.cut_connections();
     };
     let (result, ()) = tokio::join!(host.run(&script), cutting);
@@ -252,7 +252,7 @@ async fn a_cut_connection() {
     assert!(!mark.exists());
     // The next call makes a new connection; the script ran to its end.
     assert_eq!(says(&host, "echo after").await, "after");
-    is_there(&mark).await;
+    wait_for_file(&mark).await;
 }
 
 #[tokio::test]
@@ -275,7 +275,7 @@ async fn time_outs_and_stopping() {
         .set("begun", begun.display().to_string())
         .line("touch \"$begun\"; sleep 1; echo done");
     let stopping = async {
-        is_there(&begun).await;
+        wait_for_file(&begun).await;
         cancelled.cancel();
     };
     let (result, ()) = tokio::join!(host.run(&script), stopping);

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
-use self::snapshots::ScheduledLook;
+use self::snapshots::ScheduledSnapshotsStatus;
 use crate::ambient::clock;
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
@@ -36,18 +36,18 @@ use crate::host::{ClockOffset, Fragment, Output, Script, ServiceState, hosts_fil
 const REJECTED_WITHIN: Duration = Duration::from_secs(600);
 /// How long a question that needs a quorum may take.
 const QUESTION: Duration = Duration::from_secs(5);
-const LOOK: Fragment = Fragment::steps(
+const OBSERVE_SCRIPT: Fragment = Fragment::steps(
     include_str!("status/look.sh"),
     &[CONFIG_VALUE, certificates::SCRIPT, LEND, ports::SCRIPT],
 );
 
 /// The observed state of one member and its server.
 #[derive(Debug, Default)]
-pub(crate) struct Look {
+pub(crate) struct StatusObservation {
     /// Why the server was not reached, or its script failed.
     pub unreached: Option<String>,
     /// The results of the script on the server.
-    pub server: ServerLook,
+    pub server: ServerStatus,
     /// Why etcd could not be asked.
     pub status_error: Option<String>,
     /// The member's answer to a status request.
@@ -83,8 +83,8 @@ impl std::fmt::Debug for Answering {
 }
 
 /// Notes whether the members hold different data. That costs a round trip only if their revisions differ.
-pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, Look>) {
-    let asked = |(name, look): (&ServerName, &Look)| {
+pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, StatusObservation>) {
+    let asked = |(name, look): (&ServerName, &StatusObservation)| {
         Some((name.to_string(), look.api.as_ref()?.0.clone(), look.status.clone()?))
     };
     let answers: Vec<comparison::Asked> = looks.iter().filter_map(asked).collect();
@@ -94,7 +94,7 @@ pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, Look
     }
 }
 
-impl Look {
+impl StatusObservation {
     /// Whether a quorum confirms its reads under another leader, and its list lacks this one, as after `--force-new-cluster`.
     /// A list alone proves nothing: it may be older or newer than the status.
     pub(crate) fn has_quorum_without(&self, leader: u64) -> bool {
@@ -105,8 +105,11 @@ impl Look {
 }
 
 /// The look at a voter with whom most voters agree, by the rule of the survey.
-pub(crate) fn agreement<'a>(topology: &Topology, looks: &'a BTreeMap<ServerName, Look>) -> Option<&'a Look> {
-    let voters: Vec<(&ServerName, &Look)> = looks
+pub(crate) fn agreement<'a>(
+    topology: &Topology,
+    looks: &'a BTreeMap<ServerName, StatusObservation>,
+) -> Option<&'a StatusObservation> {
+    let voters: Vec<(&ServerName, &StatusObservation)> = looks
         .iter()
         .filter(|(_, look)| look.status.as_ref().is_some_and(has_voice))
         .collect();
@@ -122,7 +125,7 @@ pub(crate) fn agreement<'a>(topology: &Topology, looks: &'a BTreeMap<ServerName,
 
 /// Facts about a member that come from its server, not from etcd's API.
 #[derive(Debug, Default)]
-pub(crate) struct ServerLook {
+pub(crate) struct ServerStatus {
     /// The state of its service, as systemd names it.
     pub service: String,
     /// Certificates in PEM by file name.
@@ -153,10 +156,10 @@ pub(crate) struct ServerLook {
     /// Connections that etcd rejected at its port for peers: how many, from which address, and why.
     pub rejected: Vec<Rejected>,
     /// Snapshots that it takes by itself.
-    pub snapshots: Option<ScheduledLook>,
+    pub snapshots: Option<ScheduledSnapshotsStatus>,
 }
 
-impl ServerLook {
+impl ServerStatus {
     /// Whether the member's service is active.
     pub(crate) fn is_active(&self) -> bool {
         ServiceState::named(Some(self.service.as_str())).is_active()
@@ -171,15 +174,15 @@ pub(crate) struct Rejected {
 }
 
 /// Looks at one server, for no longer than `within`.
-pub(crate) async fn look(
+pub(crate) async fn observe_status(
     connections: &Connections,
     cluster: &ClusterModel,
     topology: &Topology,
     name: &ServerName,
     within: Duration,
-) -> Look {
+) -> StatusObservation {
     let deadline = Instant::now() + within;
-    let mut look = Look::default();
+    let mut look = StatusObservation::default();
     let late = || format!("no answer within {}", humantime::format_duration(within));
     match tokio::time::timeout_at(deadline, at_server(connections, cluster, topology, name, within)).await {
         Ok(Ok(server)) => look.server = server,
@@ -232,7 +235,7 @@ async fn dial_peers(
 }
 
 /// All questions at once: one that etcd does not answer takes nothing from the others.
-async fn ask(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: &mut Look) {
+async fn ask(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: &mut StatusObservation) {
     let left = || deadline.saturating_duration_since(Instant::now());
     let api = async {
         let (api, status) = etcd_client.ask_until(name, deadline).await?;
@@ -278,7 +281,7 @@ async fn at_server(
     topology: &Topology,
     name: &ServerName,
     within: Duration,
-) -> Result<ServerLook, String> {
+) -> Result<ServerStatus, String> {
     let model = cluster
         .servers
         .get(name.as_str())
@@ -291,7 +294,7 @@ async fn at_server(
     let own_ports = own.map(|own| format!("{} {}", own.peer_port, own.client_port));
     let script = script(topology).set("own_ports", own_ports.unwrap_or_default());
     let output = host
-        .run_checked(&script.include(LOOK).timeout(within))
+        .run_checked(&script.include(OBSERVE_SCRIPT).timeout(within))
         .await
         .map_err(|error| error.to_string())?;
     let own_port = own.map_or(0, |own| own.peer_port);
@@ -320,7 +323,7 @@ fn script(topology: &Topology) -> Script {
     round_trips::append(hosts_file::with_marks(script, cluster).line(hosts_file::TELL))
 }
 
-pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received: SystemTime) -> ServerLook {
+pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received: SystemTime) -> ServerStatus {
     let big_endian = output.value("machine").is_some_and(is_big_endian);
     let sockets = |key| {
         output
@@ -350,7 +353,7 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
             error: words.next()?.replace("\\\"", "\""),
         })
     });
-    ServerLook {
+    ServerStatus {
         service: ServiceState::of(output).name().unwrap_or_default().to_owned(),
         certificates: certificates::read(output),
         lent: Lent::of(output),
@@ -369,7 +372,7 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
         election_timeout_ms: output.value("election-timeout").and_then(|ms| ms.parse().ok()),
         ports_taken: ports::read(output),
         rejected: rejected.collect(),
-        snapshots: ScheduledLook::of(output, topology.cluster()),
+        snapshots: ScheduledSnapshotsStatus::of(output, topology.cluster()),
     }
 }
 

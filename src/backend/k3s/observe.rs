@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{PROBES, unit};
 use crate::config::model::k3s::K3sClusterModel;
-use crate::core::membership::k3s::{Data, Holding, Seen};
+use crate::core::membership::k3s::{Data, Holding, ObservedServer};
 use crate::core::membership::whereabouts::Machine;
 use crate::core::topology::{ClusterName, translation};
 use crate::etcd::reconnect::{self, ObservedReconnect};
@@ -145,11 +145,11 @@ fn lacking(what: &str) -> String {
 }
 
 /// The servers in the form that the decisions take.
-pub fn seen(observations: &Each<Observation>) -> BTreeMap<String, Seen> {
+pub fn to_decision_input(observations: &Each<Observation>) -> BTreeMap<String, ObservedServer> {
     let seen = observations.iter().map(|(name, outcome)| {
         let seen = match outcome {
-            Ok(observation) => Seen::Reached(observation.holding.clone()),
-            Err(error) => Seen::Unreached(error.to_string()),
+            Ok(observation) => ObservedServer::Reached(observation.holding.clone()),
+            Err(error) => ObservedServer::Unreached(error.to_string()),
         };
         (name.clone(), seen)
     });

@@ -10,7 +10,7 @@ use super::{AccessError, Cluster, QUESTION, READ};
 use crate::etcd::api::Api;
 use crate::etcd::certificates::{ROOT, parse};
 use crate::fleet::members::borrowing::{borrow, lent};
-use crate::fleet::members::sight::leave_out_strangers;
+use crate::fleet::members::observe_service::leave_out_strangers;
 use crate::fleet::servers::coordination::{Outage, SharedConnection};
 
 const AGAIN: Duration = Duration::from_millis(500);
@@ -83,7 +83,12 @@ impl Cluster<'_> {
     /// # Errors
     /// [`AccessError::NoQuorum`].
     pub async fn enter_to_refresh(&self) -> Result<Api, AccessError> {
-        if self.connections.session(self.model.token()).seen.has_no_quorum() {
+        if self
+            .connections
+            .session(self.model.token())
+            .observations
+            .has_no_quorum()
+        {
             return Err(AccessError::NoQuorum(
                 "the refresh of the members showed that the cluster has no quorum".to_owned(),
             ));

@@ -140,7 +140,7 @@ impl Thing {
     ///
     /// # Errors
     /// If etcd does not answer.
-    pub async fn seen(&self, api: &Api, private: &[u8]) -> Result<Vec<u8>, ApiError> {
+    pub async fn refreshed_private_state(&self, api: &Api, private: &[u8]) -> Result<Vec<u8>, ApiError> {
         let note = self.note(api).await?;
         let is_from_snapshot = note.as_ref().is_some_and(|note| note.is_from_snapshot);
         let now = note.and_then(|note| note.object);

@@ -25,7 +25,7 @@ use crate::etcd::layout::unit_name;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
 use crate::fleet::members::closed::{self, Closed};
-use crate::fleet::members::sight;
+use crate::fleet::members::observe_service;
 use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::members::{comparison, stale_connections};
 use crate::fleet::servers::connections::Connections;
@@ -161,8 +161,13 @@ impl Backend for Restarting<'_> {
             .map_err(|error| failed(invocation, name, &error))?;
         let host = invocation.connections.connect(server, QUESTION * 3, false).await;
         let host = host.map_err(|error| failed(invocation, name, &error))?;
-        let seen = sight::look(&host, &invocation.model, &unit_name(invocation.topology.cluster())).await;
-        let sight = seen.map_err(|error| failed(invocation, name, &error))?.sight;
+        let seen = observe_service::observe_member_service(
+            &host,
+            &invocation.model,
+            &unit_name(invocation.topology.cluster()),
+        )
+        .await;
+        let sight = seen.map_err(|error| failed(invocation, name, &error))?.member;
         if sight.runs && !sight.data {
             return Err(invocation.explain(Obstacle::Refused {
                 server: name.to_owned(),

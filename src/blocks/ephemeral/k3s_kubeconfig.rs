@@ -46,7 +46,7 @@ impl K3sKubeconfig {
         Self { connections }
     }
 
-    async fn look(&self, config: &Value) -> Result<(String, String), Diagnostic> {
+    async fn read_kubeconfig_and_url(&self, config: &Value) -> Result<(String, String), Diagnostic> {
         let cluster: K3sClusterModel = from_value(config.get(KUBECONFIG.cluster()))
             .map_err(|error| Diagnostic::error("The cluster can't be read", error.to_string()))?;
         let given = config.known(KUBECONFIG.server()).unwrap_or_default();
@@ -97,7 +97,7 @@ impl Ephemeral for K3sKubeconfig {
     }
 
     async fn open(&self, _context: &Context, config: Value) -> Opened {
-        match self.look(&config).await {
+        match self.read_kubeconfig_and_url(&config).await {
             Ok((kubeconfig, url)) => {
                 let mut result = config;
                 result.set(KUBECONFIG.url(), url);

@@ -105,7 +105,7 @@ pub(crate) struct ImportedMember {
 /// If it can't be imported.
 pub(crate) async fn find(connections: &Connections, given: &given::Given) -> Result<ImportedCluster, Diagnostics> {
     match &given.adopted_from {
-        Some(service) => foreign::look(connections, given, service).await,
+        Some(service) => foreign::read_foreign_cluster(connections, given, service).await,
         None => read_back(connections, &given.cluster, &given.servers).await,
     }
 }

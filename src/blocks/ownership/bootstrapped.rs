@@ -16,9 +16,9 @@ use crate::plugin::value::Value;
 pub fn note_refresh(session: &Session, kind: Kind, state: &mut Value, refreshed: Refreshed) -> Diagnostics {
     set_phase(state, refreshed.phase);
     if let Some(founded) = refreshed.is_bootstrapped {
-        session.seen.record_bootstrapped(founded);
+        session.observations.record_bootstrapped(founded);
     }
-    session.seen.note_all_data_gone(refreshed.lost);
+    session.observations.note_all_data_gone(refreshed.lost);
     let name = state.known(CLUSTER.name()).unwrap_or_default();
     let warning = refreshed
         .lost
@@ -29,12 +29,17 @@ pub fn note_refresh(session: &Session, kind: Kind, state: &mut Value, refreshed:
 /// Whether this run's refresh found no data of the cluster on any server. A new cluster may then take its place.
 pub fn is_lost(connections: &Connections, cluster: &Value, identity: Field<String>) -> bool {
     let session = cluster.known(identity).map(|token| connections.session(token));
-    session.is_some_and(|session| session.seen.is_all_data_gone())
+    session.is_some_and(|session| session.observations.is_all_data_gone())
 }
 
 /// Whether the cluster of a state was founded, as far as this run has seen its servers. `identity` is the attribute that tells it from others.
 pub fn observed_bootstrapped(connections: &Connections, prior: &Value, identity: Field<String>) -> Option<bool> {
-    by_state(prior).or_else(|| connections.session(prior.known(identity)?).seen.is_bootstrapped())
+    by_state(prior).or_else(|| {
+        connections
+            .session(prior.known(identity)?)
+            .observations
+            .is_bootstrapped()
+    })
 }
 
 /// The same, if the state alone settles it.

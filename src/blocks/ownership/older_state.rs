@@ -46,7 +46,7 @@ impl OlderState {
 pub(crate) fn note_servers(session: &Session, prior: &Value, planned: &Value) {
     if let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) {
         session
-            .seen
+            .observations
             .note_servers(before.keys().chain(after.keys()).cloned().collect());
     }
 }

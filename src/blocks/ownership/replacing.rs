@@ -36,7 +36,7 @@ pub async fn judge_plan(
         .collect();
     let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
     let protected = planned.known(CLUSTER.deletion_protection()) == Some(true);
-    let mut absent = session.seen.absent();
+    let mut absent = session.observations.absent();
     let replaces = machines
         .values()
         .any(|one| matches!(one, Machine::Replaced | Machine::MayBeReplaced));
@@ -113,8 +113,8 @@ pub fn note_machines<'a>(
             servers.push(name);
         }
     }
-    session.seen.note_absent(absent);
-    if servers.is_empty() || !is_bootstrapped_in_state(state) || session.seen.is_all_data_gone() {
+    session.observations.note_absent(absent);
+    if servers.is_empty() || !is_bootstrapped_in_state(state) || session.observations.is_all_data_gone() {
         return Diagnostics::new();
     }
     let cluster = state.known(CLUSTER.name()).unwrap_or_default();

@@ -133,7 +133,11 @@ impl Taking<'_> {
             None => comparison::of_answers(&answers, &self.cluster.name, Kind::Etcd, servers.len()).await,
         };
         // An earlier step of this apply may have seen more members. A member that was replaced since has another ID.
-        let earlier = self.connections.session(self.cluster.token()).seen.disagreement();
+        let earlier = self
+            .connections
+            .session(self.cluster.token())
+            .observations
+            .disagreement();
         let is_suspect = |status: &Status| {
             [&found, &earlier]
                 .into_iter()
@@ -163,7 +167,7 @@ impl Taking<'_> {
             member: member.clone(),
             source,
         };
-        let inside = snapshot::look(draft.path()).map_err(useless)?;
+        let inside = snapshot::read_metadata(draft.path()).map_err(useless)?;
         let name = Name {
             taken_at,
             revision: inside.revision,

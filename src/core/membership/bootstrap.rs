@@ -14,18 +14,18 @@ use super::quorum;
 
 /// The observed state of one founding server, before any change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum ObservedServer {
     /// It could not be observed; the text says why.
     Unreached(String),
     Reached(Holding),
 }
 
-impl Seen {
+impl ObservedServer {
     /// `None` if it is not known whether the server has data.
     fn holding(&self) -> Option<&Holding> {
         match self {
-            Seen::Reached(holding) if holding.unmounted.is_none() => Some(holding),
-            Seen::Reached(_) | Seen::Unreached(_) => None,
+            ObservedServer::Reached(holding) if holding.unmounted.is_none() => Some(holding),
+            ObservedServer::Reached(_) | ObservedServer::Unreached(_) => None,
         }
     }
 }
@@ -62,12 +62,12 @@ pub enum BootstrapDecision {
 }
 
 /// Decides the founding of a new cluster: on all servers or on none.
-pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, Seen>) -> BootstrapDecision {
+pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, ObservedServer>) -> BootstrapDecision {
     let mut refused: BTreeMap<String, Vec<BootstrapRefusal>> = BTreeMap::new();
     for (name, seen) in servers {
         let reasons = match seen {
-            Seen::Unreached(why) => vec![BootstrapRefusal::Unreached(why.clone())],
-            Seen::Reached(holding) => obstacles(token, holding),
+            ObservedServer::Unreached(why) => vec![BootstrapRefusal::Unreached(why.clone())],
+            ObservedServer::Reached(holding) => obstacles(token, holding),
         };
         if !reasons.is_empty() {
             refused.insert(name.clone(), reasons);
@@ -88,8 +88,8 @@ pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, Seen>) -> Bootst
 pub fn decide_resumed_bootstrap(
     token: &str,
     founders: &BTreeSet<String>,
-    servers: &BTreeMap<String, Seen>,
-    removed: &BTreeMap<String, Seen>,
+    servers: &BTreeMap<String, ObservedServer>,
+    removed: &BTreeMap<String, ObservedServer>,
     other_ports: bool,
 ) -> BootstrapDecision {
     let mut all = servers.values().chain(removed.values());
@@ -136,8 +136,8 @@ pub fn decide_resumed_bootstrap(
 fn decide_changed_bootstrap(
     token: &str,
     founders: &BTreeSet<String>,
-    servers: &BTreeMap<String, Seen>,
-    removed: &BTreeMap<String, Seen>,
+    servers: &BTreeMap<String, ObservedServer>,
+    removed: &BTreeMap<String, ObservedServer>,
 ) -> BootstrapDecision {
     let all = || servers.iter().chain(removed);
     if initial_quorum_has_data(founders, all()) || is_bootstrapped_with_other_members(token, all()) {
@@ -147,14 +147,18 @@ fn decide_changed_bootstrap(
     let mut held = Vec::new();
     for (name, seen) in all() {
         match seen {
-            Seen::Unreached(why) => drop(refused.insert(name.clone(), vec![BootstrapRefusal::Unreached(why.clone())])),
-            Seen::Reached(holding) if holding.data.is_some() && founders.contains(name) => held.push(name.clone()),
-            Seen::Reached(Holding {
+            ObservedServer::Unreached(why) => {
+                drop(refused.insert(name.clone(), vec![BootstrapRefusal::Unreached(why.clone())]))
+            }
+            ObservedServer::Reached(holding) if holding.data.is_some() && founders.contains(name) => {
+                held.push(name.clone())
+            }
+            ObservedServer::Reached(Holding {
                 unmounted: Some(point), ..
             }) => {
                 refused.insert(name.clone(), vec![BootstrapRefusal::Unmounted(point.clone())]);
             }
-            Seen::Reached(_) => {}
+            ObservedServer::Reached(_) => {}
         }
     }
     let half = BootstrapRefusal::PartlyBootstrapped {
@@ -172,7 +176,7 @@ fn decide_changed_bootstrap(
 /// Whether a quorum of the founders was seen to hold data. From then on the cluster lives by its member list.
 pub fn initial_quorum_has_data<'a>(
     founders: &BTreeSet<String>,
-    seen: impl Iterator<Item = (&'a String, &'a Seen)>,
+    seen: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
 ) -> bool {
     let with_data = seen.filter(|(name, seen)| {
         founders.contains(*name) && seen.holding().is_some_and(|holding| holding.data.is_some())
@@ -181,12 +185,12 @@ pub fn initial_quorum_has_data<'a>(
 }
 
 /// Whether a server has the mark that the cluster with this token was founded once. It is never founded again, whatever has become of its data.
-fn has_bootstrapped_marker_for(seen: &Seen, token: &str) -> bool {
-    matches!(seen, Seen::Reached(holding) if holding.has_bootstrapped_marker && holding.token.as_ref().is_none_or(|own| own == token))
+fn has_bootstrapped_marker_for(seen: &ObservedServer, token: &str) -> bool {
+    matches!(seen, ObservedServer::Reached(holding) if holding.has_bootstrapped_marker && holding.token.as_ref().is_none_or(|own| own == token))
 }
 
 /// Whether the cluster was founded, as far as its servers tell: `None` if the servers that were not reached could make the difference.
-pub fn known(token: &str, founders: &BTreeSet<String>, servers: &BTreeMap<String, Seen>) -> Option<bool> {
+pub fn known(token: &str, founders: &BTreeSet<String>, servers: &BTreeMap<String, ObservedServer>) -> Option<bool> {
     if initial_quorum_has_data(founders, servers.iter())
         || servers.values().any(|seen| has_bootstrapped_marker_for(seen, token))
     {
@@ -199,7 +203,10 @@ pub fn known(token: &str, founders: &BTreeSet<String>, servers: &BTreeMap<String
 
 /// Whether a quorum of other founders than the state has was seen to hold data, by what they founded with: an earlier run has issued permits
 /// for them, and the state does not know of it.
-fn is_bootstrapped_with_other_members<'a>(token: &str, seen: impl Iterator<Item = (&'a String, &'a Seen)>) -> bool {
+fn is_bootstrapped_with_other_members<'a>(
+    token: &str,
+    seen: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
+) -> bool {
     let ours = seen.filter_map(|(name, seen)| {
         let holding = seen.holding()?;
         let ours = holding.data.is_some() && holding.token.as_deref() == Some(token);
@@ -240,11 +247,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn clean() -> Seen {
-        Seen::Reached(Holding::default())
+    fn clean() -> ObservedServer {
+        ObservedServer::Reached(Holding::default())
     }
 
-    fn servers(seen: Vec<Seen>) -> BTreeMap<String, Seen> {
+    fn servers(seen: Vec<ObservedServer>) -> BTreeMap<String, ObservedServer> {
         seen.into_iter()
             .enumerate()
             .map(|(number, seen)| (format!("s{number}"), seen))
@@ -264,7 +271,7 @@ mod tests {
     fn one_unreached_server_is_enough_to_refuse() {
         let decision = decide_bootstrap(
             "t",
-            &servers(vec![clean(), Seen::Unreached("no route".into()), clean()]),
+            &servers(vec![clean(), ObservedServer::Unreached("no route".into()), clean()]),
         );
         let BootstrapDecision::Refused(reasons) = decision else {
             panic!("{decision:?}")
@@ -277,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_lost_permit_without_any_data_is_issued_again() {
-        let with_permit = Seen::Reached(Holding {
+        let with_permit = ObservedServer::Reached(Holding {
             permit: true,
             token: Some("t".into()),
             ..Holding::default()
@@ -287,7 +294,7 @@ mod tests {
     }
 
     /// With as many founders, of which those are removed that nothing is seen of.
-    fn again(founders: usize, seen: Vec<Seen>) -> BootstrapDecision {
+    fn again(founders: usize, seen: Vec<ObservedServer>) -> BootstrapDecision {
         let founders = (0..founders).map(|number| format!("s{number}")).collect();
         decide_resumed_bootstrap("t", &founders, &servers(seen), &BTreeMap::new(), false)
     }
@@ -311,8 +318,8 @@ mod tests {
         );
     }
 
-    fn with_data() -> Seen {
-        Seen::Reached(Holding {
+    fn with_data() -> ObservedServer {
+        ObservedServer::Reached(Holding {
             token: Some("t".into()),
             data: Some("/var/lib/etcd/main".into()),
             ..Holding::default()
@@ -341,7 +348,7 @@ mod tests {
             "no founder has started"
         );
         let founders = BTreeSet::from(["s0".to_owned(), "s9".to_owned()]);
-        let removed = BTreeMap::from([("s9".to_owned(), Seen::Unreached("gone".to_owned()))]);
+        let removed = BTreeMap::from([("s9".to_owned(), ObservedServer::Unreached("gone".to_owned()))]);
         let unknown = decide_resumed_bootstrap("t", &founders, &servers(vec![clean()]), &removed, false);
         assert!(matches!(unknown, BootstrapDecision::Refused(reasons) if reasons.contains_key("s9")));
     }
@@ -349,7 +356,7 @@ mod tests {
     #[test]
     fn a_bootstrap_by_another_runs_permits_is_detected() {
         let founded_with = |token: &str, founders: &[&str]| {
-            Seen::Reached(Holding {
+            ObservedServer::Reached(Holding {
                 token: Some(token.into()),
                 data: Some("/var/lib/etcd/main".into()),
                 initial_members: Some(founders.iter().map(|name| (*name).to_owned()).collect()),
@@ -378,7 +385,7 @@ mod tests {
     #[test]
     fn a_cluster_is_never_bootstrapped_twice() {
         let marked = |token: &str| {
-            Seen::Reached(Holding {
+            ObservedServer::Reached(Holding {
                 token: Some(token.into()),
                 has_bootstrapped_marker: true,
                 ..Holding::default()
@@ -398,7 +405,7 @@ mod tests {
 
     #[test]
     fn a_mark_beside_a_damaged_token_counts() {
-        let damaged = Seen::Reached(Holding {
+        let damaged = ObservedServer::Reached(Holding {
             token_damaged: true,
             has_bootstrapped_marker: true,
             ..Holding::default()
@@ -408,7 +415,7 @@ mod tests {
 
     #[test]
     fn a_disk_that_is_not_mounted_may_have_data() {
-        let unmounted = Seen::Reached(Holding {
+        let unmounted = ObservedServer::Reached(Holding {
             unmounted: Some("/data".into()),
             ..Holding::default()
         });
@@ -424,8 +431,8 @@ mod tests {
 
     #[test]
     fn whether_a_cluster_was_bootstrapped_is_not_guessed() {
-        let gone = || Seen::Unreached("gone".to_owned());
-        let of = |seen: Vec<Seen>| {
+        let gone = || ObservedServer::Unreached("gone".to_owned());
+        let of = |seen: Vec<ObservedServer>| {
             let founders = (0..3).map(|number| format!("s{number}")).collect();
             known("t", &founders, &servers(seen))
         };
@@ -437,11 +444,11 @@ mod tests {
         assert_eq!(of(vec![clean(), clean()]), None);
     }
 
-    fn any_seen() -> impl Strategy<Value = Seen> {
+    fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
         let token = prop_oneof![Just(None), Just(Some("t".to_owned())), Just(Some("other".to_owned()))];
         let any = any::<bool>;
         let holding = (token, any(), any(), any(), any()).prop_map(|(token, permit, data, founded, port)| {
-            Seen::Reached(Holding {
+            ObservedServer::Reached(Holding {
                 token,
                 permit,
                 data: data.then(|| "/var/lib/etcd/main".to_owned()),
@@ -455,14 +462,14 @@ mod tests {
                 ..Holding::default()
             })
         });
-        prop_oneof![1 => Just(Seen::Unreached("gone".to_owned())), 6 => holding]
+        prop_oneof![1 => Just(ObservedServer::Unreached("gone".to_owned())), 6 => holding]
     }
 
     proptest! {
         #[test]
         fn permits_are_never_issued_where_one_server_is_unknown_or_holds_data(
-            seen in prop::collection::vec(any_seen(), 1..9), again in any::<bool>(), before in 1usize..9,
-            gone in prop::collection::vec(any_seen(), 0..3),
+            seen in prop::collection::vec(any_observed_server(), 1..9), again in any::<bool>(), before in 1usize..9,
+            gone in prop::collection::vec(any_observed_server(), 0..3),
         ) {
             let servers = servers(seen);
             let gone = gone.into_iter().zip(20..).map(|(seen, number)| (format!("s{number}"), seen)).collect();
@@ -473,7 +480,7 @@ mod tests {
                 decide_bootstrap("t", &servers)
             };
             let mut looked_at = servers.values().chain(gone.values().filter(|_| again));
-            let clean = looked_at.all(|seen| matches!(seen, Seen::Reached(holding) if holding.data.is_none()));
+            let clean = looked_at.all(|seen| matches!(seen, ObservedServer::Reached(holding) if holding.data.is_none()));
             match decision {
                 BootstrapDecision::Permit(names) => {
                     prop_assert!(clean);

@@ -6,7 +6,7 @@ mod stall;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::preflight::{WRITE_REFUSED_MS, percent};
-use super::{SeenVoters, quorum};
+use super::{ObservedVoters, quorum};
 
 pub use stall::Stall;
 
@@ -28,7 +28,7 @@ const LOSSY_PERCENT: f64 = 1.0;
 const SOME_PACKETS: u64 = 500;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Look {
+pub struct ObservedMemberHealth {
     pub network: String,
     /// Whether other networks reach it only through a server that is not so.
     pub outbound_only: bool,
@@ -160,7 +160,7 @@ pub struct Health {
 impl Health {
     /// Whether there is a quorum; `None` if the servers that were not reached may hold one, or complete it.
     pub fn has_quorum(&self) -> Option<bool> {
-        let voters = SeenVoters {
+        let voters = ObservedVoters {
             all: self.voters,
             well: self.healthy_voters,
             unreached: self.unreached_voters,
@@ -242,7 +242,7 @@ pub enum Problem {
 }
 
 /// The most members that reach each other, if only these stay.
-fn together(members: &[&Look], stays: impl Fn(&Look) -> bool) -> usize {
+fn together(members: &[&ObservedMemberHealth], stays: impl Fn(&ObservedMemberHealth) -> bool) -> usize {
     let staying = || members.iter().filter(|look| stays(look));
     let has_relay = staying().any(|look| !look.outbound_only);
     staying()
@@ -255,13 +255,14 @@ fn together(members: &[&Look], stays: impl Fn(&Look) -> bool) -> usize {
         .unwrap_or_default()
 }
 
-pub fn judge(looks: &BTreeMap<String, Look>, pairs: &[Pair], elsewhere: &Elsewhere) -> Health {
+pub fn judge(looks: &BTreeMap<String, ObservedMemberHealth>, pairs: &[Pair], elsewhere: &Elsewhere) -> Health {
     let listed = looks.values().any(|look| look.standing.is_some());
-    let votes = |look: &Look| !listed || look.standing == Some(Standing::Voter);
-    let healthy = |look: &Look| look.unreached.is_none() && look.service.is_none() && look.unhealthy.is_none();
+    let votes = |look: &ObservedMemberHealth| !listed || look.standing == Some(Standing::Voter);
+    let healthy =
+        |look: &ObservedMemberHealth| look.unreached.is_none() && look.service.is_none() && look.unhealthy.is_none();
     let voters = looks.values().filter(|look| votes(look)).count() + elsewhere.members.len();
     let needed = quorum(voters);
-    let well: Vec<&Look> = looks.values().filter(|look| votes(look) && healthy(look)).collect();
+    let well: Vec<&ObservedMemberHealth> = looks.values().filter(|look| votes(look) && healthy(look)).collect();
     let healthy_voters = well.len();
     let networks: BTreeSet<&String> = looks.values().map(|look| &look.network).collect();
     let expendable = networks
@@ -329,7 +330,7 @@ pub fn judge(looks: &BTreeMap<String, Look>, pairs: &[Pair], elsewhere: &Elsewhe
             health.problems.push(Problem::Address(pair.clone()));
         }
         // Of one that is down it is said already.
-        let down = |look: &Look| look.unreached.is_some() || look.service.is_some();
+        let down = |look: &ObservedMemberHealth| look.unreached.is_some() || look.service.is_some();
         let disconnected = pair.connected == Some(false) || pair.unreachable.is_some();
         if disconnected && !looks.get(&pair.to).is_some_and(down) {
             health.problems.push(Problem::Disconnected(pair.clone()));
@@ -341,7 +342,11 @@ pub fn judge(looks: &BTreeMap<String, Look>, pairs: &[Pair], elsewhere: &Elsewhe
 }
 
 /// One voter's word is enough: its read shows that it has applied all that is committed. `well` are the healthy voters.
-fn stall(looks: &BTreeMap<String, Look>, well: &[&Look], voters: usize) -> Option<Problem> {
+fn stall(
+    looks: &BTreeMap<String, ObservedMemberHealth>,
+    well: &[&ObservedMemberHealth],
+    voters: usize,
+) -> Option<Problem> {
     let id = well.iter().find(|look| look.writes_stall)?.leader?;
     let leader = looks.iter().find(|(_, look)| look.id == Some(id));
     Some(Problem::WritesStalled(Stall {
@@ -353,7 +358,7 @@ fn stall(looks: &BTreeMap<String, Look>, well: &[&Look], voters: usize) -> Optio
 }
 
 /// The two servers that are farthest from each other, if that is too far for the shortest election timeout.
-fn too_far(looks: &BTreeMap<String, Look>, pairs: &[Pair]) -> Option<Problem> {
+fn too_far(looks: &BTreeMap<String, ObservedMemberHealth>, pairs: &[Pair]) -> Option<Problem> {
     let election = looks.values().filter_map(|look| look.election_timeout_ms).min()?;
     // Either direction has connections of its own: the shorter of both is no accident of one of them.
     let shorter = |pair: &Pair| {
@@ -374,7 +379,7 @@ fn lossy(pairs: &[Pair]) -> Option<Problem> {
     (most >= LOSSY_PERCENT).then(|| Problem::Lossy(pair.clone(), most))
 }
 
-fn problems_of(name: &str, look: &Look) -> Vec<Problem> {
+fn problems_of(name: &str, look: &ObservedMemberHealth) -> Vec<Problem> {
     let name = || name.to_owned();
     let mut problems = Vec::new();
     match (&look.unreached, &look.service, &look.unhealthy) {
@@ -454,7 +459,7 @@ pub fn slow_disk(fsyncs: Option<Fsyncs>) -> Option<f64> {
 }
 
 /// The two servers whose clocks differ most, and by how much at least.
-fn clocks(looks: &BTreeMap<String, Look>) -> Option<(String, String, i64)> {
+fn clocks(looks: &BTreeMap<String, ObservedMemberHealth>) -> Option<(String, String, i64)> {
     let clocks: Vec<(&String, i64, i64)> = looks
         .iter()
         .filter_map(|(name, look)| look.clock.map(|(ms, uncertainty)| (name, ms, uncertainty)))

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_restores_only_a_cluster_that_is_not_there() {
+    fn a_snapshot_is_restored_only_if_the_cluster_does_not_exist() {
         let intents = |destroy, recovery, snapshot| {
             let asked = Asked {
                 destroy,

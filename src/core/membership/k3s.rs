@@ -56,7 +56,7 @@ pub struct Holding {
 
 /// A server, as far as it was seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum ObservedServer {
     Reached(Holding),
     Unreached(String),
 }
@@ -151,13 +151,13 @@ impl fmt::Display for K3sRefusal {
 /// The servers that are in the way, and why.
 pub fn choose_bootstrap_server(
     id: &str,
-    servers: &BTreeMap<String, Seen>,
+    servers: &BTreeMap<String, ObservedServer>,
 ) -> Result<String, BTreeMap<String, K3sRefusal>> {
     let mut refused = BTreeMap::new();
     for (name, seen) in servers {
         let refusal = match seen {
-            Seen::Unreached(why) => Some(K3sRefusal::Unreached(why.clone())),
-            Seen::Reached(holding) => misfit(id, holding).or(match &holding.data {
+            ObservedServer::Unreached(why) => Some(K3sRefusal::Unreached(why.clone())),
+            ObservedServer::Reached(holding) => misfit(id, holding).or(match &holding.data {
                 Data::Etcd | Data::Removed => Some(K3sRefusal::Data),
                 _ => None,
             }),
@@ -171,11 +171,13 @@ pub fn choose_bootstrap_server(
 }
 
 /// The servers that a cluster can't have. If it `is_new`, all servers have to be reached.
-pub fn misfits(id: &str, servers: &BTreeMap<String, Seen>, is_new: bool) -> BTreeMap<String, K3sRefusal> {
-    let refusal = |seen: &Seen| match seen {
+pub fn misfits(id: &str, servers: &BTreeMap<String, ObservedServer>, is_new: bool) -> BTreeMap<String, K3sRefusal> {
+    let refusal = |seen: &ObservedServer| match seen {
         // A missing disk keeps only its own server from starting, unless the cluster is to be founded.
-        Seen::Reached(holding) => misfit(id, holding).filter(|why| is_new || !matches!(why, K3sRefusal::Unmounted(_))),
-        Seen::Unreached(why) => is_new.then(|| K3sRefusal::Unreached(why.clone())),
+        ObservedServer::Reached(holding) => {
+            misfit(id, holding).filter(|why| is_new || !matches!(why, K3sRefusal::Unmounted(_)))
+        }
+        ObservedServer::Unreached(why) => is_new.then(|| K3sRefusal::Unreached(why.clone())),
     };
     servers
         .iter()
@@ -184,30 +186,32 @@ pub fn misfits(id: &str, servers: &BTreeMap<String, Seen>, is_new: bool) -> BTre
 }
 
 /// Whether an unfounded cluster lost its permit: all servers answered, and none runs or has data or a permit.
-pub fn is_stranded(servers: &BTreeMap<String, Seen>) -> bool {
+pub fn is_stranded(servers: &BTreeMap<String, ObservedServer>) -> bool {
     servers.values().all(|seen| match seen {
-        Seen::Reached(holding) if holding.unmounted.is_some() => false,
-        Seen::Reached(holding) => {
+        ObservedServer::Reached(holding) if holding.unmounted.is_some() => false,
+        ObservedServer::Reached(holding) => {
             holding.data == Data::Empty && !holding.permit && !holding.runs && !holding.has_bootstrapped_marker
         }
-        Seen::Unreached(_) => false,
+        ObservedServer::Unreached(_) => false,
     })
 }
 
 /// Whether any server holds the cluster's data.
-pub fn any_server_has_data(servers: &BTreeMap<String, Seen>) -> bool {
-    servers
-        .values()
-        .any(|seen| matches!(seen, Seen::Reached(holding) if matches!(holding.data, Data::Etcd | Data::Removed)))
+pub fn any_server_has_data(servers: &BTreeMap<String, ObservedServer>) -> bool {
+    servers.values().any(
+        |seen| matches!(seen, ObservedServer::Reached(holding) if matches!(holding.data, Data::Etcd | Data::Removed)),
+    )
 }
 
 /// Whether the cluster was founded, as far as its servers tell: `None` if one of them was not reached, and could make the difference.
-pub fn known(servers: &BTreeMap<String, Seen>) -> Option<bool> {
-    let marked = |seen: &Seen| matches!(seen, Seen::Reached(holding) if holding.has_bootstrapped_marker);
+pub fn known(servers: &BTreeMap<String, ObservedServer>) -> Option<bool> {
+    let marked =
+        |seen: &ObservedServer| matches!(seen, ObservedServer::Reached(holding) if holding.has_bootstrapped_marker);
     if any_server_has_data(servers) || servers.values().any(marked) {
         return Some(true);
     }
-    let reached = |seen: &Seen| matches!(seen, Seen::Reached(holding) if holding.unmounted.is_none());
+    let reached =
+        |seen: &ObservedServer| matches!(seen, ObservedServer::Reached(holding) if holding.unmounted.is_none());
     servers.values().all(reached).then_some(false)
 }
 
@@ -249,10 +253,12 @@ pub enum Start {
 }
 
 /// How the server `name` is to be started. It founds only if all servers answered and none has data.
-pub fn start(id: &str, name: &str, servers: &BTreeMap<String, Seen>) -> Start {
+pub fn start(id: &str, name: &str, servers: &BTreeMap<String, ObservedServer>) -> Start {
     let own = match servers.get(name) {
-        Some(Seen::Reached(own)) => own,
-        Some(Seen::Unreached(why)) => return Start::Refuse(name.to_owned(), K3sRefusal::Unreached(why.clone())),
+        Some(ObservedServer::Reached(own)) => own,
+        Some(ObservedServer::Unreached(why)) => {
+            return Start::Refuse(name.to_owned(), K3sRefusal::Unreached(why.clone()));
+        }
         None => return Start::Refuse(name.to_owned(), K3sRefusal::NoPermit),
     };
     if let Some(refusal) = misfit(id, own) {
@@ -266,7 +272,7 @@ pub fn start(id: &str, name: &str, servers: &BTreeMap<String, Seen>) -> Start {
     }
     let reached = || {
         servers.iter().filter_map(|(other, seen)| match seen {
-            Seen::Reached(holding) if other != name => Some((other, holding)),
+            ObservedServer::Reached(holding) if other != name => Some((other, holding)),
             _ => None,
         })
     };
@@ -283,15 +289,16 @@ pub fn start(id: &str, name: &str, servers: &BTreeMap<String, Seen>) -> Start {
     }
     for (other, seen) in servers {
         let refusal = match seen {
-            Seen::Unreached(why) => Some(K3sRefusal::Unreached(why.clone())),
-            Seen::Reached(holding) => misfit(id, holding),
+            ObservedServer::Unreached(why) => Some(K3sRefusal::Unreached(why.clone())),
+            ObservedServer::Reached(holding) => misfit(id, holding),
         };
         if let Some(refusal) = refusal {
             return Start::Refuse(other.clone(), refusal);
         }
     }
     // Where a member was removed there was a cluster, whatever became of the others.
-    let removed = |seen: &Seen| matches!(seen, Seen::Reached(holding) if holding.data == Data::Removed);
+    let removed =
+        |seen: &ObservedServer| matches!(seen, ObservedServer::Reached(holding) if holding.data == Data::Removed);
     if let Some((other, _)) = servers.iter().find(|(_, seen)| removed(seen)) {
         return Start::Refuse(other.clone(), K3sRefusal::Removed);
     }

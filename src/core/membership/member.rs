@@ -318,7 +318,7 @@ fn resume(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
         .last_minor
         .filter(|last| (minor < *last && !goes_back) || minor > last + 1);
     match (memory.cluster, unfit) {
-        (None, _) => Step::LookAtCluster,
+        (None, _) => Step::ObserveCluster,
         // Two processes would have one ID, and vote twice.
         (Some(_), _) if memory.copied.is_some() => Step::Refuse(MemberRefusal::Copied),
         (Some(Cluster::Lives(lives)), _) if lives.own == Listed::Not => Step::SetAside,
@@ -384,7 +384,7 @@ pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<St
         given_up,
         ..
     } = match memory.cluster {
-        None => return Some(Step::LookAtCluster),
+        None => return Some(Step::ObserveCluster),
         Some(_) if memory.copied.is_some() => return Some(Step::Refuse(MemberRefusal::Copied)),
         Some(Cluster::NoQuorum) if memory.started_as_it_was => return Some(Step::Refuse(MemberRefusal::StartedOnly)),
         Some(Cluster::NoQuorum) => return Some(Step::Refuse(MemberRefusal::NoQuorum)),
@@ -458,7 +458,7 @@ pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<
         peer_url,
         ..
     } = match memory.cluster {
-        None => return Step::LookAtCluster,
+        None => return Step::ObserveCluster,
         Some(Cluster::NoQuorum) => return Step::Refuse(MemberRefusal::NoCluster),
         Some(Cluster::Lives(lives)) => lives,
     };

@@ -75,7 +75,7 @@ pub fn quorum(voters: usize) -> usize {
 
 /// The voters of a cluster, as far as they were seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SeenVoters {
+pub struct ObservedVoters {
     pub all: usize,
     /// How many are known to take part.
     pub well: usize,
@@ -85,7 +85,7 @@ pub struct SeenVoters {
     pub leader: Option<bool>,
 }
 
-impl SeenVoters {
+impl ObservedVoters {
     /// Whether they have a quorum; `None` if those that were not reached may hold one, or complete it.
     pub fn have_quorum(&self) -> Option<bool> {
         let needed = quorum(self.all);
@@ -108,7 +108,7 @@ pub fn may_pause(voters: usize, others_healthy: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{SeenVoters, quorum};
+    use super::{ObservedVoters, quorum};
 
     #[test]
     fn a_quorum_is_more_than_half() {
@@ -120,7 +120,7 @@ mod tests {
     fn unreachable_servers_are_no_lost_quorum() {
         let seen = |well, unreached, leader| {
             let all = 3;
-            let voters = SeenVoters {
+            let voters = ObservedVoters {
                 all,
                 well,
                 unreached,

@@ -37,14 +37,14 @@ impl Phase {
         self,
         token: &str,
         founders: &BTreeSet<String>,
-        servers: &BTreeMap<String, bootstrap::Seen>,
+        servers: &BTreeMap<String, bootstrap::ObservedServer>,
     ) -> Refreshed {
         let forgotten = self == Self::Prepared && may_have_had_quorum(token, founders, servers.iter());
         let founded = forgotten
             .then_some(true)
             .or_else(|| bootstrap::known(token, founders, servers));
         let again = bootstrap::decide_resumed_bootstrap(token, founders, servers, &BTreeMap::new(), false);
-        let empty = |seen: &bootstrap::Seen| matches!(seen, bootstrap::Seen::Reached(one) if one.data.is_none() && one.unmounted.is_none());
+        let empty = |seen: &bootstrap::ObservedServer| matches!(seen, bootstrap::ObservedServer::Reached(one) if one.data.is_none() && one.unmounted.is_none());
         self.next(
             founded,
             matches!(again, BootstrapDecision::Permit(_)),
@@ -54,16 +54,16 @@ impl Phase {
 
     /// The refresh of a k3s cluster. Any one server may have founded it.
     #[must_use]
-    pub fn refresh_k3s(self, id: &str, servers: &BTreeMap<String, k3s::Seen>) -> Refreshed {
+    pub fn refresh_k3s(self, id: &str, servers: &BTreeMap<String, k3s::ObservedServer>) -> Refreshed {
         let stranded = k3s::is_stranded(servers);
-        let blank = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.id.as_deref() != Some(id));
+        let blank = |seen: &k3s::ObservedServer| matches!(seen, k3s::ObservedServer::Reached(one) if one.id.as_deref() != Some(id));
         // The next update gives a new machine the ID. So this can't wait until all servers are reached.
-        let has_permit = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.permit);
-        let is_unreached = |seen: &k3s::Seen| !matches!(seen, k3s::Seen::Reached(_));
+        let has_permit = |seen: &k3s::ObservedServer| matches!(seen, k3s::ObservedServer::Reached(one) if one.permit);
+        let is_unreached = |seen: &k3s::ObservedServer| !matches!(seen, k3s::ObservedServer::Reached(_));
         let may_be_used = stranded || (servers.values().any(is_unreached) && !servers.values().any(has_permit));
         let forgotten = self == Self::Prepared && may_be_used && servers.values().any(blank);
         let founded = forgotten.then_some(true).or_else(|| k3s::known(servers));
-        let empty = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.data == k3s::Data::Empty && one.unmounted.is_none());
+        let empty = |seen: &k3s::ObservedServer| matches!(seen, k3s::ObservedServer::Reached(one) if one.data == k3s::Data::Empty && one.unmounted.is_none());
         self.next(founded, stranded, servers.values().all(empty))
     }
 
@@ -87,10 +87,10 @@ impl Phase {
 pub fn may_have_had_quorum<'a>(
     token: &str,
     founders: &BTreeSet<String>,
-    servers: impl Iterator<Item = (&'a String, &'a bootstrap::Seen)>,
+    servers: impl Iterator<Item = (&'a String, &'a bootstrap::ObservedServer)>,
 ) -> bool {
     let may_have_voted = servers.filter(|(name, seen)| match seen {
-        bootstrap::Seen::Reached(one) if founders.contains(*name) => {
+        bootstrap::ObservedServer::Reached(one) if founders.contains(*name) => {
             // An empty token is a damaged file, which a new machine does not have.
             let remembers = one.token.as_deref() == Some(token) || one.token_damaged;
             one.data.is_some() || !(remembers || one.permit)
@@ -103,10 +103,10 @@ pub fn may_have_had_quorum<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bootstrap::{Holding, Seen};
+    use bootstrap::{Holding, ObservedServer};
 
-    fn server(token: bool, permit: bool, data: bool) -> Seen {
-        Seen::Reached(Holding {
+    fn server(token: bool, permit: bool, data: bool) -> ObservedServer {
+        ObservedServer::Reached(Holding {
             token: token.then(|| "t".to_owned()),
             permit,
             data: data.then(|| "/var/lib/etcd/main".to_owned()),
@@ -114,11 +114,11 @@ mod tests {
         })
     }
 
-    fn refresh(phase: Phase, seen: [&Seen; 3]) -> (Phase, bool) {
-        let servers: BTreeMap<String, Seen> = ["a", "b", "c"]
+    fn refresh(phase: Phase, seen: [&ObservedServer; 3]) -> (Phase, bool) {
+        let servers: BTreeMap<String, ObservedServer> = ["a", "b", "c"]
             .map(str::to_owned)
             .into_iter()
-            .zip(seen.map(Seen::clone))
+            .zip(seen.map(ObservedServer::clone))
             .collect();
         let refreshed = phase.refresh("t", &servers.keys().cloned().collect(), &servers);
         (refreshed.phase, refreshed.lost)
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn a_quorum_is_remembered_for_good() {
         let (member, blank) = (&server(true, false, true), &server(false, false, false));
-        let gone = &Seen::Unreached("gone".to_owned());
+        let gone = &ObservedServer::Unreached("gone".to_owned());
         assert_eq!(
             refresh(Phase::Prepared, [member, member, gone]),
             (Phase::Bootstrapped, false)
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn one_new_machine_may_have_been_a_whole_k3s_cluster() {
         let server = |id: Option<&str>, permit| {
-            k3s::Seen::Reached(k3s::Holding {
+            k3s::ObservedServer::Reached(k3s::Holding {
                 id: id.map(str::to_owned),
                 permit,
                 ..k3s::Holding::default()

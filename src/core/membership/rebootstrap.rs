@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_takes_anothers_place_is_seen_in_either_order() {
+    fn a_rebootstrap_is_detected_in_either_planning_order() {
         let (main, renamed) = (cluster("main", &["1", "2"]), cluster("prod", &["2", "3"]));
         let mut plan = Clusters::default();
         assert_eq!(plan.goes("t", main.clone()), None);

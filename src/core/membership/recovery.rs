@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::remedy::Remedy;
-use super::standing::{Cause, Sight, Standing};
+use super::standing::{Cause, MemberObservation, Standing};
 use super::voters::{self, Says};
 use super::{disk_inside, quorum};
 
@@ -16,7 +16,7 @@ pub const BUMP: i64 = 1_000_000_000;
 
 /// The observed state of one of the cluster's servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum ObservedServer {
     /// It could not be observed; the text says why.
     Unreached(String),
     Reached(Holding),
@@ -27,7 +27,7 @@ pub enum Seen {
 /// The cluster's state on a reachable server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holding {
-    pub sight: Sight,
+    pub member: MemberObservation,
     /// Whether its data was made for the cluster that is to be: an earlier run has come that far.
     pub recovered: bool,
     /// Whether a foreign service may have its member, which a recovery could neither count nor stop.
@@ -202,34 +202,37 @@ impl fmt::Display for RecoveryRefusal {
 
 /// What a server holds, if a recovery or a rollback may stop its member. `None` for a lost server. `tokens` are the old and the new cluster's.
 pub(super) fn admit<'a>(
-    seen: &'a Seen,
+    seen: &'a ObservedServer,
     is_lost: bool,
     tokens: [&str; 2],
 ) -> Result<Option<&'a Holding>, RecoveryRefusal> {
     let holding = match seen {
-        Seen::Unreached(_) if is_lost => return Ok(None),
-        Seen::Unreached(why) => return Err(RecoveryRefusal::Unreached(why.clone())),
-        Seen::Stranger => return Err(RecoveryRefusal::UnknownVoterAnswers),
-        Seen::Reached(_) if is_lost => return Err(RecoveryRefusal::Answers),
-        Seen::Reached(holding) if holding.is_unadopted => return Err(RecoveryRefusal::AdoptionUnfinished),
-        Seen::Reached(holding) => holding,
+        ObservedServer::Unreached(_) if is_lost => return Ok(None),
+        ObservedServer::Unreached(why) => return Err(RecoveryRefusal::Unreached(why.clone())),
+        ObservedServer::Stranger => return Err(RecoveryRefusal::UnknownVoterAnswers),
+        ObservedServer::Reached(_) if is_lost => return Err(RecoveryRefusal::Answers),
+        ObservedServer::Reached(holding) if holding.is_unadopted => return Err(RecoveryRefusal::AdoptionUnfinished),
+        ObservedServer::Reached(holding) => holding,
     };
-    match (holding.sight.standing(&tokens), &holding.disk_inside) {
+    match (holding.member.standing(&tokens), &holding.disk_inside) {
         (Standing::OtherCluster(token), _) => Err(RecoveryRefusal::OtherCluster(Some(token))),
-        _ if holding.sight.data && holding.sight.token.is_none() => Err(RecoveryRefusal::OtherCluster(None)),
+        _ if holding.member.data && holding.member.token.is_none() => Err(RecoveryRefusal::OtherCluster(None)),
         (_, Some(point)) => Err(RecoveryRefusal::DiskInData(point.clone())),
         _ => Ok(Some(holding)),
     }
 }
 
 /// Decides. `servers` are those of the state, and the voters that the state lacks.
-pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
+pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, ObservedServer>) -> Recovery {
     let mut refused: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
     let (mut standings, mut said) = (BTreeMap::new(), BTreeMap::new());
     for (name, seen) in servers {
         let Holding {
-            sight, recovered, says, ..
+            member,
+            recovered,
+            says,
+            ..
         } = match admit(seen, wanted.lost.contains(name), [&wanted.before, &wanted.after]) {
             Ok(Some(holding)) => holding,
             Ok(None) => {
@@ -242,7 +245,7 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
             }
         };
         let (standing, is_survivor) = (
-            sight.standing(&[&wanted.before, &wanted.after]),
+            member.standing(&[&wanted.before, &wanted.after]),
             *name == wanted.survivor,
         );
         match &standing {
@@ -260,10 +263,10 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
         said.extend(says.clone().map(|says| (name.clone(), says)));
     }
     let survivor = match servers.get(&wanted.survivor) {
-        Some(Seen::Reached(holding)) => Some(holding),
+        Some(ObservedServer::Reached(holding)) => Some(holding),
         _ => None,
     };
-    if survivor.is_none_or(|holding| !holding.sight.data && !holding.is_unadopted) {
+    if survivor.is_none_or(|holding| !holding.member.data && !holding.is_unadopted) {
         refuse(&wanted.survivor, RecoveryRefusal::NoData);
     }
     let votes = standings.iter().filter(|(_, standing)| standing.has_vote());
@@ -357,44 +360,44 @@ mod tests {
         }
     }
 
-    fn sight(token: &str, data: bool) -> Sight {
-        Sight {
+    fn member_with_token(token: &str, data: bool) -> MemberObservation {
+        MemberObservation {
             token: Some(token.into()),
             data,
-            ..Sight::default()
+            ..MemberObservation::default()
         }
     }
 
-    fn reached(sight: Sight) -> Seen {
-        Seen::Reached(Holding {
-            sight,
+    fn reached(member: MemberObservation) -> ObservedServer {
+        ObservedServer::Reached(Holding {
+            member,
             recovered: false,
             ..Holding::default()
         })
     }
 
-    fn holds() -> Seen {
-        reached(sight("t", true))
+    fn holds() -> ObservedServer {
+        reached(member_with_token("t", true))
     }
 
-    fn fails(cause: Cause) -> Seen {
-        reached(Sight {
+    fn fails(cause: Cause) -> ObservedServer {
+        reached(MemberObservation {
             failure: Some(cause),
-            ..sight("t", true)
+            ..member_with_token("t", true)
         })
     }
 
-    fn gone() -> Seen {
-        Seen::Unreached("no route".into())
+    fn gone() -> ObservedServer {
+        ObservedServer::Unreached("no route".into())
     }
 
-    fn servers(seen: &[(&str, Seen)]) -> BTreeMap<String, Seen> {
+    fn servers(seen: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
         seen.iter()
             .map(|(name, seen)| ((*name).to_owned(), seen.clone()))
             .collect()
     }
 
-    fn refusals(wanted: &Wanted, seen: &[(&str, Seen)], name: &str) -> Vec<RecoveryRefusal> {
+    fn refusals(wanted: &Wanted, seen: &[(&str, ObservedServer)], name: &str) -> Vec<RecoveryRefusal> {
         match recover(wanted, &servers(seen)) {
             Recovery::Go(_) => Vec::new(),
             Recovery::Refused(mut reasons) => reasons.remove(name).unwrap_or_default(),
@@ -463,8 +466,8 @@ mod tests {
     #[test]
     fn an_old_member_list_hides_no_quorum() {
         let names = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
-        let stale = Seen::Reached(Holding {
-            sight: sight("t", true),
+        let stale = ObservedServer::Reached(Holding {
+            member: member_with_token("t", true),
             says: Some(Says::Voters(names("abcde"))),
             ..Holding::default()
         });
@@ -491,15 +494,15 @@ mod tests {
 
     #[test]
     fn an_earlier_run_is_carried_on() {
-        let done = Seen::Reached(Holding {
-            sight: Sight {
+        let done = ObservedServer::Reached(Holding {
+            member: MemberObservation {
                 has_leader: true,
-                ..sight("u", true)
+                ..member_with_token("u", true)
             },
             recovered: true,
             ..Holding::default()
         });
-        let fenced = reached(sight("u", false));
+        let fenced = reached(member_with_token("u", false));
         let seen = [("a", done), ("b", fenced), ("c", gone())];
         assert_eq!(
             recover(&wanted(&["c"]), &servers(&seen)),
@@ -521,7 +524,7 @@ mod tests {
         assert_eq!(log(29, 28, 0).to_string(), "it has applied 28 of 29 committed entries");
     }
 
-    fn any_seen() -> impl Strategy<Value = Seen> {
+    fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
         let token = prop_oneof![
             Just(None),
             Just(Some("t".to_owned())),
@@ -529,11 +532,11 @@ mod tests {
             Just(Some("x".to_owned()))
         ];
         let holding = (token, any::<bool>(), any::<bool>()).prop_map(|(token, data, leader)| {
-            reached(Sight {
+            reached(MemberObservation {
                 token,
                 data,
                 has_leader: leader && data,
-                ..Sight::default()
+                ..MemberObservation::default()
             })
         });
         prop_oneof![2 => Just(gone()), 3 => holding]
@@ -541,18 +544,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn never_beside_what_may_be_a_quorum(seen in prop::collection::vec((any_seen(), any::<bool>()), 1..8)) {
-            let servers: BTreeMap<String, Seen> =
+        fn never_beside_what_may_be_a_quorum(seen in prop::collection::vec((any_observed_server(), any::<bool>()), 1..8)) {
+            let servers: BTreeMap<String, ObservedServer> =
                 seen.iter().enumerate().map(|(at, (seen, _))| (["a", "b", "c", "d", "e", "f", "g"][at].to_owned(), seen.clone())).collect();
             let lost = servers.keys().zip(&seen).filter(|(name, (_, lost))| *lost && *name != "a").map(|(name, _)| name.clone()).collect();
             let wanted = Wanted { lost, ..wanted(&[]) };
             if let Recovery::Go(fenced) = recover(&wanted, &servers) {
                 // No server has a leader, none is unknown, and fewer than a quorum have data.
-                let reached = servers.values().filter_map(|seen| match seen { Seen::Reached(one) => Some(one), _ => None });
-                prop_assert!(reached.clone().all(|one| !one.sight.has_leader));
-                prop_assert!(reached.filter(|one| one.sight.data).count() < quorum(servers.len()));
+                let reached = servers.values().filter_map(|seen| match seen { ObservedServer::Reached(one) => Some(one), _ => None });
+                prop_assert!(reached.clone().all(|one| !one.member.has_leader));
+                prop_assert!(reached.filter(|one| one.member.data).count() < quorum(servers.len()));
                 for (name, seen) in &servers {
-                    let known = matches!(seen, Seen::Reached(_));
+                    let known = matches!(seen, ObservedServer::Reached(_));
                     prop_assert_eq!(known, !wanted.lost.contains(name));
                     prop_assert_eq!(fenced.contains(name), known && name != "a");
                 }

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_three_may_go_while_the_others_are_there() {
+    fn one_of_three_machines_may_be_replaced_if_the_others_are_up() {
         assert_eq!(evident([Replaced, Stays, Stays], &[], &[]), None);
         assert_eq!(evident([Replaced, Stays, Stays], &["a"], &[]), None);
         assert_eq!(evident([Replaced, Stays, Stays], &[], &["a"]), None);

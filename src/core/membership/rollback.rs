@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::recovery::{BUMP, Holding, RecoveryRefusal, Seen, admit};
+use super::recovery::{BUMP, Holding, ObservedServer, RecoveryRefusal, admit};
 use super::standing::Cause;
 
 /// The bytes that a new member's write-ahead log takes: etcd allocates two files of 64 MB.
@@ -78,7 +78,7 @@ pub struct ServerFacts {
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
     /// The planned servers, the lost ones, and the voters that the state lacks.
-    pub servers: BTreeMap<String, Seen>,
+    pub servers: BTreeMap<String, ObservedServer>,
     pub facts: BTreeMap<String, ServerFacts>,
 }
 
@@ -119,7 +119,7 @@ struct Reached<'a> {
 
 impl Reached<'_> {
     fn has_data_of(&self, token: &str) -> bool {
-        self.holding.sight.data && self.holding.sight.token.as_deref() == Some(token)
+        self.holding.member.data && self.holding.member.token.as_deref() == Some(token)
     }
 
     fn record_of(&self, token: &str) -> Option<&Record> {
@@ -128,7 +128,7 @@ impl Reached<'_> {
 
     /// Its installation, unless more than its data keeps the member from starting.
     fn startable(&self) -> Option<Installed> {
-        let starts = matches!(self.holding.sight.failure, None | Some(Cause::Damaged(_)));
+        let starts = matches!(self.holding.member.failure, None | Some(Cause::Damaged(_)));
         self.facts.installed.filter(|_| starts)
     }
 }
@@ -174,7 +174,7 @@ fn begin(rollback: &Rollback, all: &[&Reached], refuse: &mut impl FnMut(&String,
         }
     }
     let first = all.iter().min_by_key(|one| {
-        let sight = &one.holding.sight;
+        let sight = &one.holding.member;
         (one.startable().is_none(), !sight.has_leader, !sight.runs)
     })?;
     if let Some(Installed { minor, quota }) = first.startable() {
@@ -216,7 +216,7 @@ fn resume(
         return None;
     };
     // A member that is joining the new cluster keeps its permit.
-    let is_old = |one: &&&Reached| one.holding.sight.token.as_ref() != Some(&rollback.after);
+    let is_old = |one: &&&Reached| one.holding.member.token.as_ref() != Some(&rollback.after);
     Some(Steps {
         fence: others.iter().filter(is_old).map(|one| one.name.clone()).collect(),
         first: FirstMember::Restored,

@@ -37,7 +37,7 @@ pub enum Cause {
 
 /// What a reached server shows of its member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sight {
+pub struct MemberObservation {
     /// The token that is written down on the server.
     pub token: Option<String>,
     pub data: bool,
@@ -47,7 +47,7 @@ pub struct Sight {
     pub failure: Option<Cause>,
 }
 
-impl Sight {
+impl MemberObservation {
     /// `tokens` are those of the cluster. A server without a token is no other cluster's: a power cut can empty that file.
     pub fn standing(&self, tokens: &[&str]) -> Standing {
         match (&self.token, &self.failure) {
@@ -127,11 +127,11 @@ mod tests {
     use super::*;
 
     fn standing(token: Option<&str>, data: bool, failure: Option<Cause>) -> Standing {
-        let sight = Sight {
+        let sight = MemberObservation {
             token: token.map(str::to_owned),
             data,
             failure,
-            ..Sight::default()
+            ..MemberObservation::default()
         };
         sight.standing(&["t"])
     }

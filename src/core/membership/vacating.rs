@@ -7,14 +7,14 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leaving {
     /// Its observed state; `None` if it is unreachable.
-    pub there: Option<There>,
+    pub contents: Option<ServerContents>,
     /// Whether the cluster lists its member.
     pub listed: Listed,
 }
 
 /// The observed state of a reachable server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct There {
+pub struct ServerContents {
     pub runs: bool,
     /// Where its member's data is.
     pub data: Option<String>,
@@ -85,7 +85,7 @@ impl fmt::Display for VacatingRefusal {
 
 /// Decides about a server that is to leave the map of a founded cluster.
 pub fn decide(leaving: &Leaving) -> Vacating {
-    let there = leaving.there.as_ref();
+    let there = leaving.contents.as_ref();
     if let Listed::Yes(id) = leaving.listed {
         return Vacating::Refuse(VacatingRefusal::Listed(id));
     }
@@ -116,12 +116,12 @@ mod tests {
             Just(Listed::No),
             Just(Listed::Unknown)
         ];
-        let there = (any::<bool>(), any::<bool>(), any::<bool>()).prop_map(|(runs, data, stays)| There {
+        let contents = (any::<bool>(), any::<bool>(), any::<bool>()).prop_map(|(runs, data, stays)| ServerContents {
             runs,
             data: data.then(|| "/var/lib/etcd/main".to_owned()),
             stays_as: stays.then(|| "other".to_owned()),
         });
-        (prop::option::of(there), listed).prop_map(|(there, listed)| Leaving { there, listed })
+        (prop::option::of(contents), listed).prop_map(|(contents, listed)| Leaving { contents, listed })
     }
 
     proptest! {
@@ -131,8 +131,8 @@ mod tests {
             if let Listed::Yes(id) = leaving.listed {
                 prop_assert_eq!(&decision, &Vacating::Refuse(VacatingRefusal::Listed(id)));
             }
-            let holds = leaving.there.as_ref().is_none_or(|there| there.runs || there.data.is_some());
-            let stays = leaving.there.as_ref().is_some_and(|there| there.stays_as.is_some());
+            let holds = leaving.contents.as_ref().is_none_or(|there| there.runs || there.data.is_some());
+            let stays = leaving.contents.as_ref().is_some_and(|there| there.stays_as.is_some());
             if leaving.listed == Listed::Unknown && holds && !stays {
                 prop_assert!(matches!(decision, Vacating::Refuse(_)), "{decision:?}");
             }

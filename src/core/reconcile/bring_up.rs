@@ -34,7 +34,7 @@ const SOON: Duration = Duration::from_millis(100);
 const VERIFY: Duration = Duration::from_secs(60);
 /// The first and the longest pause between two looks at the directed pairs. Each look is a connection to every member, and many clusters may be
 /// looked at at once.
-const LOOKS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const VERIFY_BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// How often one run writes the files of a running member. A server that never reports them as right would keep the loop going.
 pub const MOST_INSTALLS: u8 = 3;
@@ -50,7 +50,7 @@ pub struct DesiredState {
 
 pub struct Up<B: Backend> {
     /// The last observed state of its server.
-    pub seen: B::Seen,
+    pub observation: B::ServerObservation,
     /// Its own status, if it was asked.
     pub status: Option<B::Status>,
     /// The result of its verification, if this run verified it.
@@ -124,17 +124,17 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     desired: &DesiredState,
     limits: &Limits,
 ) -> Result<Up<B>, Obstacle<B::Error>> {
-    let mut seen = backend.observe().await?;
+    let mut observation = backend.observe().await?;
     // The delete of another object may be at work on it: it began before this one was known.
     if session.departures.until_not_removing(&desired.server).await {
-        seen = backend.observe().await?;
+        observation = backend.observe().await?;
     }
-    let owner = backend.owner(&seen);
-    let there = backend.observed(&seen);
+    let owner = backend.owner(&observation);
+    let there = backend.observed(&observation);
     let ours = !there.bare && there.token.as_ref() == Some(&desired.member.token);
     let claimed = ours && backend.claim(owner.as_ref()).await?;
     let memory = Memory {
-        copied: backend.copied(&seen, None),
+        copied: backend.copied(&observation, None),
         ..Memory::default()
     };
     let mut run = Run {
@@ -142,7 +142,7 @@ async fn bring_up<B: Backend, K: Kind<B>>(
         session,
         desired,
         limits,
-        seen,
+        observation,
         memory,
         status: None,
         survey: None,
@@ -169,7 +169,7 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     if outcome.is_err() && there.data != Data::Member && there.permit.is_none() && !limits.stopped() {
         let survey = backend.survey(None).await.ok().flatten();
         session
-            .seen
+            .observations
             .note_voters(survey.map(|survey| backend.list(&survey).voters()));
     }
     let stays = match &outcome {
@@ -186,7 +186,7 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     }
     let verified = outcome?;
     Ok(Up {
-        seen: run.seen,
+        observation: run.observation,
         status: run.status,
         verified,
     })
@@ -198,7 +198,7 @@ struct Run<'a, B: Backend> {
     session: &'a Arc<Session>,
     desired: &'a DesiredState,
     limits: &'a Limits,
-    seen: B::Seen,
+    observation: B::ServerObservation,
     memory: Memory,
     status: Option<B::Status>,
     /// The survey from this member's turn. It is valid for one change of the member list.
@@ -251,7 +251,7 @@ impl<B: Backend> Run<'_, B> {
                     self.let_restarts_first(refusal).await?
                 }
                 Step::Refuse(refusal) => self.wait_or_refuse(refusal).await?,
-                Step::LookAtCluster => self.look().await?,
+                Step::ObserveCluster => self.take_turn_and_survey().await?,
                 Step::LetOthersFirst => self.let_others_first().await?,
                 Step::AwaitHealth => {
                     let answered = self.await_health().await;
@@ -281,7 +281,7 @@ impl<B: Backend> Run<'_, B> {
                 }
                 Step::SetAside => {
                     backend.set_aside().await?;
-                    self.seen = backend.observe().await?;
+                    self.observation = backend.observe().await?;
                     (self.memory.cluster, self.memory.returned, self.memory.stale) = (None, false, false);
                 }
                 Step::MoveLeader => {
@@ -292,7 +292,7 @@ impl<B: Backend> Run<'_, B> {
                 }
                 Step::RemoveOld | Step::PromoteOther | Step::RemoveOther => self.change_list(step).await?,
                 Step::Promote => {
-                    self.look().await?;
+                    self.take_turn_and_survey().await?;
                     self.change_list(step).await?;
                     self.memory.answers = None;
                 }
@@ -330,7 +330,7 @@ impl<B: Backend> Run<'_, B> {
     async fn install(&mut self, start: Start) -> Result<(), Obstacle<B::Error>> {
         self.installs += u8::from(matches!(start, Start::No | Start::Restart));
         if self.installs > MOST_INSTALLS {
-            return Err(self.backend.still_differs_error(&self.seen).into());
+            return Err(self.backend.still_differs_error(&self.observation).into());
         }
         match start {
             Start::Restart | Start::Snapshot => self.may_restart()?,
@@ -340,7 +340,7 @@ impl<B: Backend> Run<'_, B> {
         }
         self.may_resume &= start == Start::No;
         let survey = self.survey.take();
-        self.seen = self.backend.install(&self.seen, start, survey.as_ref()).await?;
+        self.observation = self.backend.install(&self.observation, start, survey.as_ref()).await?;
         let memory = &mut self.memory;
         match start {
             // The same entries are looked for again, now that it can be made to write a snapshot.

@@ -26,24 +26,24 @@ use crate::core::membership::whereabouts::{Machine, Misplaced, Server};
 #[async_trait]
 pub trait Backend: Clear + Admin<Error = String> {
     /// The answers of all servers.
-    type Look: Send + Sync;
+    type Observations: Send + Sync;
     /// A snapshot that a cluster is founded from.
     type Snapshot: Send + Sync;
 
     /// Reads the snapshot that the cluster is to be founded from. `None` if it is to be founded empty. An error says why it can't be used.
     async fn read_snapshot(&self) -> Result<Option<Self::Snapshot>, String>;
     /// Observes all servers, also those that leave. The servers of [`Change::fresh`] and [`Change::moved`] listen for the preflight from now on.
-    async fn observe(&self, leave: &BTreeSet<String>) -> Self::Look;
+    async fn observe(&self, leave: &BTreeSet<String>) -> Self::Observations;
     /// Extracts the facts that the decisions need.
-    fn fleet(&self, look: &Self::Look) -> ObservedFleet;
+    fn fleet(&self, look: &Self::Observations) -> ObservedFleet;
     /// Asks whether the member of another server answers at the new public address of one that moved.
-    async fn answered_by_others(&self, look: &Self::Look, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
+    async fn answered_by_others(&self, look: &Self::Observations, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
     /// Observes these servers at the addresses that the state has of them. It leaves out one whose new machine turns out to have the data too.
     async fn observe_old_machines(&self, servers: &BTreeSet<String>) -> Each;
     /// Dials the pairs whose addresses change, and returns those whose old path works. The preflight has the pairs of the servers in `empty`.
-    async fn try_new_paths(&self, look: &Self::Look, empty: &BTreeSet<String>) -> Vec<NewPath>;
+    async fn try_new_paths(&self, look: &Self::Observations, empty: &BTreeSet<String>) -> Vec<NewPath>;
     /// Tries the network between the servers, and the disks of those that are `fresh`.
-    async fn preflight(&self, look: &Self::Look, fresh: &BTreeSet<String>) -> Findings;
+    async fn preflight(&self, look: &Self::Observations, fresh: &BTreeSet<String>) -> Findings;
     /// Removes the previous member of a server of [`Change::renewed`]. The default is for backends that renew none.
     async fn retire(&self, _survey: &Self::Survey, id: u64) -> Result<(), String> {
         Err(format!("the member {id:x} has a name, and needs no other address"))
@@ -53,14 +53,14 @@ pub trait Backend: Clear + Admin<Error = String> {
         true
     }
     /// Ends what listens for the preflight.
-    async fn end_preflight(&self, look: &Self::Look);
+    async fn end_preflight(&self, look: &Self::Observations);
     /// Brings the snapshot to all servers. Returns those that it could not be brought to.
     async fn bring(&self, snapshot: &Self::Snapshot) -> BTreeMap<String, String>;
     /// Writes the view of each server, with the right to found the cluster if there is one. Ends what listens for the preflight, if the
     /// servers were observed.
     async fn write(
         &self,
-        look: Option<&Self::Look>,
+        look: Option<&Self::Observations>,
         permit: Option<Permit<'_, Self::Snapshot>>,
     ) -> BTreeMap<String, Result<(), Failure>>;
 }
@@ -122,7 +122,7 @@ pub struct ObservedFleet {
     /// Those that leave it.
     pub leaving: Each,
     /// The data and permits of k3s on the servers that stay. Empty for [`Kind::Etcd`].
-    pub k3s: BTreeMap<String, k3s::Seen>,
+    pub k3s: BTreeMap<String, k3s::ObservedServer>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -268,7 +268,7 @@ pub async fn reconcile_cluster<B: Backend>(
         if done.is_bootstrapped {
             let survey = backend.survey(None).await.ok().flatten();
             session
-                .seen
+                .observations
                 .note_voters(survey.map(|survey| backend.list(&survey).voters()));
         }
     }
@@ -368,7 +368,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     }
 
     /// Extracts the facts that the decisions need.
-    fn fleet(&self, look: &B::Look) -> ObservedFleet {
+    fn fleet(&self, look: &B::Observations) -> ObservedFleet {
         let mut fleet = self.backend.fleet(look);
         for observed in fleet.staying.values_mut().chain(fleet.leaving.values_mut()).flatten() {
             observed.compare_token(&self.change.token);
@@ -379,7 +379,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     async fn write(
         &self,
         desired: DesiredState,
-        look: Option<&B::Look>,
+        look: Option<&B::Observations>,
         permit: Option<Permit<'_, B::Snapshot>>,
         done: &mut ClusterOutcome<B::Snapshot>,
     ) {

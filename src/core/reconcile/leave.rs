@@ -341,7 +341,7 @@ impl<B: Backend> Departure<'_, B> {
                         Compared::Different(found) if !found.allows_removal(own.id) => {
                             return Ok(Some(Leaving::Refuse(LeavingRefusal::Disagree(found))));
                         }
-                        Compared::LookAgain => return Ok(None),
+                        Compared::SurveyOutdated => return Ok(None),
                         Compared::Same | Compared::Different(_) => {}
                     }
                 }

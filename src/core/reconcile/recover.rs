@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 
 use super::clear::Failure;
-use crate::core::membership::recovery::{self, Recovery, RecoveryRefusal, Seen, Wanted};
+use crate::core::membership::recovery::{self, ObservedServer, Recovery, RecoveryRefusal, Wanted};
 
 /// Performs the steps. It decides nothing. An error says why a step failed on the survivor.
 #[async_trait]
@@ -14,7 +14,7 @@ pub trait Backend: Sync {
     type Reader: Send;
 
     /// Observes all servers that the cluster had.
-    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, Seen>;
+    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, ObservedServer>;
     /// Stops these members for good, and renames their data. Returns the servers on which that failed.
     async fn fence(&self, wanted: &Wanted, servers: &BTreeSet<String>) -> BTreeMap<String, Failure>;
     /// Has the survivor apply its log to its database. After a crash, acknowledged writes may be in the log alone.

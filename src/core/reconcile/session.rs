@@ -4,11 +4,11 @@
 mod departures;
 mod joins;
 mod measurements;
+mod observations;
 mod once;
 mod plans;
 mod restarts;
 mod setbacks;
-mod sightings;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -17,12 +17,12 @@ use tokio::sync::OwnedMutexGuard;
 pub use departures::{Departures, Removing};
 pub use joins::{Joining, Joins};
 pub use measurements::Measurements;
+pub use observations::RunObservations;
 pub use once::Once;
 pub use plans::{Plans, Restore};
 pub use restarts::Fetching;
 pub use restarts::{Restarting, Restarts};
 pub use setbacks::Setbacks;
-pub use sightings::Sightings;
 
 #[derive(Default)]
 pub struct Session {
@@ -32,7 +32,7 @@ pub struct Session {
     pub restarts: Arc<Restarts>,
     pub joins: Arc<Joins>,
     pub setbacks: Setbacks,
-    pub seen: Sightings,
+    pub observations: RunObservations,
     pub measured: Measurements,
     pub once: Once,
 }
@@ -44,7 +44,7 @@ impl Session {
         self.plans.clear();
         self.restarts.forget_failure();
         self.setbacks.clear();
-        self.seen.clear();
+        self.observations.clear();
         self.once.clear();
     }
 

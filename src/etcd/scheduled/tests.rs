@@ -192,7 +192,7 @@ fn a_snapshot_has_its_name_its_mode_and_its_contents() {
 }
 
 #[test]
-fn the_oldest_of_this_cluster_go_when_another_one_is_there() {
+fn a_new_snapshot_prunes_the_oldest_of_this_cluster() {
     let server = Server::new(2);
     let others = [
         "main-2-20250101T000000Z-r5.db",

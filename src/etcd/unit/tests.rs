@@ -277,7 +277,7 @@ fn a_permit_that_cannot_be_removed_allows_no_bootstrap() {
 }
 
 #[test]
-fn the_names_are_there_before_each_start_whatever_wrote_the_file() {
+fn the_hosts_file_has_the_peer_names_before_each_start() {
     let machine = Machine::new();
     let (hosts, copy) = (
         machine.root.path().join("hosts"),

@@ -11,7 +11,7 @@ use super::closed;
 use super::comparison;
 use super::down::{Standings, lines, who_is_down};
 use super::etcd_client::EtcdClient;
-use super::sight;
+use super::observe_service;
 use super::survey::{Survey, survey_as};
 use super::warnings::Finding;
 use super::write_probe::{Failure, Probing, probe};
@@ -67,7 +67,10 @@ impl ClusterComplaints<'_> {
         if standing.has_quorum() != Some(false) || !self.claim_message("quorum") {
             return None;
         }
-        self.connections.session(self.cluster.token()).seen.note_no_quorum();
+        self.connections
+            .session(self.cluster.token())
+            .observations
+            .note_no_quorum();
         let (voters, well) = standing.voters();
         let runs = |server: &str| {
             standing
@@ -156,7 +159,7 @@ impl ClusterComplaints<'_> {
     /// A warning if this member and one that was refreshed before have different revisions for the same log. Once for a cluster and run.
     async fn of_position(&self, server: &str, status: &Status) -> Option<Diagnostic> {
         let session = self.connections.session(self.cluster.token());
-        let positions = session.seen.note_position(server, comparison::position(status));
+        let positions = session.observations.note_position(server, comparison::position(status));
         if !suggest_difference(&positions) {
             return None;
         }
@@ -169,7 +172,7 @@ impl ClusterComplaints<'_> {
 
     /// A warning if voters or learners are in no `servers`. Once for a cluster and run.
     pub fn of_strangers(&self, members: &[Member]) -> Option<Diagnostic> {
-        let servers = self.connections.session(self.cluster.token()).seen.servers()?;
+        let servers = self.connections.session(self.cluster.token()).observations.servers()?;
         let known = self.etcd_client.names_of(members);
         let domain = self.etcd_client.topology().domain().as_ref();
         let mut unstarted = members.iter().filter(|one| !one.is_learner && !one.has_started());
@@ -298,7 +301,7 @@ impl ClusterComplaints<'_> {
 
     /// Of a server whose process ends again and again.
     pub async fn of_end(&self, host: &Host, server: &str) -> Diagnostic {
-        let found = sight::log(host, &self.unit).await;
+        let found = observe_service::log(host, &self.unit).await;
         let advice = match found.damage {
             Some(damage) => Some(self.replacing(server, &damage).await),
             None => None,

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::etcd_client::{EtcdClient, EtcdClientError};
-use super::{own_list, sight};
+use super::{observe_service, own_list};
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
@@ -16,7 +16,7 @@ use crate::core::membership::damage::{Damage, copied};
 use crate::core::membership::remedy::Remedy;
 use crate::core::membership::standing::{Cause, Standing};
 use crate::core::membership::voters::{self, Says};
-use crate::core::membership::{SeenVoters, quorum};
+use crate::core::membership::{ObservedVoters, quorum};
 use crate::etcd::api::{Alarm, Api, Status};
 use crate::fleet::servers::clock::FarOff;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
@@ -33,7 +33,7 @@ pub struct Down {
     /// Whether its etcd answers, without a leader.
     pub answers: bool,
     /// What was seen, for messages.
-    seen: String,
+    description: String,
     /// Its data directory, if its server has said it.
     folder: Option<String>,
 }
@@ -44,7 +44,7 @@ impl Down {
             server: server.to_owned(),
             standing,
             answers: false,
-            seen: seen.to_string(),
+            description: seen.to_string(),
             folder: None,
         }
     }
@@ -74,7 +74,7 @@ impl Down {
 
 impl fmt::Display for Down {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.server, self.seen)
+        write!(f, "{}: {}", self.server, self.description)
     }
 }
 
@@ -131,7 +131,7 @@ impl Standings {
     pub fn has_quorum(&self) -> Option<bool> {
         let (all, well) = self.voters();
         let leaderless = self.down.iter().any(|one| one.answers);
-        let voters = SeenVoters {
+        let voters = ObservedVoters {
             all,
             well,
             unreached: self.unreached_voters(),
@@ -284,11 +284,11 @@ async fn part_of(
     {
         return of_clock(far_off);
     }
-    let seen = match sight::look(&host, cluster, unit).await {
+    let seen = match observe_service::observe_member_service(&host, cluster, unit).await {
         Ok(seen) => seen,
         Err(error) => return Part::No(Down::unreached(name, error)),
     };
-    let (standing, service) = (seen.sight.standing(&[cluster.token()]), &seen.service);
+    let (standing, service) = (seen.member.standing(&[cluster.token()]), &seen.service);
     let words = match (&standing, status_error) {
         (Standing::Serves | Standing::NoQuorum, None) => return Part::Runs,
         (Standing::Serves | Standing::NoQuorum, Some(error)) => format!("its etcd does not answer ({error})"),
@@ -317,7 +317,7 @@ pub(crate) async fn who_is_down(
     let election = Duration::from_millis(cluster.election_timeout.unwrap_or(5000).into());
     let until = Instant::now() + (election * 5).min(LONGEST_ELECTION);
     loop {
-        let standings = Box::pin(look(etcd_client, connections, cluster, unit)).await;
+        let standings = Box::pin(observe_member_states_once(etcd_client, connections, cluster, unit)).await;
         if !standings.may_elect()
             || Instant::now() >= until
             || connections.pause(Duration::from_millis(300)).await.is_err()
@@ -327,7 +327,7 @@ pub(crate) async fn who_is_down(
     }
 }
 
-async fn look(
+async fn observe_member_states_once(
     etcd_client: Option<&EtcdClient<'_>>,
     connections: &Connections,
     cluster: &ClusterModel,

@@ -24,7 +24,7 @@ const FOREIGN: Fragment = Fragment::steps(
 
 /// The observed state of such a member.
 #[derive(Clone, Debug, Default)]
-pub struct Sight {
+pub struct ObservedForeignService {
     /// The token that this provider has left there.
     pub token: Option<String>,
     /// Whether there is a service of that name.
@@ -60,12 +60,17 @@ pub struct Sight {
 ///
 /// # Errors
 /// If the script can't run.
-pub async fn look(host: &Host, cluster: &str, service: &str, wanted: Option<&str>) -> Result<Sight, RunError> {
+pub async fn observe_foreign_service(
+    host: &Host,
+    cluster: &str,
+    service: &str,
+    wanted: Option<&str>,
+) -> Result<ObservedForeignService, RunError> {
     let script = Script::new("looking at the member's previous service")
         .set("cluster", cluster)
         .set("former", service)
         .include(FOREIGN);
-    let mut sight = sight(&host.run_checked(&script).await?);
+    let mut sight = parse_observation(&host.run_checked(&script).await?);
     let folder = format!("/etc/etcd/{cluster}/");
     sight.shared_folder = (sight.chosen.is_none() && sight.started_with.mentions(&folder)).then_some(folder);
     let (Ok(options), Some(_)) = (sight.started_with.options(), &sight.executable) else {
@@ -86,11 +91,11 @@ pub async fn look(host: &Host, cluster: &str, service: &str, wanted: Option<&str
     Ok(sight)
 }
 
-fn sight(output: &Output) -> Sight {
+fn parse_observation(output: &Output) -> ObservedForeignService {
     let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
     let decoded = |key: &str| output.text(key).map(str::to_owned);
     let lines = |key: &str| decoded(key).map(|text| text.lines().map(str::to_owned).collect());
-    Sight {
+    ObservedForeignService {
         token: text("token"),
         loaded: ServiceState::of_foreign(output).is_loaded(),
         process: text("process"),
@@ -137,7 +142,7 @@ impl NotAdoptable {
     }
 }
 
-impl Sight {
+impl ObservedForeignService {
     /// Whether the server may have data of the member that is in none of the provider's directories yet.
     #[must_use]
     pub fn awaits_adoption(&self, was_adopted: bool) -> bool {
@@ -246,10 +251,10 @@ fn misplaced(foreign_member: &ForeignMember, server: &ServerModel) -> Vec<String
 mod tests {
     use super::*;
 
-    fn sight() -> Sight {
+    fn adoptable_observation() -> ObservedForeignService {
         let words = "etcd --name n1 --data-dir /srv/etcd --listen-peer-urls http://10.0.0.11:2380 \
                      --listen-client-urls http://10.0.0.11:2379";
-        Sight {
+        ObservedForeignService {
             loaded: true,
             executable: Some("/usr/bin/etcd".into()),
             version: "3.5.30".into(),
@@ -257,7 +262,7 @@ mod tests {
                 arguments: words.split_whitespace().map(str::to_owned).collect(),
                 ..StartedWith::default()
             },
-            ..Sight::default()
+            ..ObservedForeignService::default()
         }
     }
 
@@ -278,39 +283,39 @@ mod tests {
         }
     }
 
-    fn said(sight: &Sight, server: &ServerModel) -> String {
+    fn said(sight: &ObservedForeignService, server: &ServerModel) -> String {
         sight.member("etcd.service", server).unwrap_err().why
     }
 
     #[test]
     fn a_servers_answers_give_a_member_or_a_reason() {
-        let (foreign_member, version) = sight().member("etcd.service", &server()).unwrap();
+        let (foreign_member, version) = adoptable_observation().member("etcd.service", &server()).unwrap();
         assert!(!foreign_member.tls && version.to_string() == "3.5.30");
-        let none = Sight::default();
+        let none = ObservedForeignService::default();
         assert!(said(&none, &server()).starts_with("there is no service etcd.service. "));
-        let stopped = Sight { loaded: true, ..none };
+        let stopped = ObservedForeignService { loaded: true, ..none };
         assert!(said(&stopped, &server()).starts_with("the service etcd.service does not run. "));
-        let other = Sight {
+        let other = ObservedForeignService {
             version: String::new(),
-            ..sight()
+            ..adoptable_observation()
         };
         assert!(said(&other, &server()).contains("runs /usr/bin/etcd, which does not identify itself as etcd"));
-        let old = Sight {
+        let old = ObservedForeignService {
             version: "3.3.27".into(),
-            ..sight()
+            ..adoptable_observation()
         };
         assert!(said(&old, &server()).contains("too old"));
-        let tied = Sight {
+        let tied = ObservedForeignService {
             tied: vec!["kube-apiserver.service".into()],
-            ..sight()
+            ..adoptable_observation()
         };
         assert!(said(&tied, &server()).contains("systemd would stop kube-apiserver.service with it"));
         let shared_folder = Some("/etc/etcd/main/".to_owned());
         assert!(
             said(
-                &Sight {
+                &ObservedForeignService {
                     shared_folder,
-                    ..sight()
+                    ..adoptable_observation()
                 },
                 &server()
             )
@@ -321,7 +326,7 @@ mod tests {
             private_address: "10.0.0.12".into(),
             ..server()
         };
-        let said = said(&sight(), &elsewhere);
+        let said = said(&adoptable_observation(), &elsewhere);
         assert!(
             said.contains("for clients on port 2379, but the server's client_port is 4001"),
             "{said}"
@@ -334,7 +339,7 @@ mod tests {
 
     #[test]
     fn an_option_that_is_in_the_way_gives_its_code() {
-        let mut sight = sight();
+        let mut sight = adoptable_observation();
         sight.started_with.arguments.push("--election-timeout=soon".to_owned());
         let refusal = sight.member("etcd.service", &server()).unwrap_err();
         assert_eq!(refusal.code, Some("adoption-invalid-timing"), "{}", refusal.why);
@@ -343,19 +348,32 @@ mod tests {
     #[test]
     fn an_alias_is_refused_with_the_name_of_its_service() {
         let id = Some("etcd.service".to_owned());
-        let refusal = Sight { id, ..sight() }.member("etcd2.service", &server()).unwrap_err();
+        let refusal = ObservedForeignService {
+            id,
+            ..adoptable_observation()
+        }
+        .member("etcd2.service", &server())
+        .unwrap_err();
         assert!(refusal.why.ends_with("to \"etcd.service\""), "{}", refusal.why);
     }
 
     #[test]
     fn a_server_without_the_token_awaits_its_adoption_even_if_no_data_is_found() {
-        assert!(sight().awaits_adoption(false) && !Sight::default().awaits_adoption(false));
-        assert!(!sight().awaits_adoption(true), "a machine from the old image");
+        assert!(
+            adoptable_observation().awaits_adoption(false) && !ObservedForeignService::default().awaits_adoption(false)
+        );
+        assert!(
+            !adoptable_observation().awaits_adoption(true),
+            "a machine from the old image"
+        );
         let token = Some("adopted-1".to_owned());
-        let adopted = Sight { token, ..sight() };
+        let adopted = ObservedForeignService {
+            token,
+            ..adoptable_observation()
+        };
         assert!(!adopted.awaits_adoption(false));
         assert!(
-            Sight {
+            ObservedForeignService {
                 adopting: true,
                 ..adopted
             }

@@ -20,14 +20,15 @@ use crate::etcd::metrics::lost_peers;
 use crate::etcd::reconnect::IS_SILENT;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
-use crate::host::hosts_file::LOOK_UP;
+use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
 use crate::host::{Fragment, Host, RunError, Script};
 
 /// How long a server may take to answer.
 const QUESTION: Duration = Duration::from_secs(5);
 /// How long a member may take to say whom it has lost; others wait for that.
 const METRICS: Duration = Duration::from_secs(3);
-const STALE_CONNECTIONS: Fragment = Fragment::steps(include_str!("stale_connections.sh"), &[LOOK_UP, IS_SILENT]);
+const STALE_CONNECTIONS: Fragment =
+    Fragment::steps(include_str!("stale_connections.sh"), &[DNS_LOOKUP_FUNCTIONS, IS_SILENT]);
 
 /// Where each server's etcd dials members which it says that it has lost.
 pub type Lost = BTreeMap<String, Vec<Endpoint>>;

@@ -168,7 +168,7 @@ pub async fn of_member(
     error: &ConnectionError,
 ) -> Diagnostics {
     // The cluster's state may have new machines already, which its own refresh has reached.
-    if connections.session(token).seen.absent().is_none()
+    if connections.session(token).observations.absent().is_none()
         && let Some(blind) = refuse_alone(connections, cluster, servers, REACH).await
     {
         return blind.into();

@@ -248,8 +248,10 @@ impl Connections {
             retry: patient,
         };
         let mut connected = configured.hosts.connect(&target, options).await;
-        if let Err(ConnectError::HostKeyChanged { seen, advice, .. }) = &mut connected
-            && let Some(other) = configured.other_owner(seen, &server.name)
+        if let Err(ConnectError::HostKeyChanged {
+            presented_key, advice, ..
+        }) = &mut connected
+            && let Some(other) = configured.other_owner(presented_key, &server.name)
         {
             *advice = format!(
                 "That key is pinned for the server {other}, so this address now leads to the machine of {other}. Don't pin the key for {}. Write the \

@@ -9,10 +9,10 @@ use super::connections::Connections;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::preflight::{Outcome, Pair};
 use crate::core::topology::{Address, Dialled, Endpoint, Topology};
-use crate::host::hosts_file::LOOK_UP;
+use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
 use crate::host::{Fragment, Output, Script};
 
-const RESOLVE: Fragment = Fragment::functions(include_str!("resolve.sh"), &[LOOK_UP]);
+const RESOLVE: Fragment = Fragment::functions(include_str!("resolve.sh"), &[DNS_LOOKUP_FUNCTIONS]);
 
 /// How long dialling a peer may take, in seconds.
 const DIALLING: u64 = 3;

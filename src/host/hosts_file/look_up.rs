@@ -1,6 +1,6 @@
 //! Servers whose public address is a name: each other server looks it up again and again, and keeps its hosts file up to date without Terraform.
 
-use super::{EDIT, LOOK_UP, PATH, RESOLVER, WRITES_HOSTS, copy, view};
+use super::{DNS_LOOKUP_FUNCTIONS, EDIT, PATH, RESOLVER, WRITES_HOSTS, copy, view};
 use crate::core::topology::{ClusterName, Topology};
 use crate::host::init::sandbox::{Sandbox, Writes};
 use crate::host::init::unit::{MANAGED, Started, Unit, unit_path};
@@ -31,7 +31,7 @@ pub fn is_needed_on(topology: &Topology, server: &str) -> bool {
 pub(super) fn resolve(script: Script, topology: &Topology) -> Script {
     script
         .set("peer_ports", peer_ports(topology))
-        .include(LOOK_UP)
+        .include(DNS_LOOKUP_FUNCTIONS)
         .line("block=$(look_up_names \"$block\" \"$(cat /etc/hosts 2>/dev/null)\"); all_known \"$block\"")
 }
 
@@ -77,7 +77,7 @@ pub(super) fn begin(script: Script, topology: &Topology) -> Script {
     let cluster = topology.cluster();
     let [service, timer] = units(cluster);
     let program = format!(
-        "#!/bin/sh\n{MANAGED}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\npeer_ports={}\n{DISK}{PRIVILEGE}{EDIT}{LOOK_UP}{}",
+        "#!/bin/sh\n{MANAGED}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\npeer_ports={}\n{DISK}{PRIVILEGE}{EDIT}{DNS_LOOKUP_FUNCTIONS}{}",
         copy(cluster),
         RESOLVER.as_secs(),
         crate::host::shell::quote(&peer_ports(topology)),

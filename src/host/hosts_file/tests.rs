@@ -212,7 +212,7 @@ fn host_lines() -> impl Strategy<Value = Vec<String>> {
 
 proptest! {
     #[test]
-    fn removing_gives_back_what_was_there(file in host_file(), lines in host_lines()) {
+    fn removing_the_block_restores_the_original_file(file in host_file(), lines in host_lines()) {
         let main = cluster("main");
         if let Ok(None) = find(&file, &main) {
             let with = edited(&file, &main, Some(&lines)).unwrap();
@@ -307,7 +307,7 @@ fn the_check_waits_for_a_run_that_writes_the_file() {
 }
 
 /// Runs one of the functions that look names up, where `getent` answers with these addresses.
-fn look_up(shell: &[&str], answers: &str, call: &str, arguments: &[&str]) -> (bool, String, String) {
+fn run_with_fake_getent(shell: &[&str], answers: &str, call: &str, arguments: &[&str]) -> (bool, String, String) {
     let bin = tempfile::tempdir().unwrap();
     let getent = bin.path().join("getent");
     let lines: String = answers.split_whitespace().fold(String::new(), |all, address| {
@@ -324,7 +324,11 @@ fn look_up(shell: &[&str], answers: &str, call: &str, arguments: &[&str]) -> (bo
     let path = format!("{}:{}", bin.path().display(), std::env::var("PATH").unwrap());
     let ran = Command::new(shell[0])
         .args(&shell[1..])
-        .args(["-euc", &format!("{}\n{}\n{call}", PRIVILEGE, LOOK_UP), "sh"])
+        .args([
+            "-euc",
+            &format!("{}\n{}\n{call}", PRIVILEGE, DNS_LOOKUP_FUNCTIONS),
+            "sh",
+        ])
         .args(arguments)
         .env("PATH", path)
         .output()
@@ -350,7 +354,7 @@ fn a_name_is_replaced_by_the_address_that_it_has_now() {
     let (configured, old) = (block("home.example.net"), block("203.0.113.8"));
     for shell in [&["dash"][..], &["bash"], &["busybox", "sh"]] {
         let now = |answers, block: &str, known: &str| {
-            let (done, said, error) = look_up(
+            let (done, said, error) = run_with_fake_getent(
                 shell,
                 answers,
                 "look_up_names \"$1\" \"$2\"",
@@ -369,7 +373,7 @@ fn a_name_is_replaced_by_the_address_that_it_has_now() {
             old,
             "no address of another machine"
         );
-        let known = |block: &str| look_up(shell, "", "all_known \"$1\"", &[block]);
+        let known = |block: &str| run_with_fake_getent(shell, "", "all_known \"$1\"", &[block]);
         assert!(known(&old).0);
         let (done, _, error) = known(&configured);
         assert!(

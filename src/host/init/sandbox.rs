@@ -90,7 +90,7 @@ impl Default for Sandbox<'_> {
     }
 }
 
-fn if_there(folders: &[&str]) -> String {
+fn format_optional_paths(folders: &[&str]) -> String {
     let folders: Vec<String> = folders.iter().map(|folder| format!("-{folder}")).collect();
     folders.join(" ")
 }
@@ -103,7 +103,7 @@ impl fmt::Display for Sandbox<'_> {
         }
         match self.writes {
             Writes::Nowhere => {}
-            Writes::Folders(folders) => writeln!(f, "ReadWritePaths={}", if_there(folders))?,
+            Writes::Folders(folders) => writeln!(f, "ReadWritePaths={}", format_optional_paths(folders))?,
             Writes::Runtime => writeln!(f, "ReadWritePaths=/run")?,
             Writes::Everywhere => writeln!(f, "ProtectSystem=no")?,
         }
@@ -111,7 +111,11 @@ impl fmt::Display for Sandbox<'_> {
             if let Some(note) = programs.note {
                 writeln!(f, "{note}")?;
             }
-            writeln!(f, "NoExecPaths=/ {} {WRITABLE}", if_there(programs.never_from))?;
+            writeln!(
+                f,
+                "NoExecPaths=/ {} {WRITABLE}",
+                format_optional_paths(programs.never_from)
+            )?;
             let system = if programs.of_system {
                 "/usr -/bin -/sbin"
             } else {

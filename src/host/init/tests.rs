@@ -77,7 +77,7 @@ fn the_calendar_of_openrc_agrees_with_systemd() {
 }
 
 #[test]
-fn a_member_is_stopped_by_hand_with_the_init_system_that_is_there() {
+fn the_manual_stop_command_works_with_either_init_system() {
     for (missing, expected) in [("none", "stop etcd-main\n"), ("systemctl", "etcd-main stop\n")] {
         // A function's name can't have a hyphen in every shell.
         let command = by_hand::stop_member("etcd-main").replace("rc-service", "echo");

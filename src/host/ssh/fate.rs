@@ -14,7 +14,7 @@ const MOST_BEFORE_LOGIN: u64 = 1 << 20;
 const MOST_UNASKED: u64 = 16 << 20;
 
 /// After so many bytes too many the memory is looked at, and again after as many more. libssh2 may need four times as much for small packets.
-const LOOK_EACH: u64 = 4 << 20;
+const MEMORY_CHECK_INTERVAL_BYTES: u64 = 4 << 20;
 /// How much more memory this process may take while a server sends more than is handed on, in bytes.
 const MOST_GROWTH: u64 = 32 << 20;
 
@@ -31,7 +31,7 @@ pub(crate) struct Fate {
     /// Bytes of channels that were handed on.
     handed_on: AtomicU64,
     /// At how many bytes too many the memory is looked at next.
-    look_at: AtomicU64,
+    next_memory_check_at_bytes: AtomicU64,
     /// The memory of this process at the first look.
     memory: OnceLock<u64>,
 }
@@ -102,11 +102,15 @@ impl Fate {
 
     /// Whether what may be packets that nothing asks for has filled the memory of this process. In a long transfer they could hide among the others.
     fn fills_memory(&self, more: u64, memory: impl FnOnce() -> Option<u64>) -> bool {
-        let look_at = self.look_at.load(Ordering::Relaxed).max(LOOK_EACH);
+        let look_at = self
+            .next_memory_check_at_bytes
+            .load(Ordering::Relaxed)
+            .max(MEMORY_CHECK_INTERVAL_BYTES);
         if more <= look_at {
             return false;
         }
-        self.look_at.store(more + LOOK_EACH, Ordering::Relaxed);
+        self.next_memory_check_at_bytes
+            .store(more + MEMORY_CHECK_INTERVAL_BYTES, Ordering::Relaxed);
         let Some(memory) = memory() else { return false };
         // The first look is what the later ones are compared with.
         let before = self.memory.get_or_init(|| memory);
@@ -140,7 +144,7 @@ mod tests {
         assert!(other.ended().is_some_and(|why| why.contains("16 MiB")));
         // As much junk as data: small packets look the same, but leave no memory filled.
         let mixed = Fate::default();
-        let (some, before) = (LOOK_EACH + 1, 50 << 20);
+        let (some, before) = (MEMORY_CHECK_INTERVAL_BYTES + 1, 50 << 20);
         assert!(!mixed.fills_memory(some - 1, || panic!("it is not looked at")));
         assert!(!mixed.fills_memory(some, || Some(before)));
         assert!(!mixed.fills_memory(some + 1, || panic!("it was just looked at")));

@@ -96,7 +96,7 @@ fn unknown_values_are_left_alone() {
 }
 
 #[test]
-fn replacement_is_seen_in_lists_and_sets_and_what_comes_and_goes() {
+fn replacement_is_detected_in_collections_and_added_or_removed_items() {
     let key = || Attribute::string("key").requires_replace();
     let schema = schema(vec![
         Attribute::new("list", Kind::List(vec![key()])),

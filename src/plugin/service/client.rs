@@ -14,7 +14,7 @@ use crate::plugin::value::Value;
 #[derive(Default)]
 pub(super) struct Client {
     stores: AtomicBool,
-    seen: Mutex<HashMap<(&'static str, String), Value>>,
+    remembered_values_by_revision: Mutex<HashMap<(&'static str, String), Value>>,
 }
 
 impl Client {
@@ -39,7 +39,10 @@ impl Client {
         }
         remembered::revise(schema, state, before);
         if let Some(revision) = remembered::revision_of(schema, state) {
-            let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seen = self
+                .remembered_values_by_revision
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
             seen.insert((entry.name, revision), remembered::only(schema, state));
         }
         if self.stores.load(Ordering::Relaxed) {
@@ -75,7 +78,10 @@ impl Client {
     /// A state that this process has stored, with the values: Terraform asks for the configuration of what it has just imported.
     pub(super) fn recall(&self, entry: &ResourceEntry, state: Value) -> Value {
         let revision = remembered::revision_of(&entry.schema, &state);
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self
+            .remembered_values_by_revision
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         match revision.and_then(|revision| seen.get(&(entry.name, revision))) {
             Some(values) => remembered::with(&entry.schema, state, values),
             None => state,

@@ -104,7 +104,7 @@ impl Service {
         self.client.leaves_out(can);
     }
 
-    fn look_for_another_run(&self) {
+    fn notify_provider_of_new_run(&self) {
         if self.changes.are_over() {
             tracing::debug!("another run begins");
             self.provider.new_run();
@@ -201,7 +201,7 @@ impl Service {
 
     pub(super) async fn read(&self, request: read_resource::Request) -> Result<read_resource::Response, Diagnostics> {
         let entry = self.catalog.resource(&request.type_name)?;
-        self.look_for_another_run();
+        self.notify_provider_of_new_run();
         self.provider.refreshes();
         self.hears(request.client_capabilities);
         let state = entry.decode("state", request.current_state.as_ref())?;
@@ -248,7 +248,7 @@ impl Service {
         let (mut prior, private) = (recalled.state, recalled.own);
         let block = Arc::clone(&entry);
         if proposed.is_null() {
-            self.look_for_another_run();
+            self.notify_provider_of_new_run();
             if let Some(name) = recalled.missing {
                 return Err(entry.not_remembered(name).into());
             }

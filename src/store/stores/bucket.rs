@@ -61,7 +61,7 @@ impl Store for Bucket {
         Ok(Incarnation::parse(&mark))
     }
 
-    async fn look(&self, file: &str) -> io::Result<Option<Stored>> {
+    async fn metadata(&self, file: &str) -> io::Result<Option<Stored>> {
         let head = self.open(file)?.head().await.map_err(Error::other)?;
         Ok(head.map(|head| Stored {
             size: head.size,
@@ -103,7 +103,7 @@ impl Store for Bucket {
     }
 
     async fn is_protected(&self, file: &str) -> io::Result<bool> {
-        Ok(self.look(&marker(file)).await?.is_some())
+        Ok(self.metadata(&marker(file)).await?.is_some())
     }
 }
 

@@ -14,7 +14,7 @@ use crate::store::{Store, Stored};
 
 pub(super) struct Disk;
 
-fn if_there<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_not_found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         outcome => outcome.map(Some),
@@ -45,15 +45,15 @@ impl Store for Disk {
 
     async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>> {
         draft.keep(Path::new(file))?;
-        Ok(self.look(file).await?.and_then(|stored| stored.written))
+        Ok(self.metadata(file).await?.and_then(|stored| stored.written))
     }
 
-    async fn look(&self, file: &str) -> io::Result<Option<Stored>> {
+    async fn metadata(&self, file: &str) -> io::Result<Option<Stored>> {
         let written = |found: &fs::Metadata| {
             let since = found.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
             Incarnation::parse(&since.as_nanos().to_string())
         };
-        Ok(if_there(fs::metadata(file))?.map(|found| Stored {
+        Ok(none_if_not_found(fs::metadata(file))?.map(|found| Stored {
             size: found.len(),
             written: written(&found),
         }))
@@ -65,16 +65,16 @@ impl Store for Disk {
 
     async fn files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
         let mut files = Vec::new();
-        for entry in if_there(fs::read_dir(folder))?.into_iter().flatten() {
+        for entry in none_if_not_found(fs::read_dir(folder))?.into_iter().flatten() {
             let entry = entry?;
-            let size = if_there(entry.metadata())?.map(|found| found.len());
+            let size = none_if_not_found(entry.metadata())?.map(|found| found.len());
             files.extend(entry.file_name().into_string().ok().zip(size));
         }
         Ok(files)
     }
 
     async fn delete(&self, file: &str) -> io::Result<()> {
-        if_there(fs::remove_file(file)).map(drop)
+        none_if_not_found(fs::remove_file(file)).map(drop)
     }
 
     async fn protect(&self, file: &str, protected: bool) -> io::Result<()> {

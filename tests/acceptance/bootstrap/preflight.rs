@@ -68,7 +68,7 @@ fn one_closed_direction(name: &str, extent: Extent) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_nat_that_goes_out_by_another_address_is_seen_and_works() -> Result<()> {
+fn a_nat_with_another_egress_address_is_detected_and_works() -> Result<()> {
     let mut lab = Builder::standard(&prefix("pre-egress")).only(&THREE).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
     lab.egress("b1", Some([203, 0, 113, 29].into()))?;

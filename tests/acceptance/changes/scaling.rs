@@ -60,16 +60,16 @@ impl<'a> Scene<'a> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn three_become_five_and_three_again_without_the_leader() -> Result<()> {
-    there_and_back("scale-five", 0.0)
+    check_three_to_five_and_back("scale-five", 0.0)
 }
 
 #[test]
 #[ignore = "by name: tests/slow at-a-distance"]
 fn three_become_five_and_three_again_at_a_distance() -> Result<()> {
-    there_and_back("scale-far", 50.0)
+    check_three_to_five_and_back("scale-far", 50.0)
 }
 
-fn there_and_back(name: &str, one_way: f64) -> Result<()> {
+fn check_three_to_five_and_back(name: &str, one_way: f64) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).up()?;
     lab.wan_everywhere(Delay::ms(one_way))?;
     let mut scene = Scene::bootstrap(&lab, &["a1", "b1", "c1"])?;

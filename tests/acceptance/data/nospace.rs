@@ -51,7 +51,7 @@ fn fill(lab: &Lab, host: &str) -> Result<()> {
     bail!("a hundred large values and no end");
 }
 
-fn seen(scene: &Scene<'_>) -> Result<Value> {
+fn read_status(scene: &Scene<'_>) -> Result<Value> {
     scene.terraform.apply()?;
     Ok(scene.terraform.state()?["values"]["outputs"]["status"]["value"].take())
 }
@@ -65,7 +65,7 @@ fn hold(lab: &Lab, host: &str) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_full_database_is_seen_and_healed() -> Result<()> {
+fn a_full_database_is_reported_and_repaired() -> Result<()> {
     let lab = Builder::standard(&prefix("nospace")).up()?;
     let base = |hosts: &[&str], options: &str| -> Result<Configuration> {
         Ok(Configuration::new(&lab, hosts, VERSION)?.member("config", options))
@@ -81,7 +81,7 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
     write(&scene, base(&THREE, SMALL)?)?;
     let (text, _) = said(&scene.terraform, &["plan"])?;
     has(&text, &["The cluster main has an alarm", "NOSPACE"])?;
-    let full = seen(&scene)?;
+    let full = read_status(&scene)?;
     ensure!(full["healthy"] == false && full["has_quorum"] == true, "{full:#}");
     let problems = full["problems"].to_string();
     ensure!(problems.contains("the alarm NOSPACE is raised"), "{problems}");
@@ -116,7 +116,7 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
     lab.exec("b1", "rm /run/etcd-main.lock")?.ok()?;
 
     // So is another member, and one less.
-    let full = seen(&scene)?;
+    let full = read_status(&scene)?;
     ensure!(full["members"]["a1"]["quota"] == 67_108_864, "{full:#}");
     ensure!(full["problems"].to_string().contains("NOSPACE"), "{full:#}");
     let four = ["a1", "a2", "b1", "c1"];
@@ -133,14 +133,14 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
     // A change of members disarms the alarms of those that have left. One that comes later is shown.
     raise(&lab, "a2", leaves, "NOSPACE")?;
     let orphaned = format!("the alarm NOSPACE of a member that has left (ID {leaves:x}) is still raised");
-    let left = seen(&scene)?;
+    let left = read_status(&scene)?;
     ensure!(
         left["problems"].to_string().contains(&orphaned),
         "{:#}",
         left["problems"]
     );
     heal(&scene)?;
-    let whole = seen(&scene)?;
+    let whole = read_status(&scene)?;
     ensure!(whole["healthy"] == true, "{:#}", whole["problems"]);
     scene.terraform.write("main.tf", &base(&three, LARGER)?.render())?;
     scene.terraform.apply()?;

@@ -7,7 +7,7 @@
 //! After a destroy, nothing of the cluster is left but data that was set aside. A test that expects less says so: [`Judge::accept`] names the warning
 //! that the apply has to give then. A state that is half done on purpose is made with `-target`.
 
-mod look;
+mod probe;
 mod state;
 mod verdict;
 
@@ -101,7 +101,7 @@ impl Judge {
                     old.name
                 )),
                 None if run.has("destroy") || run.has("-destroy") => {
-                    faults.extend(look::leftovers(lab, old, &past.hosts))
+                    faults.extend(probe::leftovers(lab, old, &past.hosts))
                 }
                 // A `removed` block leaves it as it is.
                 None => {}
@@ -109,7 +109,7 @@ impl Judge {
         }
         for cluster in now.iter().filter(|cluster| !excused && !cluster.members.is_empty()) {
             let past = memory.past.entry(cluster.token.clone()).or_default();
-            faults.extend(when_settled(|| look::at(lab, cluster, past)));
+            faults.extend(when_settled(|| probe::at(lab, cluster, past)));
         }
         if faults.is_empty() {
             return Ok(());

@@ -21,7 +21,7 @@ fn process(lab: &Lab) -> Result<String> {
 }
 
 #[test]
-fn a_program_that_was_replaced_is_seen_and_mended() -> Result<()> {
+fn a_replaced_binary_is_detected_and_repaired() -> Result<()> {
     is_mended("k3s-sum", Extent::Core)
 }
 

@@ -74,7 +74,7 @@ fn a_cluster_finds_a_server_again_whose_address_has_changed() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn look_ups_outlive_a_reboot_are_mended_and_end() -> Result<()> {
+fn dns_lookups_survive_a_reboot_are_repaired_and_can_be_turned_off() -> Result<()> {
     changes_its_address(Builder::standard(&prefix("dynamic-whole")), Extent::Full)
 }
 

@@ -13,7 +13,7 @@ use crate::prefix;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// Reads the status, and refreshes no member.
-fn look(scene: &Scene<'_>) -> Result<Value> {
+fn read_status(scene: &Scene<'_>) -> Result<Value> {
     scene.terraform.coded("apply", &["-refresh=false"])?.ok()?;
     scene.terraform.attributes("data.etcd_cluster_status.main")
 }
@@ -40,7 +40,7 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_leads_out() -> Resu
     eventually("b1 completes the quorum", || Ok(ctl(&lab, "a1", &large).is_ok()))?;
     let revision = || ctl(&lab, "a1", "get none -w fields");
     let before = revision()?;
-    let seen = look(&scene)?;
+    let seen = read_status(&scene)?;
     ensure!(
         seen["members"]["c1"]["healthy"] == false && !has_stall(&seen),
         "{seen:#}"
@@ -55,7 +55,7 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_leads_out() -> Resu
         lab.drop_larger("a1", follower, 1300)?;
     }
     ensure!(ctl(&lab, "a1", &large).is_err(), "the large write passed");
-    let seen = look(&scene)?;
+    let seen = read_status(&scene)?;
     ensure!(seen["healthy"] == false && has_stall(&seen), "{seen:#}");
     ensure!(seen["has_quorum"] == true && seen["leader"] == "a1", "{seen:#}");
     let plan = terraform.coded("plan", &[])?;
@@ -73,5 +73,5 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_leads_out() -> Resu
         lab.open_ports(follower)?;
     }
     terraform.apply()?;
-    eventually("the status is healthy", || Ok(look(&scene)?["healthy"] == true))
+    eventually("the status is healthy", || Ok(read_status(&scene)?["healthy"] == true))
 }

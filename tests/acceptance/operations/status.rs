@@ -28,7 +28,7 @@ output "seen"   { value = timestamp() }
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// Looks, without refreshing anything else.
-fn look(terraform: &Terraform<'_>) -> Result<(Value, Duration)> {
+fn read_status(terraform: &Terraform<'_>) -> Result<(Value, Duration)> {
     let start = Instant::now();
     terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?
@@ -58,12 +58,12 @@ fn formed<'a>(lab: &'a Lab, etcd: &str, terraform: &str) -> Result<Terraform<'a>
 }
 
 #[test]
-fn the_status_says_what_is_seen_from_outside() -> Result<()> {
+fn the_status_matches_outside_observations() -> Result<()> {
     let mut lab = Builder::standard(&prefix("status")).only(&HOSTS).up()?;
     lab.wan_everywhere(Delay::ms(20.0))?;
     lab.egress("b1", Some([203, 0, 113, 29].into()))?;
     let terraform = formed(&lab, WITH_ANY_SOURCE, "1.11")?;
-    let (seen, _) = look(&terraform)?;
+    let (seen, _) = read_status(&terraform)?;
     ensure!(seen["healthy"] == true && problems(&seen).is_empty(), "{seen:#}");
     assert_eq!(
         (&seen["voters"], &seen["quorum"], &seen["failures_tolerated"]),
@@ -134,7 +134,7 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
     // One direction of one pair.
     lab.close_port("a1", "b1", 2380)?;
     eventually("the closed direction shows", || {
-        let (seen, _) = look(&terraform)?;
+        let (seen, _) = read_status(&terraform)?;
         let wanted = "a1 does not reach b1, which it dials at 203.0.113.21 port 2380";
         Ok(seen["healthy"] == false
             && problems(&seen).contains(wanted)
@@ -143,7 +143,7 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
     lab.open_ports("b1")?;
     let mut usual = Duration::ZERO;
     eventually("it heals", || {
-        let (seen, took) = look(&terraform)?;
+        let (seen, took) = read_status(&terraform)?;
         usual = took;
         Ok(seen["healthy"] == true)
     })?;
@@ -157,7 +157,7 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
         b"#!/bin/sh\n[ \"$1\" = +%s.%N ] && exec /bin/date -d '20 seconds' +%s.%N\nexec /bin/date \"$@\"\n",
     )?;
     lab.exec("c1", "chmod 755 /usr/local/bin/date")?.ok()?;
-    let (seen, _) = look(&terraform)?;
+    let (seen, _) = read_status(&terraform)?;
     let apart = seen["clock_difference_ms"].as_i64().unwrap_or_default();
     ensure!((18_000..=22_000).contains(&apart), "{seen:#}");
     ensure!(
@@ -168,7 +168,7 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
 
     // A member that does not run, then a server that is gone.
     lab.exec("c1", "systemctl stop etcd-main")?.ok()?;
-    let (seen, _) = look(&terraform)?;
+    let (seen, _) = read_status(&terraform)?;
     ensure!(
         problems(&seen).contains("c1: etcd is not running (the service is inactive)"),
         "{seen:#}"
@@ -176,7 +176,7 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
     let codes = seen["problem_codes"].as_array();
     ensure!(codes.is_some_and(|codes| codes.contains(&"stopped".into())), "{seen:#}");
     lab.power_off("c1")?;
-    let (seen, took) = look(&terraform)?;
+    let (seen, took) = read_status(&terraform)?;
     eprintln!("a look with a dead server took {took:?}, and {usual:?} without one, Terraform included");
     ensure!(took < longest, "it took {took:?} of {longest:?}");
     assert_eq!(seen["members"]["c1"]["reachable"], false);
@@ -187,11 +187,11 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
     ensure!(problems(&seen).contains("c1: its server can't be reached"), "{seen:#}");
     lab.power_off("b1")?;
     eventually("the lost quorum shows", || {
-        let (seen, _) = look(&terraform)?;
+        let (seen, _) = read_status(&terraform)?;
         // Those that were not reached might be one without a1.
         Ok(seen["has_quorum"].is_null() && seen["members"]["a1"]["version"] == "3.5.30")
     })?;
-    let (seen, took) = look(&terraform)?;
+    let (seen, took) = read_status(&terraform)?;
     eprintln!("{}\n({took:?})", problems(&seen));
     ensure!(took < longest, "it took {took:?} of {longest:?}");
     ensure!(
@@ -212,7 +212,7 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     let good = Configuration::new(&lab, &HOSTS, CHOSEN)?;
     terraform.configure(&(good.render() + DATA))?;
     terraform.apply()?;
-    let (seen, _) = look(&terraform)?;
+    let (seen, _) = read_status(&terraform)?;
     ensure!(seen["healthy"] == true, "{}", problems(&seen));
     let fsync = |seen: &Value| seen["members"]["c1"]["wal_fsync_ms"].as_f64();
     ensure!(fsync(&seen).is_some_and(|ms| ms > 0.0), "{:#}", seen["members"]);
@@ -221,7 +221,7 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     lab.limit_disk("c1", data, 20)?;
     let writer = Writer::start(&lab, &["a1"])?;
     eventually("the slow disk shows", || {
-        let (seen, _) = look(&terraform)?;
+        let (seen, _) = read_status(&terraform)?;
         Ok(problems(&seen).contains("c1: its disk takes ") && fsync(&seen).is_some_and(|ms| ms > 100.0))
     })?;
     // A clock as well.
@@ -244,7 +244,7 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     lab.exec("c1", "rm /usr/local/bin/date")?.ok()?;
     lab.limit_disk("c1", data, 100_000)?;
     eventually("a quick disk shows", || {
-        let (seen, _) = look(&terraform)?;
+        let (seen, _) = read_status(&terraform)?;
         Ok(!problems(&seen).contains("its disk takes"))
     })?;
 
@@ -254,7 +254,7 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     lab.exec("c1", "systemctl restart etcd-main")?.ok()?;
     let mut last = Value::Null;
     eventually("the poor line shows", || {
-        last = look(&terraform)?.0;
+        last = read_status(&terraform)?.0;
         let said = problems(&last);
         Ok(said.contains("That is too long for an election timeout of 1000 ms")
             && said.contains("% of the packets from "))
@@ -282,7 +282,7 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     eventually("nc listens", || {
         Ok(!lab.exec("c1", "ss -Hltn 'sport = :2380'")?.stdout.is_empty())
     })?;
-    let (seen, _) = look(&terraform)?;
+    let (seen, _) = read_status(&terraform)?;
     let said = problems(&seen);
     ensure!(
         said.contains("c1: etcd's port 2380 is in use by nc (process "),
@@ -293,7 +293,7 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     lab.exec("c1", "pkill -x nc")?;
     taker.wait()?;
     terraform.apply()?;
-    eventually("all is well", || Ok(look(&terraform)?.0["has_quorum"] == true))?;
+    eventually("all is well", || Ok(read_status(&terraform)?.0["has_quorum"] == true))?;
     terraform.destroy().map(drop)
 }
 
@@ -307,7 +307,7 @@ fn a_rejected_connection_is_told_with_its_address_and_reason() -> Result<()> {
     // Existing connections are unaffected, so force new ones.
     lab.exec("b1", "systemctl restart etcd-main")?.ok()?;
     eventually("the rejections show", || {
-        let (seen, _) = look(&terraform)?;
+        let (seen, _) = read_status(&terraform)?;
         let rejected = seen["members"]["a1"]["rejected"]
             .as_array()
             .cloned()
@@ -315,7 +315,7 @@ fn a_rejected_connection_is_told_with_its_address_and_reason() -> Result<()> {
         Ok(problems(&seen).contains("b1 does not reach a1")
             && rejected.iter().any(|one| one["address"] == "203.0.113.29"))
     })?;
-    let (seen, _) = look(&terraform)?;
+    let (seen, _) = read_status(&terraform)?;
     eprintln!("{}\n{:#}", problems(&seen), seen["members"]["a1"]["rejected"]);
     Ok(())
 }

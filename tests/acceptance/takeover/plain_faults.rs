@@ -22,7 +22,7 @@ fn hosts(lab: &Lab) -> Result<Fingerprint> {
     Ok(Fingerprint::take(lab)?.without(|line| line.contains("/var/lib/etcd/")))
 }
 
-fn is_there(lab: &Lab, host: &str, file: &str) -> Result<bool> {
+fn file_exists(lab: &Lab, host: &str, file: &str) -> Result<bool> {
     Ok(lab.exec(host, &format!("test -e {file}"))?.success())
 }
 
@@ -294,7 +294,7 @@ fn taking_over_goes_on_wherever_it_was_cut_off() -> Result<()> {
     let with = |file: &str| -> Result<Vec<&str>> {
         let mut found = Vec::new();
         for host in HOSTS {
-            if is_there(&lab, host, file)? {
+            if file_exists(&lab, host, file)? {
                 found.push(host);
             }
         }

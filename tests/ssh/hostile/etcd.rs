@@ -187,7 +187,7 @@ async fn a_call() {
 }
 
 #[test]
-fn nine_of_them_are_no_more_than_there_is() {
+fn nine_hostile_members_stay_within_the_memory_limit() {
     for (test, kind) in [
         ("a_page", "endless"),
         ("a_page", "bomb"),

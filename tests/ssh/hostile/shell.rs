@@ -100,7 +100,7 @@ fn a_flood_is_cut_off_at_once() {
 }
 
 #[test]
-fn nine_floods_are_no_more_than_there_is() {
+fn nine_floods_stay_within_the_memory_limit() {
     for kind in ["flood", "flood-on-both", "flood-without-marks"] {
         cost_of_nine("hostile::shell::a_script", kind);
     }
@@ -137,7 +137,7 @@ async fn an_upload() {
         to: "/nowhere/at/all".to_owned(),
         mode: 0o600,
         sha256: "00".repeat(32),
-        look_first: false,
+        skip_if_present: false,
     };
     let uploading = tokio::time::timeout(Duration::from_secs(100), host.upload(&upload));
     let error = match uploading.await {

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use super::READ;
 use super::observation::Observation;
-use super::servers::{clear, observe, seen};
+use super::servers::{bootstrap_decision_input, clear, observe};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::bootstrap::known;
 use crate::core::membership::phase::Phase;
@@ -31,12 +31,12 @@ impl Before {
     /// Asks the servers, unless the cluster is known to be founded: another run may have founded it. `None` if they don't say.
     pub(crate) async fn query_bootstrapped(&self, connections: &Connections) -> Option<bool> {
         let session = connections.session(self.cluster.token());
-        if self.phase == Phase::Bootstrapped || session.seen.is_bootstrapped() == Some(true) {
+        if self.phase == Phase::Bootstrapped || session.observations.is_bootstrapped() == Some(true) {
             return Some(true);
         }
-        let servers = seen(&observed(connections, &self.cluster, &self.topology).await);
+        let servers = bootstrap_decision_input(&observed(connections, &self.cluster, &self.topology).await);
         known(self.cluster.token(), &self.cluster.initial_members(), &servers)
-            .inspect(|founded| session.seen.record_bootstrapped(*founded))
+            .inspect(|founded| session.observations.record_bootstrapped(*founded))
     }
 }
 

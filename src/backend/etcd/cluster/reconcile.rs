@@ -57,7 +57,7 @@ pub(crate) struct ClusterBackend<'a> {
     within: Duration,
 }
 
-pub(crate) struct Look {
+pub(crate) struct FleetObservations {
     staying: Each<Observation>,
     leaving: Each<Observation>,
 }
@@ -224,7 +224,7 @@ impl<'a> ClusterBackend<'a> {
         }
     }
 
-    async fn look(
+    async fn observe_servers(
         &self,
         servers: &BTreeMap<String, ServerModel>,
         preflight: Option<&Preflight<'_>>,
@@ -287,28 +287,28 @@ impl Admin for ClusterBackend<'_> {
 
 #[async_trait]
 impl Backend for ClusterBackend<'_> {
-    type Look = Look;
+    type Observations = FleetObservations;
     type Snapshot = Restoring;
 
     async fn read_snapshot(&self) -> Result<Option<Restoring>, String> {
         Restoring::read(&self.connections.stores(), self.cluster).await
     }
 
-    async fn observe(&self, leave: &BTreeSet<String>) -> Look {
+    async fn observe(&self, leave: &BTreeSet<String>) -> FleetObservations {
         let leaving = self.old_servers(leave);
         let borrow = !leave.is_empty();
         let (mut staying, leaving) = tokio::join!(
-            self.look(&self.cluster.servers, Some(&self.preflight), borrow),
-            self.look(&leaving, None, borrow)
+            self.observe_servers(&self.cluster.servers, Some(&self.preflight), borrow),
+            self.observe_servers(&leaving, None, borrow)
         );
         self.preflight.forget(&mut staying);
         let observed = staying.values().chain(leaving.values()).flatten();
         let lent = observed.filter_map(|seen| seen.lent.clone()).collect();
         *self.lent.lock().unwrap_or_else(PoisonError::into_inner) = lent;
-        Look { staying, leaving }
+        FleetObservations { staying, leaving }
     }
 
-    fn fleet(&self, look: &Look) -> ObservedFleet {
+    fn fleet(&self, look: &FleetObservations) -> ObservedFleet {
         ObservedFleet {
             k3s: BTreeMap::new(),
             staying: observed(&look.staying),
@@ -316,7 +316,11 @@ impl Backend for ClusterBackend<'_> {
         }
     }
 
-    async fn answered_by_others(&self, _: &Self::Look, staying: &cluster::Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn answered_by_others(
+        &self,
+        _: &Self::Observations,
+        staying: &cluster::Each,
+    ) -> BTreeMap<String, Vec<Misplaced>> {
         match self.answering(staying) {
             Some(answering) => answering.by_others(&self.fresh).await,
             None => BTreeMap::new(),
@@ -324,7 +328,7 @@ impl Backend for ClusterBackend<'_> {
     }
 
     async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::Each {
-        let mut old = self.look(&self.old_servers(names), None, false).await;
+        let mut old = self.observe_servers(&self.old_servers(names), None, false).await;
         // A new machine may have the member's volume, in a data directory that only the old machine's files name.
         let (mut new, old_data) = (self.cluster.servers.clone(), &old);
         new.retain(|name, _| names.contains(name));
@@ -342,7 +346,7 @@ impl Backend for ClusterBackend<'_> {
         observed(&old)
     }
 
-    async fn try_new_paths(&self, look: &Look, empty: &BTreeSet<String>) -> Vec<NewPath> {
+    async fn try_new_paths(&self, look: &FleetObservations, empty: &BTreeSet<String>) -> Vec<NewPath> {
         if !self.cluster.preflight.clone().unwrap_or_default().dials() {
             return Vec::new();
         }
@@ -367,7 +371,7 @@ impl Backend for ClusterBackend<'_> {
         paths
     }
 
-    async fn preflight(&self, look: &Look, fresh: &BTreeSet<String>) -> Findings {
+    async fn preflight(&self, look: &FleetObservations, fresh: &BTreeSet<String>) -> Findings {
         let started = Instant::now();
         let down = self.link().await;
         let findings = self.preflight.run(&look.staying, fresh, down, self.within).await;
@@ -376,7 +380,7 @@ impl Backend for ClusterBackend<'_> {
         findings
     }
 
-    async fn end_preflight(&self, look: &Look) {
+    async fn end_preflight(&self, look: &FleetObservations) {
         tokio::join!(self.preflight.end(&look.staying, self.within), self.unlink());
     }
 
@@ -386,7 +390,7 @@ impl Backend for ClusterBackend<'_> {
 
     async fn write(
         &self,
-        look: Option<&Look>,
+        look: Option<&FleetObservations>,
         permit: Option<Permit<'_, Restoring>>,
     ) -> BTreeMap<String, Result<(), Failure>> {
         let (cluster, topology) = (self.cluster, self.topology);

@@ -7,7 +7,7 @@ use futures::future::join_all;
 
 use super::servers::{MAKE_DIRECTORY, observe};
 use super::survivor::{self, QUESTION, Recovering};
-use crate::core::membership::recovery::{Holding, Seen, Wanted};
+use crate::core::membership::recovery::{Holding, ObservedServer, Wanted};
 use crate::core::membership::standing::Cause;
 use crate::core::membership::unmounted;
 use crate::core::reconcile::clear::Failure;
@@ -20,7 +20,7 @@ use crate::etcd::restoring;
 use crate::etcd::restoring::MADE_FOR;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::own_list::{self, Told};
-use crate::fleet::members::{foreign, sight};
+use crate::fleet::members::{foreign, observe_service};
 use crate::fleet::servers::dialling::{Target, dial_peers};
 use crate::fleet::servers::each::{on_each, root_file, stamp};
 use crate::fleet::servers::mounted;
@@ -52,7 +52,7 @@ impl Recovering<'_> {
         survivor: &str,
         mut ports: BTreeMap<String, u16>,
         addresses: &BTreeMap<String, String>,
-    ) -> BTreeMap<String, Seen> {
+    ) -> BTreeMap<String, ObservedServer> {
         let (domain, Ok(from)) = (
             format!(".{}", self.topology.domain().as_str()),
             self.before.server(survivor),
@@ -71,17 +71,21 @@ impl Recovering<'_> {
         });
         let dialled = dial_peers(self.connections, from, &targets.collect::<Vec<_>>()).await;
         let seen = ports.into_keys().map(|name| match dialled.get(&name) {
-            Some(Dialled::Open(_)) => (name, Seen::Stranger),
+            Some(Dialled::Open(_)) => (name, ObservedServer::Stranger),
             _ => (
                 name,
-                Seen::Unreached("it is a voting member, and the state does not have its server".to_owned()),
+                ObservedServer::Unreached("it is a voting member, and the state does not have its server".to_owned()),
             ),
         });
         seen.collect()
     }
 
     /// Observes all servers. `after` is the new cluster's token. The `survivor`, or else any server that knows its peers, dials unknown voters.
-    pub(super) async fn observe_servers(&self, after: &str, survivor: Option<&String>) -> BTreeMap<String, Seen> {
+    pub(super) async fn observe_servers(
+        &self,
+        after: &str,
+        survivor: Option<&String>,
+    ) -> BTreeMap<String, ObservedServer> {
         let topology = self.topology;
         let unit = &unit_name(topology.cluster());
         let observed = on_each(
@@ -93,20 +97,22 @@ impl Recovering<'_> {
                 // Only this look waits for a first start, and knows the token of a server whose file is damaged.
                 let observed = observe(&host, topology, name, None).await?;
                 let holding = observed.holding;
-                let mut sight = sight::look(&host, self.before, unit).await?.sight;
-                sight.token = holding.token;
-                sight.data &= holding.data.is_some();
+                let mut member = observe_service::observe_member_service(&host, self.before, unit)
+                    .await?
+                    .member;
+                member.token = holding.token;
+                member.data &= holding.data.is_some();
                 let script = Script::new("checking the member's data")
                     .set("cluster", &self.before.name)
                     .set("unit", unit);
                 let of_data = host.run_checked(&script.include(DATA_FACTS)).await?;
                 let old = match &self.before.adopted_from {
-                    Some(service) => foreign::look(&host, &self.before.name, service, None).await?,
-                    None => foreign::Sight::default(),
+                    Some(service) => foreign::observe_foreign_service(&host, &self.before.name, service, None).await?,
+                    None => foreign::ObservedForeignService::default(),
                 };
                 Ok((
                     Holding {
-                        sight,
+                        member,
                         recovered: holding.data.is_some() && restoring::made_for(&of_data) == Some(after),
                         disk_inside: mounted::disk_inside(&of_data),
                         revision: None,
@@ -133,18 +139,18 @@ impl Recovering<'_> {
         };
         let seen = observed.into_iter().map(|(name, outcome)| {
             let seen = match outcome {
-                Ok((mut holding, _)) => match &holding.sight.failure {
+                Ok((mut holding, _)) => match &holding.member.failure {
                     // Its data is not lost unless the user says so, and it can't be set aside.
-                    Some(Cause::Unmounted(point)) => Seen::Unreached(unmounted::advice(point)),
+                    Some(Cause::Unmounted(point)) => ObservedServer::Unreached(unmounted::advice(point)),
                     _ => {
                         let (status, told) = answers.remove(&name).unwrap_or_default();
-                        holding.sight.has_leader = status.as_ref().is_some_and(Status::has_leader);
+                        holding.member.has_leader = status.as_ref().is_some_and(Status::has_leader);
                         holding.revision = status.map(|status| status.revision);
                         holding.says = told.map(|told| told.says);
-                        Seen::Reached(holding)
+                        ObservedServer::Reached(holding)
                     }
                 },
-                Err(error) => Seen::Unreached(error.to_string()),
+                Err(error) => ObservedServer::Unreached(error.to_string()),
             };
             (name, seen)
         });
@@ -188,7 +194,7 @@ impl Recovering<'_> {
 impl Backend for Recovering<'_> {
     type Reader = survivor::Reader;
 
-    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, Seen> {
+    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, ObservedServer> {
         self.observe_servers(&wanted.after, Some(&wanted.survivor)).await
     }
 

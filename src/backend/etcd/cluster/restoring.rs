@@ -93,7 +93,7 @@ pub(super) async fn upload(host: &Host, cluster: &ClusterName, snapshot: &Fetche
         to: remote(cluster),
         mode: 0o600,
         sha256: snapshot.facts.sha256.clone(),
-        look_first: true,
+        skip_if_present: true,
     };
     host.upload(&upload).await.map(drop).map_err(|error| error.to_string())
 }

@@ -8,7 +8,7 @@ use super::restoring::{self, remote};
 use super::servers::{observe, with_permit};
 use super::survivor::{self, Recovering};
 use crate::config::model::server::ServerModel;
-use crate::core::membership::recovery::Seen;
+use crate::core::membership::recovery::ObservedServer;
 use crate::core::membership::rollback::{Installed, Observed, Record, Rollback, ServerFacts, Steps};
 use crate::core::reconcile::clear::Failure;
 use crate::core::reconcile::roll_back::Backend;
@@ -134,11 +134,11 @@ impl Backend for RollingBack<'_> {
                     seen.old_machine_answers = old_machines.contains(&name);
                     facts.insert(name, seen);
                 }
-                Err(error) => drop(servers.insert(name, Seen::Unreached(error.to_string()))),
+                Err(error) => drop(servers.insert(name, ObservedServer::Unreached(error.to_string()))),
             }
         }
         for seen in servers.values_mut() {
-            if let Seen::Reached(holding) = seen {
+            if let ObservedServer::Reached(holding) = seen {
                 holding.revision = holding.revision.filter(is_plausible);
             }
         }

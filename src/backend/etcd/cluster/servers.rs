@@ -8,7 +8,7 @@ use super::observation::{Observation, unexpired_ca_digests};
 use super::preflight::Preflight;
 use crate::ambient::clock;
 use crate::backend::etcd::member::parts::with_removal;
-use crate::core::membership::bootstrap::{Holding, Seen};
+use crate::core::membership::bootstrap::{Holding, ObservedServer};
 use crate::core::membership::preflight::{checked, network};
 use crate::core::reconcile::clear::{Cleared, Members};
 use crate::core::reconcile::cluster::Permit;
@@ -186,13 +186,13 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
 }
 
 /// The servers in the form that the decision on founding takes.
-pub(crate) fn seen(observations: &Each<Observation>) -> BTreeMap<String, Seen> {
+pub(crate) fn bootstrap_decision_input(observations: &Each<Observation>) -> BTreeMap<String, ObservedServer> {
     observations
         .iter()
         .map(|(name, outcome)| {
             let seen = match outcome {
-                Ok(observation) => Seen::Reached(observation.holding.clone()),
-                Err(error) => Seen::Unreached(error.to_string()),
+                Ok(observation) => ObservedServer::Reached(observation.holding.clone()),
+                Err(error) => ObservedServer::Unreached(error.to_string()),
             };
             (name.clone(), seen)
         })

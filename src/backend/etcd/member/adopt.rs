@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::membership_changes::own_entry;
+use super::observation::ObservedMemberServer;
 use super::parts::old_service::DropIn;
-use super::seen::Seen;
 use crate::backend::etcd::member::PREPARE;
 use crate::core::membership::member::{Adoption, MemberRefusal, Service};
 use crate::core::topology::{Address, Dialled};
@@ -32,7 +32,7 @@ const HAND_OVER: Fragment = Fragment::steps(include_str!("hand_over.sh"), &[MOUN
 
 impl BringUp<'_> {
     /// How far the adoption of this member has come; `None` for a member of this provider's own, and for one that was adopted.
-    pub(super) fn adoption(&self, seen: &Seen) -> Option<Adoption> {
+    pub(super) fn adoption(&self, seen: &ObservedMemberServer) -> Option<Adoption> {
         self.member.cluster.adopted_from.as_ref()?;
         if seen.adopting {
             return Some(match seen.service {
@@ -59,7 +59,12 @@ impl BringUp<'_> {
     }
 
     /// Brings the files into place, stops the foreign service, and starts the member's own with the same data, in one script.
-    pub(super) async fn adopt(&self, host: &Host, survey: Option<&Survey>, seen: &Seen) -> Result<Seen, BringUpError> {
+    pub(super) async fn adopt(
+        &self,
+        host: &Host,
+        survey: Option<&Survey>,
+        seen: &ObservedMemberServer,
+    ) -> Result<ObservedMemberServer, BringUpError> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
         let seen = &self.with_program(host, seen).await?;
         let mut script = self
@@ -134,7 +139,7 @@ impl BringUp<'_> {
     }
 
     /// With another minor version or data directory, the old service could not get its data back.
-    fn fits_record(&self, seen: &Seen, service: &str) -> Result<(), BringUpError> {
+    fn fits_record(&self, seen: &ObservedMemberServer, service: &str) -> Result<(), BringUpError> {
         let (setting, value) = match (seen.hand_over.minor.or(seen.last_minor()), seen.configured_data_dir()) {
             (Some(minor), _) if minor != self.version.number().1 => ("version", format!("a release of 3.{minor}")),
             (_, Some(data)) if data != self.layout.data_dir().as_str() => ("data_dir", format!("{data:?}")),
@@ -181,7 +186,7 @@ impl BringUp<'_> {
             )));
         }
         let wanted = Some(self.layout.data_dir().as_str());
-        let sight = foreign::look(host, &self.member.cluster.name, service, wanted).await?;
+        let sight = foreign::observe_foreign_service(host, &self.member.cluster.name, service, wanted).await?;
         let server = self.member.cluster.server(&self.member.server)?;
         let (_, version) = sight
             .member(service, server)

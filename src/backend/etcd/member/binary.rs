@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 
 use super::model::{BinaryModel, MemberModel};
-use super::seen::Seen;
+use super::observation::ObservedMemberServer;
 use crate::etcd::layout::{PathError, ServerPath, binaries_dir, other_binaries_dir};
 use crate::etcd::release::{Arch, Archive, FETCH, ReleaseError, Sha256Sum, carried_sum, fetch_arguments, official_url};
 use crate::etcd::version::Version;
@@ -45,7 +45,7 @@ pub(crate) enum BinaryError {
     #[error(
         "server {server} has no etcd at {path}: binary.host_path has to be the etcd binary, or a directory that contains it"
     )]
-    NotThere { server: String, path: String },
+    MissingAtHostPath { server: String, path: String },
     #[error(
         "the binary at {path} on server {server} is etcd {actual}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of \
          the configured version"
@@ -128,7 +128,11 @@ pub(crate) enum BinaryError {
 ///
 /// # Errors
 /// [`BinaryError::Loose`].
-pub(super) fn is_roots(member: &MemberModel, version: &Version, seen: &Seen) -> Result<(), BinaryError> {
+pub(super) fn is_roots(
+    member: &MemberModel,
+    version: &Version,
+    seen: &ObservedMemberServer,
+) -> Result<(), BinaryError> {
     match &seen.loose {
         None if seen.script => Err(BinaryError::IsScript {
             server: member.server.clone(),
@@ -144,7 +148,7 @@ pub(super) fn is_roots(member: &MemberModel, version: &Version, seen: &Seen) -> 
 }
 
 /// Refuses a program that is on the server already, and is not what the user says.
-fn is_as_given(member: &MemberModel, version: &Version, seen: &Seen) -> Result<(), BinaryError> {
+fn is_as_given(member: &MemberModel, version: &Version, seen: &ObservedMemberServer) -> Result<(), BinaryError> {
     let binary = member.binary.as_ref().filter(|binary| binary.host_path.is_some());
     match (binary.and_then(|binary| binary.sha256.as_ref()), &seen.binary_sum) {
         (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(BinaryError::OtherSum {
@@ -191,13 +195,13 @@ impl Known {
     }
 
     /// Whether it has to be brought to the server: another version is there, or another program.
-    pub(crate) fn is_to_be_brought(&self, version: &Version, seen: &Seen) -> bool {
+    pub(crate) fn is_to_be_brought(&self, version: &Version, seen: &ObservedMemberServer) -> bool {
         let open = !self.brought.load(Ordering::Relaxed);
         seen.binary.as_deref() != Some(&version.to_string()) || open && (self.elsewhere || self.other(&seen.binary_sum))
     }
 
     /// Whether the process runs another program than the one that is right, from the same place.
-    pub(crate) fn runs_other(&self, seen: &Seen) -> bool {
+    pub(crate) fn runs_other(&self, seen: &ObservedMemberServer) -> bool {
         let open = !self.brought.load(Ordering::Relaxed) && self.sum.is_some();
         seen.running_sum.is_some()
             && if open {
@@ -222,12 +226,12 @@ pub(crate) fn path(member: &MemberModel, version: &Version) -> String {
 }
 
 /// The same on this server, which may have no use for the usual folder.
-pub(crate) fn place(member: &MemberModel, version: &Version, seen: &Seen) -> String {
+pub(crate) fn place(member: &MemberModel, version: &Version, seen: &ObservedMemberServer) -> String {
     let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
     chosen.unwrap_or_else(|| folder(version, seen).to_string())
 }
 
-fn folder(version: &Version, seen: &Seen) -> ServerPath {
+fn folder(version: &Version, seen: &ObservedMemberServer) -> ServerPath {
     if seen.other_place {
         other_binaries_dir(version)
     } else {
@@ -239,7 +243,11 @@ fn folder(version: &Version, seen: &Seen) -> ServerPath {
 ///
 /// # Errors
 /// If its path can't be used in a unit.
-pub(crate) fn executable(member: &MemberModel, version: &Version, seen: &Seen) -> Result<ServerPath, PathError> {
+pub(crate) fn executable(
+    member: &MemberModel,
+    version: &Version,
+    seen: &ObservedMemberServer,
+) -> Result<ServerPath, PathError> {
     let chosen = place(member, version, seen);
     let within = format!("{}/etcd", chosen.trim_end_matches('/'));
     // It is what was chosen, or in it: no server can say otherwise.
@@ -255,7 +263,7 @@ pub(super) async fn provide(
     host: &Host,
     member: &MemberModel,
     version: &Version,
-    seen: &Seen,
+    seen: &ObservedMemberServer,
     known: &Known,
     within: Duration,
 ) -> Result<(), BinaryError> {
@@ -270,7 +278,7 @@ pub(super) async fn provide(
         } => {
             let server = member.server.clone();
             Err(match &seen.binary {
-                None => BinaryError::NotThere { server, path },
+                None => BinaryError::MissingAtHostPath { server, path },
                 Some(found) => BinaryError::OtherVersion {
                     server,
                     path,
@@ -333,7 +341,7 @@ async fn upload(
             to,
             mode: 0o755,
             sha256,
-            look_first: true,
+            skip_if_present: true,
         })
         .await?;
     }
@@ -400,7 +408,7 @@ async fn fetch(
     host: &Host,
     member: &MemberModel,
     version: &Version,
-    seen: &Seen,
+    seen: &ObservedMemberServer,
     again: bool,
     within: Duration,
 ) -> Result<(), BinaryError> {
@@ -426,7 +434,7 @@ async fn fetch(
 ///
 /// # Errors
 /// If etcd is not built for it.
-pub(crate) fn arch(server: &str, seen: &Seen) -> Result<Arch, BinaryError> {
+pub(crate) fn arch(server: &str, seen: &ObservedMemberServer) -> Result<Arch, BinaryError> {
     Arch::from_uname(&seen.machine).ok_or_else(|| BinaryError::Arch {
         server: server.to_owned(),
         machine: seen.machine.clone(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::bring_up::BringUp;
 use super::model::MemberModel;
-use super::seen::Seen;
+use super::observation::ObservedMemberServer;
 use crate::core::membership::damage::{Damage, copied};
 use crate::core::membership::identity::initial_member_id;
 use crate::core::membership::member::Service;
@@ -28,7 +28,7 @@ impl BringUp<'_> {
 pub(crate) fn of_data(
     member: &MemberModel,
     topology: &Topology,
-    seen: &Seen,
+    seen: &ObservedMemberServer,
     survey: Option<&Survey>,
 ) -> Option<Damage> {
     let server = member.server.as_str();

@@ -2,15 +2,15 @@
 
 use super::Decoded;
 use super::difference::{Difference, Drift, Kind, PROCESS};
+use super::observation::ObservedMemberServer;
 use super::parts::{OnServer, PARTS};
-use super::seen::Seen;
 use crate::core::membership::member::{Data, Service};
 
 /// Compares what was seen with what the state says.
-pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Drift {
+pub(crate) fn drift(decoded: &Decoded, observed: &ObservedMemberServer, awaits_adoption: bool) -> Drift {
     let mut found = Drift::default();
     if let Some(service) = &decoded.member.cluster.adopted_from {
-        let kind = match seen.adopting {
+        let kind = match observed.adopting {
             true => Some(Kind::AdoptionBegun),
             false => awaits_adoption.then_some(Kind::NotAdopted),
         };
@@ -21,7 +21,7 @@ pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Dr
     }
     let on = OnServer {
         decoded,
-        seen,
+        observed,
         apply: None,
     };
     // The apply reports what keeps a part from being compared.
@@ -29,17 +29,17 @@ pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Dr
         found.extend(differences.drift);
     }
     let token_file = format!("{}/token", decoded.layout.etc_dir());
-    if let Some(point) = &seen.unmounted {
+    if let Some(point) = &observed.unmounted {
         found.note(point, Kind::NotMounted);
-    } else if seen.data != Data::Member {
+    } else if observed.data != Data::Member {
         found.note(decoded.layout.data_dir().as_str(), Kind::NoData);
-    } else if seen.token.is_none() {
+    } else if observed.token.is_none() {
         found.note(&token_file, Kind::TokenMissing);
     }
-    if seen.has_damaged(decoded.member.cluster.token()) {
+    if observed.has_damaged(decoded.member.cluster.token()) {
         found.note(token_file, Kind::Differs);
     }
-    if seen.restart_pending && seen.service == Service::Running {
+    if observed.restart_pending && observed.service == Service::Running {
         found.note(
             PROCESS,
             Difference::with(Kind::ProcessDiffers, "the member still has to be restarted"),

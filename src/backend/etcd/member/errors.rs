@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::binary::BinaryError;
-use super::seen::Setting;
+use super::observation::Setting;
 use crate::config::model::keys::KeyError;
 use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;

@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
 use super::difference::{Drift, Kind};
-use super::seen::Seen;
+use super::observation::ObservedMemberServer;
 use crate::etcd::layout::Layout;
 use crate::host::{FileSpec, Script};
 
@@ -20,19 +20,19 @@ pub(super) struct WantedFile {
 
 impl WantedFile {
     /// Whether the server has it with these contents.
-    pub(super) fn is_there(&self, seen: &Seen) -> bool {
+    pub(super) fn is_up_to_date(&self, seen: &ObservedMemberServer) -> bool {
         seen.files
             .get(&self.path)
             .is_some_and(|sum| *sum == sha256(&self.contents))
     }
 
-    pub(super) fn difference(&self, seen: &Seen) -> Option<Kind> {
+    pub(super) fn difference(&self, seen: &ObservedMemberServer) -> Option<Kind> {
         let kind = if seen.files.contains_key(&self.path) {
             Kind::Differs
         } else {
             Kind::Missing
         };
-        (!self.is_there(seen)).then_some(kind)
+        (!self.is_up_to_date(seen)).then_some(kind)
     }
 
     /// Writes it, if it differs.
@@ -47,7 +47,7 @@ impl WantedFile {
 }
 
 /// The drift of those files that the server lacks, or has with other contents.
-pub(super) fn drift(files: &[WantedFile], seen: &Seen) -> Drift {
+pub(super) fn drift(files: &[WantedFile], seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     for file in files {
         if let Some(kind) = file.difference(seen) {

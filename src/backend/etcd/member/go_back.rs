@@ -2,7 +2,7 @@
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::seen::Seen;
+use super::observation::ObservedMemberServer;
 use crate::etcd::installation::drop_in_file;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, Script};
@@ -16,7 +16,7 @@ impl BringUp<'_> {
     }
 
     /// Returns the error that reports the failed hand-over.
-    pub(super) async fn go_back(&self, host: &Host, seen: &Seen) -> Result<BringUpError, BringUpError> {
+    pub(super) async fn go_back(&self, host: &Host, seen: &ObservedMemberServer) -> Result<BringUpError, BringUpError> {
         let (server, log) = (self.member.server.clone(), self.log(host).await);
         if !seen.hand_over.can_go_back && !seen.hand_over.goes_back {
             return Err(BringUpError::Failed { server, log });

@@ -7,9 +7,9 @@ use super::binary::{self, BinaryError};
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::file::{CertificateFiles, WantedFile};
-use super::observe::{self, Look};
+use super::observation::{self, ObservedMemberServer};
+use super::observe::{self, ObserveOptions};
 use super::parts::{self, ApplyInputs, OnServer, PARTS, Part, Stage, certificates, configuration, snapshots};
-use super::seen::{self, Seen};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
 use crate::core::membership::member::{Service, Start};
 use crate::core::membership::restart_reason::RestartReason;
@@ -57,8 +57,8 @@ impl Plan {
 }
 
 impl BringUp<'_> {
-    pub(crate) async fn observe(&self, host: &Host) -> Result<Seen, RunError> {
-        let look = Look {
+    pub(crate) async fn observe(&self, host: &Host) -> Result<ObservedMemberServer, RunError> {
+        let look = ObserveOptions {
             binary: &binary::path(self.member, self.version),
             sum_can_wait: !self.program.has_sum(),
             files: true,
@@ -83,12 +83,12 @@ impl BringUp<'_> {
     }
 
     /// Compares the server's desired state with the observed one.
-    pub(super) fn plan(&self, seen: &Seen) -> Result<Plan, BringUpError> {
+    pub(super) fn plan(&self, seen: &ObservedMemberServer) -> Result<Plan, BringUpError> {
         self.plan_for(seen, &[])
     }
 
     /// The same for a member that is dialled at these hosts too: its certificate for peers carries them.
-    pub(super) fn plan_for(&self, seen: &Seen, hosts: &[String]) -> Result<Plan, BringUpError> {
+    pub(super) fn plan_for(&self, seen: &ObservedMemberServer, hosts: &[String]) -> Result<Plan, BringUpError> {
         // An installed member can still be changed. Its refresh warns.
         if let Some(reset) = seen
             .reset_at_boot
@@ -129,7 +129,7 @@ impl BringUp<'_> {
             return Err(BringUpError::ChangedSincePlan(self.member.server.clone(), reasons));
         }
         Ok(Plan {
-            installed: differing.is_empty() && files.iter().all(|file| file.is_there(seen)),
+            installed: differing.is_empty() && files.iter().all(|file| file.is_up_to_date(seen)),
             files,
             certificates,
             configuration,
@@ -138,11 +138,11 @@ impl BringUp<'_> {
         })
     }
 
-    fn on_server<'s>(&'s self, seen: &'s Seen, certificates: &'s CertificateFiles) -> OnServer<'s> {
+    fn on_server<'s>(&'s self, observed: &'s ObservedMemberServer, certificates: &'s CertificateFiles) -> OnServer<'s> {
         let program = &self.program;
         OnServer {
             decoded: self.decoded,
-            seen,
+            observed,
             apply: Some(ApplyInputs { program, certificates }),
         }
     }
@@ -152,7 +152,7 @@ impl BringUp<'_> {
         &self,
         script: Script,
         plan: Option<&Plan>,
-        seen: &Seen,
+        seen: &ObservedMemberServer,
         stage: Stage,
     ) -> Result<Script, BringUpError> {
         let Some(plan) = plan else { return Ok(script) };
@@ -169,7 +169,7 @@ impl BringUp<'_> {
     }
 
     /// Brings new certificates into place in place of those that have ended: etcd reads them at each handshake.
-    pub(super) async fn renew(&self, host: &Host, plan: &Plan) -> Result<Seen, BringUpError> {
+    pub(super) async fn renew(&self, host: &Host, plan: &Plan) -> Result<ObservedMemberServer, BringUpError> {
         tracing::info!(
             server = self.member.server,
             "certificates have expired: new ones are installed first"
@@ -198,7 +198,11 @@ impl BringUp<'_> {
     }
 
     /// Brings etcd's programs if they are not there, and returns what is there then.
-    pub(super) async fn with_program(&self, host: &Host, seen: &Seen) -> Result<Seen, BringUpError> {
+    pub(super) async fn with_program(
+        &self,
+        host: &Host,
+        seen: &ObservedMemberServer,
+    ) -> Result<ObservedMemberServer, BringUpError> {
         let bring = self.program.is_to_be_brought(self.version, seen);
         if bring {
             binary::provide(host, self.member, self.version, seen, &self.program, self.remaining()).await?;
@@ -215,10 +219,10 @@ impl BringUp<'_> {
         &self,
         host: &Host,
         plan: &Plan,
-        seen: &Seen,
+        seen: &ObservedMemberServer,
         start: Start,
         survey: Option<&Survey>,
-    ) -> Result<Seen, BringUpError> {
+    ) -> Result<ObservedMemberServer, BringUpError> {
         let as_it_is = start == Start::AsItIs;
         if !as_it_is {
             let earlier = snapshots::try_bucket(host, self.decoded, seen).await?;
@@ -330,30 +334,40 @@ impl BringUp<'_> {
         let after = self.run_and_observe(host, script, seen).await?;
         // The same process runs the same program.
         let running_sum = seen.running_sum.clone().filter(|_| start == Start::No);
-        Ok(Seen { running_sum, ..after })
+        Ok(ObservedMemberServer { running_sum, ..after })
     }
 
     /// Runs a script that installs the member, and observes its files in the same round trip.
-    pub(super) async fn run_and_observe(&self, host: &Host, script: Script, seen: &Seen) -> Result<Seen, BringUpError> {
+    pub(super) async fn run_and_observe(
+        &self,
+        host: &Host,
+        script: Script,
+        seen: &ObservedMemberServer,
+    ) -> Result<ObservedMemberServer, BringUpError> {
         // The checksum of a new member's program is computed now, while etcd elects a leader.
         let binary = match seen.binary_sum {
             None => binary::path(self.member, self.version),
             Some(_) => String::new(),
         };
-        let look = Look {
+        let look = ObserveOptions {
             binary: &binary,
             files: true,
-            ..Look::default()
+            ..ObserveOptions::default()
         };
         let script = observe::append(script, self.member, self.layout, look);
         let output = host.run_checked(&script).await?;
         self.accepted(&output)?;
-        Ok(seen::seen(&output).after(seen))
+        Ok(observation::parse_observation(&output).after(seen))
     }
 
     /// Has etcd say whether it accepts the wanted configuration, before any file is another but those with certificates: it reads those, and the member
     /// that runs takes them as they are. If it does not accept it, the script ends.
-    pub(super) fn asking_etcd(&self, mut script: Script, plan: &Plan, seen: &Seen) -> Result<Script, BringUpError> {
+    pub(super) fn asking_etcd(
+        &self,
+        mut script: Script,
+        plan: &Plan,
+        seen: &ObservedMemberServer,
+    ) -> Result<Script, BringUpError> {
         let trust = |file: &&WantedFile| self.layout.is_of_trust(&file.path);
         for file in plan.files.iter().filter(trust) {
             script = file.put(script, self.layout);
@@ -393,7 +407,7 @@ impl BringUp<'_> {
     }
 
     /// Makes the member's data of the snapshot that lies on its server, unless an earlier run did.
-    fn restoring(&self, script: Script, order: &Order, seen: &Seen) -> Result<Script, BringUpError> {
+    fn restoring(&self, script: Script, order: &Order, seen: &ObservedMemberServer) -> Result<Script, BringUpError> {
         if let Some(needs) = order.minor.filter(|needs| self.version.number().1 < *needs) {
             return Err(BringUpError::OldForSnapshot {
                 server: self.member.server.clone(),

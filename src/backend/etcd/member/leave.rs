@@ -5,9 +5,9 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::close_stale_connections::close_stale_connections;
 use super::model::MemberModel;
-use super::observe::{self, Look};
+use super::observation::ObservedMemberServer;
+use super::observe::{self, ObserveOptions};
 use super::parts::with_removal;
-use super::seen::Seen;
 use super::thing;
 use crate::config::kind::Kind;
 use crate::core::membership::leaving::Leaving;
@@ -138,8 +138,11 @@ impl Steps for Leave<'_> {
 }
 
 impl Leave<'_> {
-    async fn observe(&self, host: &Host, key: bool) -> Result<Seen, RunError> {
-        let look = Look { key, ..Look::default() };
+    async fn observe(&self, host: &Host, key: bool) -> Result<ObservedMemberServer, RunError> {
+        let look = ObserveOptions {
+            key,
+            ..ObserveOptions::default()
+        };
         observe::observe(host, self.member, self.layout, look).await
     }
 

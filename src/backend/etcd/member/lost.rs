@@ -8,7 +8,7 @@ use crate::fleet::servers::each::on_each;
 use crate::host::{Script, missing_mount};
 
 /// A server without a configuration may have a volume with data at the place that this member has for its own.
-const LOOK: &str = r#"locate_data "$cluster"
+const FIND_MEMBER_DATA_SCRIPT: &str = r#"locate_data "$cluster"
 if has_log "$data" || has_log "$own" || [ -n "$(missing_mount "$data/member")$(missing_mount "$own/member")" ]; then tell data yes; fi"#;
 
 impl BringUp<'_> {
@@ -20,7 +20,7 @@ impl BringUp<'_> {
             .include(HAS_LOG)
             .include(CONFIG_VALUE)
             .include(missing_mount::SCRIPT)
-            .line(LOOK);
+            .line(FIND_MEMBER_DATA_SCRIPT);
         let servers = &self.member.cluster.servers;
         let seen = on_each(self.connections, servers, QUESTION, false, |_, host| async move {
             host.run_checked(script).await

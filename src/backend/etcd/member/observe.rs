@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::model::MemberModel;
+use super::observation::{ObservedMemberServer, Process, parse_observation};
 use super::parts::PARTS;
-use super::seen::{Process, Seen, seen};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::{Layout, other_binaries_dir};
 use crate::etcd::restoring::MADE_FOR;
@@ -41,7 +41,7 @@ const OBSERVE: Fragment = Fragment::steps(
 
 /// The optional parts of an observation.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Look<'a> {
+pub(crate) struct ObserveOptions<'a> {
     /// Where the binaries are to be; none of them is looked at where this is empty.
     pub binary: &'a str,
     /// Whether to skip the binary's checksum if the member has neither a process nor data.
@@ -68,15 +68,15 @@ pub(crate) async fn observe(
     host: &Host,
     member: &MemberModel,
     layout: &Layout,
-    look: Look<'_>,
-) -> Result<Seen, RunError> {
+    look: ObserveOptions<'_>,
+) -> Result<ObservedMemberServer, RunError> {
     let script = Script::new("observing the member");
     let script = append(script, member, layout, look);
-    Ok(seen(&host.run_checked(&script).await?))
+    Ok(parse_observation(&host.run_checked(&script).await?))
 }
 
-/// A script that observes when it has done what it did before: a round trip less. [`seen`] reads its output.
-pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look: Look<'_>) -> Script {
+/// A script that observes when it has done what it did before: a round trip less. [`parse_observation`] reads its output.
+pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look: ObserveOptions<'_>) -> Script {
     let ports = member
         .server()
         .filter(|_| look.ports)

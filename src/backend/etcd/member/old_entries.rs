@@ -3,8 +3,8 @@
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::file::WantedFile;
+use super::observation::ObservedMemberServer;
 use super::parts::unit::guard_file;
-use super::seen::Seen;
 use crate::etcd::version::{Minor, Version};
 use crate::fleet::servers::each::root_file;
 use crate::host::{Fragment, Host, PRIVILEGE, Script};
@@ -15,7 +15,7 @@ impl BringUp<'_> {
     /// Whether the member's log holds entries that the wanted version of etcd can't read: 3.7 knows nothing of the
     /// requests of etcd's second API that a member up to 3.5 wrote when it started (its `apply.Apply` panics:
     /// "unmarshal should never fail").
-    pub(super) async fn has_old_entries(&self, host: &Host, seen: &Seen) -> Result<bool, BringUpError> {
+    pub(super) async fn has_old_entries(&self, host: &Host, seen: &ObservedMemberServer) -> Result<bool, BringUpError> {
         if self.version.minor() < Minor::V3_7 {
             return Ok(false);
         }
@@ -36,7 +36,11 @@ impl BringUp<'_> {
     }
 
     /// Restarts the member with a configuration that makes it write a raft snapshot at once. It never reads older log entries again.
-    pub(super) async fn restart_for_snapshot(&self, host: &Host, seen: &Seen) -> Result<Seen, BringUpError> {
+    pub(super) async fn restart_for_snapshot(
+        &self,
+        host: &Host,
+        seen: &ObservedMemberServer,
+    ) -> Result<ObservedMemberServer, BringUpError> {
         let before = seen.configuration.as_deref().unwrap_or_default();
         let lines = before.lines().filter(|line| !line.starts_with("snapshot-count:"));
         let file = WantedFile {

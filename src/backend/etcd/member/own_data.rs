@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::binary;
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::observe::{self, Look};
-use super::seen::Seen;
+use super::observation::ObservedMemberServer;
+use super::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
 use crate::core::membership::member::{Data, Ids, Inquiry, Service};
 use crate::etcd::metrics::active_peers;
@@ -40,7 +40,11 @@ impl BringUp<'_> {
         })
     }
 
-    pub(super) async fn inquire(&self, seen: &Seen, survey: Option<&Survey>) -> Result<Inquiry, BringUpError> {
+    pub(super) async fn inquire(
+        &self,
+        seen: &ObservedMemberServer,
+        survey: Option<&Survey>,
+    ) -> Result<Inquiry, BringUpError> {
         let id = seen.ids.map(|ids| ids.member);
         let runs_elsewhere = self.runs_on_previous_machine(id).await;
         let (Some(survey), Some(id)) = (survey, id) else {
@@ -68,9 +72,9 @@ impl BringUp<'_> {
         let Ok(host) = self.connections.connect(server, PREVIOUS, false).await else {
             return false;
         };
-        let look = Look {
+        let look = ObserveOptions {
             data_id: true,
-            ..Look::default()
+            ..ObserveOptions::default()
         };
         let seen = observe::observe(&host, self.member, self.layout, look).await;
         seen.is_ok_and(|seen| seen.service == Service::Running && seen.data_id == id)
@@ -80,7 +84,7 @@ impl BringUp<'_> {
     pub(super) async fn write_token(
         &self,
         host: &Host,
-        seen: &Seen,
+        seen: &ObservedMemberServer,
         has_quorum: bool,
     ) -> Result<Option<Accepted>, BringUpError> {
         let (layout, token) = (self.layout, self.member.cluster.token());

@@ -11,10 +11,10 @@ use super::bring_up::BringUp;
 use super::close_stale_connections::close_stale_connections;
 use super::errors::BringUpError;
 use super::install::Plan;
-use super::observe::{self, Look};
+use super::observation::ObservedMemberServer;
+use super::observe::{self, ObserveOptions};
 use super::outcome::Up;
 use super::own_data::Accepted;
-use super::seen::Seen;
 use super::verify::{Lacks, Missing, Verified};
 use super::{binary, copied};
 use crate::config::kind::Kind;
@@ -33,14 +33,14 @@ use crate::etcd::release::Arch;
 use crate::fleet::members::comparison;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::leaving::try_to_hand_over;
-use crate::fleet::members::sight;
+use crate::fleet::members::observe_service;
 use crate::fleet::members::survey::{Survey, survey_as};
 use crate::fleet::members::turn::{TurnError, take_lock};
 use crate::host::Host;
 
 /// The server's observed state, compared with the desired state.
-pub(super) struct Sight {
-    seen: Seen,
+pub(super) struct ObservationWithPlan {
+    observed: ObservedMemberServer,
     plan: Plan,
 }
 
@@ -127,9 +127,9 @@ impl BringUp<'_> {
         if self.keys.for_this_run(authorities).is_ok() {
             return Ok(());
         }
-        let look = Look {
+        let look = ObserveOptions {
             key: true,
-            ..Look::default()
+            ..ObserveOptions::default()
         };
         let seen = observe::observe(host, self.member, self.layout, look).await?;
         let (connections, cluster) = (self.connections, &self.member.cluster);
@@ -139,9 +139,9 @@ impl BringUp<'_> {
         Ok(())
     }
 
-    fn compared(&self, seen: Seen) -> Result<Sight, BringUpError> {
-        let plan = self.plan(&seen)?;
-        Ok(Sight { seen, plan })
+    fn compared(&self, observed: ObservedMemberServer) -> Result<ObservationWithPlan, BringUpError> {
+        let plan = self.plan(&observed)?;
+        Ok(ObservationWithPlan { observed, plan })
     }
 
     /// The values for the state. Before the member answers, its IDs are those that its founding gives it.
@@ -152,23 +152,23 @@ impl BringUp<'_> {
             (None, Some(Accepted { ids, .. })) => (Some(MemberId(ids.member)), Some(ClusterId(ids.cluster))),
             (None, None) => self.bootstrap_ids(),
         };
-        let Sight { seen, plan } = up.seen;
+        let ObservationWithPlan { observed, plan } = up.observation;
         Up {
             member_id,
             cluster_id,
             answered,
             status: up.status,
             configuration: plan.configuration,
-            binary_sum: seen.binary_sum,
-            arch: Arch::from_uname(&seen.machine),
+            binary_sum: observed.binary_sum,
+            arch: Arch::from_uname(&observed.machine),
             expiry: plan.certificates.expiry,
             certificates: plan.certificates.leaves,
             verified: up.verified.unwrap_or_default(),
             left,
             accepted,
-            reconnect: seen.reconnect,
-            lacks_etcdctl: seen.lacks_etcdctl,
-            snapshots_unmounted: seen.scheduled.unmounted,
+            reconnect: observed.reconnect,
+            lacks_etcdctl: observed.lacks_etcdctl,
+            snapshots_unmounted: observed.scheduled.unmounted,
         }
     }
 }
@@ -247,60 +247,60 @@ impl Fleet for Reached<'_, '_> {
 
 #[async_trait]
 impl Backend for Reached<'_, '_> {
-    type Seen = Sight;
+    type ServerObservation = ObservationWithPlan;
     type Status = Status;
     type NoAnswer = EtcdClientError;
     type Verified = Verified;
     type MissingPairs = Lacks;
 
-    async fn observe(&self) -> Result<Sight, BringUpError> {
+    async fn observe(&self) -> Result<ObservationWithPlan, BringUpError> {
         let seen = self.member.observe(self.host).await?;
         let check = || Box::pin(self.member.check_clock(self.host));
         self.clock_checked.get_or_try_init(check).await?;
         self.member.compared(seen)
     }
 
-    fn observed(&self, Sight { seen, plan }: &Sight) -> Observed {
-        let token_damaged = seen.has_damaged(self.member.member.cluster.token());
+    fn observed(&self, ObservationWithPlan { observed, plan }: &ObservationWithPlan) -> Observed {
+        let token_damaged = observed.has_damaged(self.member.member.cluster.token());
         Observed {
-            permit: seen.permit.clone(),
-            permit_fits: match &seen.permit_peers {
+            permit: observed.permit.clone(),
+            permit_fits: match &observed.permit_peers {
                 // The machine was set back to a time before the founding.
                 _ if self.member.had_quorum => false,
-                _ if seen.restore.as_ref().is_some_and(|order| order.alone) => true,
+                _ if observed.restore.as_ref().is_some_and(|order| order.alone) => true,
                 Some(peers) => *peers == self.member.topology.name_form(),
                 // An earlier version of the provider issued it.
                 None => self.member.member.servers_are_initial_members(),
             },
-            token: seen.token.clone().filter(|_| !token_damaged),
+            token: observed.token.clone().filter(|_| !token_damaged),
             token_damaged,
-            ids: seen.ids,
-            unmounted: seen.unmounted.clone(),
-            disk_inside: seen.disk_inside.clone(),
-            bare: seen.is_nothing(),
-            data: seen.data,
-            restored: seen.restored.as_deref() == Some(self.member.member.cluster.token()),
-            service: seen.service,
+            ids: observed.ids,
+            unmounted: observed.unmounted.clone(),
+            disk_inside: observed.disk_inside.clone(),
+            bare: observed.is_nothing(),
+            data: observed.data,
+            restored: observed.restored.as_deref() == Some(self.member.member.cluster.token()),
+            service: observed.service,
             installed: plan.installed,
             restart_needed: !plan.restarts.is_empty(),
             expired: plan.has_expired(),
             ca_has_expired: plan.certificates.replaces_expired_ca,
-            port_taken: seen.port_taken.clone(),
-            last_minor: seen.last_minor(),
-            adoption: match self.member.adoption(seen) {
+            port_taken: observed.port_taken.clone(),
+            last_minor: observed.last_minor(),
+            adoption: match self.member.adoption(observed) {
                 // It may never answer with the options of the last attempt.
                 Some(Adoption::Renaming) if plan.has_other_configuration() => Some(Adoption::Runs),
                 stage => stage,
             },
-            elsewhere: seen.elsewhere.clone(),
-            other_peer_url: seen
+            elsewhere: observed.elsewhere.clone(),
+            other_peer_url: observed
                 .advertised()
                 .is_some_and(|url| self.member.own_peer_url().is_ok_and(|wanted| wanted != url)),
         }
     }
 
-    fn owner(&self, sight: &Sight) -> Option<Incarnation> {
-        sight.seen.object.clone()
+    fn owner(&self, sight: &ObservationWithPlan) -> Option<Incarnation> {
+        sight.observed.object.clone()
     }
 
     async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, BringUpError> {
@@ -317,8 +317,12 @@ impl Backend for Reached<'_, '_> {
         self.member.claim.give_back(self.host, folder, before).await;
     }
 
-    fn still_differs_error(&self, sight: &Sight) -> BringUpError {
-        let differing = sight.plan.files.iter().filter(|file| !file.is_there(&sight.seen));
+    fn still_differs_error(&self, sight: &ObservationWithPlan) -> BringUpError {
+        let differing = sight
+            .plan
+            .files
+            .iter()
+            .filter(|file| !file.is_up_to_date(&sight.observed));
         BringUpError::StillDiffers {
             server: self.member.member.server.clone(),
             files: differing.map(|file| file.path.clone()).collect(),
@@ -333,24 +337,29 @@ impl Backend for Reached<'_, '_> {
         self.member.listed_url(survey)
     }
 
-    fn data_id(&self, sight: &Sight) -> Option<u64> {
-        sight.seen.data_id
+    fn data_id(&self, sight: &ObservationWithPlan) -> Option<u64> {
+        sight.observed.data_id
     }
 
-    fn copied(&self, sight: &Sight, survey: Option<&Survey>) -> Option<Damage> {
-        copied::of_data(self.member.member, self.member.topology, &sight.seen, survey)
+    fn copied(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Option<Damage> {
+        copied::of_data(self.member.member, self.member.topology, &sight.observed, survey)
     }
 
-    async fn install(&self, sight: &Sight, start: Start, survey: Option<&Survey>) -> Result<Sight, BringUpError> {
-        let (host, Sight { seen, plan }) = (self.host, sight);
+    async fn install(
+        &self,
+        sight: &ObservationWithPlan,
+        start: Start,
+        survey: Option<&Survey>,
+    ) -> Result<ObservationWithPlan, BringUpError> {
+        let (host, ObservationWithPlan { observed, plan }) = (self.host, sight);
         if start == Start::Bootstrap {
             self.member.bootstrap_signal.notify_one();
         }
-        let seen = match start {
-            Start::Snapshot => self.member.restart_for_snapshot(host, seen).await?,
-            _ => self.member.install(host, plan, seen, start, survey).await?,
+        let observed = match start {
+            Start::Snapshot => self.member.restart_for_snapshot(host, observed).await?,
+            _ => self.member.install(host, plan, observed, start, survey).await?,
         };
-        self.member.compared(seen)
+        self.member.compared(observed)
     }
 
     async fn is_any_list_old(&self, survey: &Survey) -> bool {
@@ -386,7 +395,10 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn was_set_back(&self) -> bool {
-        sight::log(self.host, &self.member.layout.unit_name()).await.damage == Some(Damage::SetBack)
+        observe_service::log(self.host, &self.member.layout.unit_name())
+            .await
+            .damage
+            == Some(Damage::SetBack)
     }
 
     async fn is_quorum_blocked(&self, mending: &BTreeSet<String>) -> bool {
@@ -422,28 +434,28 @@ impl Backend for Reached<'_, '_> {
 
 #[async_trait]
 impl bring_up::etcd::Backend for Reached<'_, '_> {
-    async fn bring_program(&self, sight: &Sight) -> Result<Option<Sight>, BringUpError> {
+    async fn bring_program(&self, sight: &ObservationWithPlan) -> Result<Option<ObservationWithPlan>, BringUpError> {
         let BringUp {
             member,
             version,
             program,
             ..
         } = self.member;
-        if !program.is_to_be_brought(version, &sight.seen) {
+        if !program.is_to_be_brought(version, &sight.observed) {
             return Ok(None);
         }
         let within = self.member.remaining();
-        binary::provide(self.host, member, version, &sight.seen, program, within).await?;
+        binary::provide(self.host, member, version, &sight.observed, program, within).await?;
         self.observe().await.map(Some)
     }
 
-    async fn has_old_entries(&self, sight: &Sight) -> Result<bool, BringUpError> {
-        let has_traces = Box::pin(self.member.has_v2_traces(self.host, &sight.seen, false)).await?;
-        Ok(has_traces || self.member.has_old_entries(self.host, &sight.seen).await?)
+    async fn has_old_entries(&self, sight: &ObservationWithPlan) -> Result<bool, BringUpError> {
+        let has_traces = Box::pin(self.member.has_v2_traces(self.host, &sight.observed, false)).await?;
+        Ok(has_traces || self.member.has_old_entries(self.host, &sight.observed).await?)
     }
 
-    async fn present_minor(&self, sight: &Sight) -> Result<Option<u64>, BringUpError> {
-        let version = self.member.present_version(self.host, &sight.seen).await?;
+    async fn present_minor(&self, sight: &ObservationWithPlan) -> Result<Option<u64>, BringUpError> {
+        let version = self.member.present_version(self.host, &sight.observed).await?;
         Ok(version.map(|version| version.number().1))
     }
 
@@ -459,17 +471,17 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
         self.member.set_downgrade(begins).await
     }
 
-    async fn inquire(&self, sight: &Sight, survey: Option<&Survey>) -> Result<Inquiry, BringUpError> {
-        self.member.inquire(&sight.seen, survey).await
+    async fn inquire(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Result<Inquiry, BringUpError> {
+        self.member.inquire(&sight.observed, survey).await
     }
 
-    async fn write_token(&self, sight: &Sight, has_quorum: bool) -> Result<(), BringUpError> {
-        let accepted = self.member.write_token(self.host, &sight.seen, has_quorum).await?;
+    async fn write_token(&self, sight: &ObservationWithPlan, has_quorum: bool) -> Result<(), BringUpError> {
+        let accepted = self.member.write_token(self.host, &sight.observed, has_quorum).await?;
         *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = accepted;
         Ok(())
     }
 
-    async fn renew(&self, sight: &Sight) -> Result<Sight, BringUpError> {
+    async fn renew(&self, sight: &ObservationWithPlan) -> Result<ObservationWithPlan, BringUpError> {
         self.member.compared(self.member.renew(self.host, &sight.plan).await?)
     }
 
@@ -483,8 +495,12 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
         Ok(())
     }
 
-    async fn adopt(&self, sight: &Sight, survey: Option<&Survey>) -> Result<Sight, BringUpError> {
-        let seen = self.member.adopt(self.host, survey, &sight.seen).await?;
+    async fn adopt(
+        &self,
+        sight: &ObservationWithPlan,
+        survey: Option<&Survey>,
+    ) -> Result<ObservationWithPlan, BringUpError> {
+        let seen = self.member.adopt(self.host, survey, &sight.observed).await?;
         self.member.compared(seen)
     }
 
@@ -492,8 +508,8 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
         self.member.rename(self.host, survey).await
     }
 
-    async fn go_back(&self, sight: &Sight) -> Result<BringUpError, BringUpError> {
-        self.member.go_back(self.host, &sight.seen).await
+    async fn go_back(&self, sight: &ObservationWithPlan) -> Result<BringUpError, BringUpError> {
+        self.member.go_back(self.host, &sight.observed).await
     }
 
     async fn undo_rename(&self, survey: &Survey) {

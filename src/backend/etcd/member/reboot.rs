@@ -14,7 +14,7 @@ fn script(title: &str, cluster: &ClusterModel) -> Script {
         .include(RESTART)
 }
 
-pub(crate) async fn look(host: &Host, cluster: &ClusterModel) -> Result<Machine, RunError> {
+pub(crate) async fn observe_before_reboot(host: &Host, cluster: &ClusterModel) -> Result<Machine, RunError> {
     let script = script("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
     let output = host.run_checked(&script).await?;
     let shares: BTreeSet<String> = output.values("shares").take(20).map(said::one_line).collect();

@@ -6,13 +6,13 @@ use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::moved::dialled;
 use crate::core::topology::Endpoint;
-use crate::host::hosts_file::{HOSTS_AGE, LOOK_UP, RESOLVER, hosts_age};
+use crate::host::hosts_file::{DNS_LOOKUP_FUNCTIONS, HOSTS_AGE, RESOLVER, hosts_age};
 use crate::host::{Fragment, Host, Script};
 
 /// How long the new connections may take, in tenths of a second: etcd tries again each 100 ms, and a connection with TLS takes a few
 /// round trips.
 const PATIENCE: u32 = 100;
-const REDIAL: Fragment = Fragment::steps(include_str!("redial.sh"), &[LOOK_UP]);
+const REDIAL: Fragment = Fragment::steps(include_str!("redial.sh"), &[DNS_LOOKUP_FUNCTIONS]);
 
 impl BringUp<'_> {
     /// Closes connections to addresses that are no longer those of peers, and sees that the peers that moved are dialled where they are now. Returns

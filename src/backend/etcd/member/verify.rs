@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::observe::{self, Look};
+use super::observe::{self, ObserveOptions};
 use crate::ambient::clock;
 use crate::config::kind::Kind;
 use crate::core::membership::damage::Damage;
@@ -25,7 +25,7 @@ use crate::etcd::wal::HAS_LOG;
 use crate::fleet::members::closed;
 use crate::fleet::members::down::not_well;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
-use crate::fleet::members::sight;
+use crate::fleet::members::observe_service;
 use crate::fleet::scripts::AWAIT_START;
 use crate::fleet::servers::each::{on_each, root_file};
 use crate::fleet::servers::round_trips;
@@ -114,7 +114,7 @@ impl BringUp<'_> {
 
     /// Whether the member's process still runs. Nothing is changed here, so a connection that was lost is only made again.
     pub(super) async fn runs(&self, host: &Host) -> Result<bool, BringUpError> {
-        match observe::observe(host, self.member, self.layout, Look::default()).await {
+        match observe::observe(host, self.member, self.layout, ObserveOptions::default()).await {
             Ok(seen) => Ok(seen.service == Service::Running),
             Err(error) if error.is_of_the_connection() => {
                 tracing::debug!(%error, "looking again");
@@ -186,7 +186,7 @@ impl BringUp<'_> {
         let (listed, metrics, looked, ()) = tokio::join!(
             api.members(HEALTH),
             etcd_client.metrics_of(&asked, HEALTH),
-            self.look_around(host),
+            self.measure_clock_and_round_trips(host),
             mark
         );
         let members = match listed {
@@ -279,7 +279,7 @@ impl BringUp<'_> {
     }
 
     /// How the clock and the lines of the server are. A member that has just been founded was looked at by the preflight.
-    async fn look_around(&self, host: &Host) -> Option<(Output, SystemTime)> {
+    async fn measure_clock_and_round_trips(&self, host: &Host) -> Option<(Output, SystemTime)> {
         if !self.existed {
             return None;
         }
@@ -334,7 +334,7 @@ impl BringUp<'_> {
 
     /// The member's log, and what can be done if its data is damaged.
     pub(crate) async fn log(&self, host: &Host) -> String {
-        let found = sight::log(host, &self.layout.unit_name()).await;
+        let found = observe_service::log(host, &self.layout.unit_name()).await;
         let Some(damage) = found.damage else {
             return found.lines;
         };

@@ -6,7 +6,7 @@ use etcd_client::DowngradeOptions;
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::seen::Seen;
+use super::observation::ObservedMemberServer;
 use crate::core::membership::member::{Says, Versions};
 use crate::core::topology::Topology;
 use crate::etcd::api::Status;
@@ -122,7 +122,11 @@ impl BringUp<'_> {
 
     /// The version that the member runs, or ran last. If the member does not answer, its program does: every check of a change of version
     /// rests on this.
-    pub(super) async fn present_version(&self, host: &Host, seen: &Seen) -> Result<Option<Version>, RunError> {
+    pub(super) async fn present_version(
+        &self,
+        host: &Host,
+        seen: &ObservedMemberServer,
+    ) -> Result<Option<Version>, RunError> {
         let said = match &seen.last {
             Some(last) => Some(last.clone()),
             None => Box::pin(self.running_version()).await,
@@ -146,7 +150,7 @@ impl BringUp<'_> {
     pub(super) async fn has_v2_traces(
         &self,
         host: &Host,
-        seen: &Seen,
+        seen: &ObservedMemberServer,
         has_snapshot: bool,
     ) -> Result<bool, BringUpError> {
         if self.version.minor() != Minor::V3_6 {

@@ -6,7 +6,7 @@ use crate::host::{Output, ServiceState};
 
 /// The observed state of a server's scheduled snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ScheduledLook {
+pub(crate) struct ScheduledSnapshotsStatus {
     pub directory: String,
     pub count: usize,
     pub newest: Option<Newest>,
@@ -24,7 +24,7 @@ pub(crate) struct Newest {
     pub revision: i64,
 }
 
-impl ScheduledLook {
+impl ScheduledSnapshotsStatus {
     /// Reads the output of `look.sh`; `None` if the server takes no snapshots.
     pub(crate) fn of(output: &Output, cluster: &ClusterName) -> Option<Self> {
         let directory = output.value("snapshots.directory")?.to_owned();
@@ -76,8 +76,8 @@ impl ScheduledLook {
 mod tests {
     use super::*;
 
-    fn look(stdout: &str) -> Option<ScheduledLook> {
-        ScheduledLook::of(&Output::of_answers(stdout), &ClusterName::parse("main").unwrap())
+    fn parse_status(stdout: &str) -> Option<ScheduledSnapshotsStatus> {
+        ScheduledSnapshotsStatus::of(&Output::of_answers(stdout), &ClusterName::parse("main").unwrap())
     }
 
     #[test]
@@ -85,7 +85,7 @@ mod tests {
         let stdout = "snapshots.directory=/snapshots\nsnapshot[]=100 /snapshots/main-20260102T030405Z-r9.db\n\
             snapshot[]=90 /snapshots/main-20260101T030405Z-r80.db\nsnapshot[]=1 /snapshots/main-20270101T030405Z-rx.db\n\
             timer.ActiveState=active\nsnapshots.failed=the member is a learner\n";
-        let seen = look(stdout).unwrap();
+        let seen = parse_status(stdout).unwrap();
         let newest = seen.newest.unwrap();
         assert_eq!((seen.count, newest.revision, newest.size), (2, 9, 100));
         assert_eq!(newest.taken_at, "2026-01-02T03:04:05Z");
@@ -99,7 +99,7 @@ mod tests {
     fn one_that_is_not_in_the_bucket_is_said() {
         let stdout = "snapshots.directory=/snapshots\ntimer.ActiveState=active\nsnapshots.copied=main-20260102T030405Z-r9.db\n\
             snapshots.uncopied=the store answers 403 AccessDenied\n";
-        let seen = look(stdout).unwrap();
+        let seen = parse_status(stdout).unwrap();
         assert_eq!(seen.copied.unwrap(), "2026-01-02T03:04:05Z");
         let said = "the last snapshot was not copied to the bucket: the store answers 403 AccessDenied";
         assert_eq!(seen.error.unwrap(), said);
@@ -107,9 +107,9 @@ mod tests {
 
     #[test]
     fn a_timer_that_does_not_run_is_said() {
-        let seen = look("snapshots.directory=/snapshots\ntimer.ActiveState=inactive\n").unwrap();
+        let seen = parse_status("snapshots.directory=/snapshots\ntimer.ActiveState=inactive\n").unwrap();
         assert_eq!((seen.count, seen.newest), (0, None));
         assert_eq!(seen.error.unwrap(), "the snapshot timer is not running");
-        assert_eq!(look(""), None);
+        assert_eq!(parse_status(""), None);
     }
 }

@@ -84,13 +84,14 @@ pub(crate) fn places(
 /// Asks the servers, unless this run knows that they have founded the cluster: another run may have. `None` if they don't say.
 pub(crate) async fn query_bootstrapped(connections: &Connections, cluster: &K3sClusterModel) -> Option<bool> {
     let session = connections.session(cluster.id());
-    if session.seen.is_bootstrapped() == Some(true) {
+    if session.observations.is_bootstrapped() == Some(true) {
         return Some(true);
     }
     let observed = on_each(connections, &cluster.servers, READ, false, |_, host| async move {
         observe::observe(&host, cluster).await
     });
-    known(&observe::seen(&observed.await)).inspect(|founded| session.seen.record_bootstrapped(*founded))
+    known(&observe::to_decision_input(&observed.await))
+        .inspect(|founded| session.observations.record_bootstrapped(*founded))
 }
 
 /// A service that needs the translation, and the servers that run it.

@@ -48,7 +48,7 @@ pub(crate) struct K3sClusterBackend<'a> {
     pub renewed: BTreeSet<String>,
     pub refused: OnceLock<FailedCheck>,
     /// The last observation of each server that stays and was reached.
-    pub seen: Mutex<BTreeMap<String, Observation>>,
+    pub last_observations: Mutex<BTreeMap<String, Observation>>,
 }
 
 /// The reason why the last checks refuse a change.
@@ -59,7 +59,7 @@ pub(crate) enum FailedCheck {
     LinksDown(Vec<Down>),
 }
 
-pub(crate) struct Look {
+pub(crate) struct FleetObservations {
     staying: Each<Observation>,
     leaving: Each<Observation>,
 }
@@ -135,13 +135,13 @@ impl K3sClusterBackend<'_> {
         routes
     }
 
-    fn seen(&self) -> MutexGuard<'_, BTreeMap<String, Observation>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_observations(&self) -> MutexGuard<'_, BTreeMap<String, Observation>> {
+        self.last_observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The servers that do without the rules for pods, and why.
     pub(crate) fn without_rules(&self) -> BTreeMap<String, String> {
-        let seen = self.seen();
+        let seen = self.lock_observations();
         let lacking = seen.iter().filter(|_| self.decoded.for_pods.is_some());
         lacking
             .filter_map(|(name, seen)| Some((name.clone(), seen.no_nftables.clone()?)))
@@ -151,7 +151,7 @@ impl K3sClusterBackend<'_> {
     /// A server that has not been observed may have any service.
     fn has_reconnect_drift(&self, server: &str) -> bool {
         let desired = self.decoded.reconnect();
-        self.seen()
+        self.lock_observations()
             .get(server)
             .is_none_or(|seen| desired.drift(&seen.reconnect).is_some())
     }
@@ -257,34 +257,38 @@ impl Admin for K3sClusterBackend<'_> {
 
 #[async_trait]
 impl Backend for K3sClusterBackend<'_> {
-    type Look = Look;
+    type Observations = FleetObservations;
     type Snapshot = Infallible;
 
     async fn read_snapshot(&self) -> Result<Option<Infallible>, String> {
         Ok(None)
     }
 
-    async fn observe(&self, _: &BTreeSet<String>) -> Look {
+    async fn observe(&self, _: &BTreeSet<String>) -> FleetObservations {
         let leaving = self.leaving();
         let (mut staying, leaving) = tokio::join!(self.observe_all(&self.decoded.cluster), self.observe_all(&leaving));
         self.recognise(&mut staying).await;
         let reached = staying
             .iter()
             .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.clone())));
-        self.seen().extend(reached);
-        Look { staying, leaving }
+        self.lock_observations().extend(reached);
+        FleetObservations { staying, leaving }
     }
 
-    fn fleet(&self, look: &Look) -> ObservedFleet {
+    fn fleet(&self, look: &FleetObservations) -> ObservedFleet {
         let places = self.places(&look.staying);
         ObservedFleet {
             staying: observed(&look.staying, &places),
             leaving: observed(&look.leaving, &places),
-            k3s: observe::seen(&look.staying),
+            k3s: observe::to_decision_input(&look.staying),
         }
     }
 
-    async fn answered_by_others(&self, look: &Look, _: &cluster::Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn answered_by_others(
+        &self,
+        look: &FleetObservations,
+        _: &cluster::Each,
+    ) -> BTreeMap<String, Vec<Misplaced>> {
         let answering = answering(
             self.connections(),
             self.decoded,
@@ -304,7 +308,7 @@ impl Backend for K3sClusterBackend<'_> {
         observed(&seen, &self.places(&seen))
     }
 
-    async fn try_new_paths(&self, look: &Look, _: &BTreeSet<String>) -> Vec<NewPath> {
+    async fn try_new_paths(&self, look: &FleetObservations, _: &BTreeSet<String>) -> Vec<NewPath> {
         let places = self.places(&look.staying);
         let new_paths = NewPaths {
             connections: self.connections(),
@@ -321,7 +325,7 @@ impl Backend for K3sClusterBackend<'_> {
         new_paths.test(&routes).await
     }
 
-    async fn preflight(&self, _: &Look, _: &BTreeSet<String>) -> Findings {
+    async fn preflight(&self, _: &FleetObservations, _: &BTreeSet<String>) -> Findings {
         Findings::default()
     }
 
@@ -341,7 +345,7 @@ impl Backend for K3sClusterBackend<'_> {
         failed.map(|failed| self.refused.get_or_init(|| failed)).is_none()
     }
 
-    async fn end_preflight(&self, _: &Look) {}
+    async fn end_preflight(&self, _: &FleetObservations) {}
 
     async fn bring(&self, snapshot: &Infallible) -> BTreeMap<String, String> {
         match *snapshot {}
@@ -349,12 +353,12 @@ impl Backend for K3sClusterBackend<'_> {
 
     async fn write(
         &self,
-        _: Option<&Look>,
+        _: Option<&FleetObservations>,
         permit: Option<Permit<'_, Infallible>>,
     ) -> BTreeMap<String, Result<(), Failure>> {
         let without_rules = &self.without_rules();
-        let agent_token =
-            self.decoded.cluster.agent_token_id.is_some() || self.seen().values().any(|seen| seen.had_agent_token);
+        let agent_token = self.decoded.cluster.agent_token_id.is_some()
+            || self.lock_observations().values().any(|seen| seen.had_agent_token);
         let written = on_each(
             self.connections(),
             &self.decoded.cluster.servers,

@@ -98,7 +98,7 @@ impl BringUp<'_> {
                 continue;
             };
             let host = self.host(&name).await?;
-            if let Some(token) = install::look(&host, self.server, "").await?.join_token {
+            if let Some(token) = install::observe_installation(&host, self.server, "").await?.join_token {
                 // The translation leads a member's address to the near end of its link.
                 let linked = self.translation.filter(|_| address.ip().is_loopback());
                 let member = linked.and_then(|all| all.members().get(self.topology.find(&name).ok()?.0));

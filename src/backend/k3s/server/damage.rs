@@ -9,7 +9,7 @@ use crate::core::membership::damage::Damage;
 use crate::etcd::api::TlsMaterial;
 use crate::fleet::members::complaints::ClusterComplaints;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::sight;
+use crate::fleet::members::observe_service;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 
@@ -25,7 +25,7 @@ impl BringUp<'_> {
 
     /// The way out, if damaged data has ended k3s.
     pub(super) async fn way_out(&self, host: &Host) -> Option<String> {
-        let damage = sight::log(host, "k3s.service").await.damage?;
+        let damage = observe_service::log(host, "k3s.service").await.damage?;
         let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await;
         Some(self.advice(tls.as_ref(), &damage).await)
     }

@@ -21,7 +21,7 @@ use crate::fleet::servers::each::stamp;
 use crate::host::{FileSpec, Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, ServiceState};
 
 pub(super) const PLACE_OF: Fragment = Fragment::functions(include_str!("place.sh"), &[PLACES, INSTALLED]);
-const LOOK: Fragment = Fragment::steps(
+const OBSERVE_SCRIPT: Fragment = Fragment::steps(
     include_str!("look.sh"),
     &[AWAIT_START, PRIVILEGE, TELL_HEAD, PROBES, PROGRAM, PLACE_OF, TRUST],
 );
@@ -119,13 +119,19 @@ impl Installed {
 ///
 /// # Errors
 /// If the script fails.
-pub(crate) async fn look(host: &Host, server: &K3sServerModel, wanted: &str) -> Result<Installed, RunError> {
+pub(crate) async fn observe_installation(
+    host: &Host,
+    server: &K3sServerModel,
+    wanted: &str,
+) -> Result<Installed, RunError> {
     let script = Script::new("looking for k3s")
         .set("cluster", &server.cluster.name)
         .set("wanted", wanted)
         .set("head", wal::HEAD.to_string())
-        .include(LOOK);
-    Ok(installed(&host.run_checked(&flannel::look(script, server)).await?))
+        .include(OBSERVE_SCRIPT);
+    Ok(installed(
+        &host.run_checked(&flannel::add_observe_steps(script, server)).await?,
+    ))
 }
 
 fn installed(output: &Output) -> Installed {

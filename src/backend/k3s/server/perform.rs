@@ -226,7 +226,7 @@ impl Fleet for Reached<'_, '_> {
 
 #[async_trait]
 impl Backend for Reached<'_, '_> {
-    type Seen = Installed;
+    type ServerObservation = Installed;
     type Status = Answer;
     type NoAnswer = ();
     /// The servers that gave no metrics.
@@ -236,7 +236,8 @@ impl Backend for Reached<'_, '_> {
     async fn observe(&self) -> Result<Installed, BringUpError> {
         // The checksum of the program is needed only before it may be replaced.
         let program = self.up.left.filter(|_| !self.program.initialized());
-        let seen = install::look(self.host, self.up.server, program.map_or("", |(path, _)| path)).await?;
+        let seen =
+            install::observe_installation(self.host, self.up.server, program.map_or("", |(path, _)| path)).await?;
         let check = || Box::pin(self.up.check_clock(self.host, &seen));
         self.clock_checked.get_or_try_init(check).await?;
         Ok(seen)

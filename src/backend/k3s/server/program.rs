@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::errors::BringUpError;
-use super::install::{Installed, PLACE_OF, look, version_text};
+use super::install::{Installed, PLACE_OF, observe_installation, version_text};
 use super::model::{Install, K3sServerModel, installed_at};
 use super::release;
 use crate::host::shell::quote;
@@ -77,7 +77,7 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
                 to: make_place(host, &to).await?,
                 mode: 0o755,
                 sha256: sum,
-                look_first: true,
+                skip_if_present: true,
             };
             host.upload(&upload).await.map_err(|error| failed(error.to_string()))?;
             to
@@ -110,7 +110,7 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
         loose,
         sum,
         ..
-    } = look(host, server, &path).await?;
+    } = observe_installation(host, server, &path).await?;
     if let Some(loose) = loose {
         return Err(failed(format!(
             "a user other than root can modify the binary at {path}, which runs as root ({loose}). Make the binary and its parent directories writable \
@@ -134,7 +134,7 @@ pub(super) async fn upload_ahead(host: &Host, server: &K3sServerModel) -> Result
     let began = Instant::now();
     if server.install.as_ref().is_some_and(|install| install.upload.is_some())
         && let Some((path, _)) = wanted(server)
-        && look(host, server, &path).await?.sum.is_none()
+        && observe_installation(host, server, &path).await?.sum.is_none()
     {
         provide(host, server, Duration::ZERO).await?;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio::time::timeout;
 
-use crate::backend::etcd::member::reboot::{look, reboot};
+use crate::backend::etcd::member::reboot::{observe_before_reboot, reboot};
 use crate::blocks::action::invocation::Invocation;
 use crate::config::refusals::Code;
 use crate::core::membership::reboot::{Machine, RebootRefusal, check_links, check_machine};
@@ -16,7 +16,7 @@ use crate::plugin::diagnostics::Diagnostic;
 
 const AGAIN: Duration = Duration::from_secs(1);
 /// One look at a machine that may be down. A connection from before the reboot takes some of it to fail.
-const LOOK: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Reboots<'a> {
     pub invocation: &'a Invocation<'a>,
@@ -50,7 +50,12 @@ impl Reboots<'_> {
                 .pause(AGAIN)
                 .await
                 .map_err(|_| invocation.stopped())?;
-            match timeout(LOOK.min(invocation.remaining()), self.look(name, true)).await {
+            match timeout(
+                PROBE_TIMEOUT.min(invocation.remaining()),
+                self.observe_machine(name, true),
+            )
+            .await
+            {
                 Ok(Ok((_, now))) if now.boot != before.boot => return Ok(()),
                 Ok(Ok(_)) => {}
                 Ok(Err(why)) => last = why,
@@ -75,7 +80,7 @@ impl Reboots<'_> {
             .map(|other| (other.network.as_str(), other.outbound_only))
             .collect();
         check_links(&others).map_err(refused)?;
-        let looked = self.look(name, false).await;
+        let looked = self.observe_machine(name, false).await;
         let (host, mut machine) = looked.map_err(|why| self.failed(name, &format!("it was not rebooted: {why}")))?;
         let own_boot = tokio::fs::read_to_string("/proc/sys/kernel/random/boot_id").await;
         if own_boot.is_ok_and(|own| own.trim() == machine.boot) {
@@ -85,12 +90,12 @@ impl Reboots<'_> {
         Ok((host, machine))
     }
 
-    async fn look(&self, name: &str, patient: bool) -> Result<(Host, Machine), String> {
+    async fn observe_machine(&self, name: &str, patient: bool) -> Result<(Host, Machine), String> {
         let invocation = self.invocation;
         let server = invocation.model.server(name).map_err(|error| error.to_string())?;
         let host = invocation.connections.connect(server, QUESTION * 3, patient).await;
         let host = host.map_err(|error| error.to_string())?;
-        let machine = look(&host, &invocation.model)
+        let machine = observe_before_reboot(&host, &invocation.model)
             .await
             .map_err(|error| error.to_string())?;
         Ok((host, machine))

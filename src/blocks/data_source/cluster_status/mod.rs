@@ -80,7 +80,7 @@ impl DataSource for ClusterStatus {
             async move {
                 (
                     name.clone(),
-                    look::look(&self.connections, cluster, topology, name, within).await,
+                    look::observe_status(&self.connections, cluster, topology, name, within).await,
                 )
             }
         });

@@ -9,14 +9,14 @@ use time::format_description::well_known::Rfc3339;
 use super::schema::{MEMBER_STATUS, PAIR_STATUS, REJECTED, STATUS};
 use super::{snapshots, steady};
 use crate::ambient::clock;
-use crate::backend::etcd::status::{Look, Rejected, agreement};
+use crate::backend::etcd::status::{Rejected, StatusObservation, agreement};
 use crate::config::kind::Kind;
 use crate::config::schema::member::CERTIFICATES;
 use crate::core::membership::damage::copied;
 use crate::core::membership::health::{self, Elsewhere, Pair, Standing, judge};
 use crate::core::membership::sockets;
 use crate::core::membership::upkeep::UNKNOWN_MEMBER;
-use crate::core::topology::diagram::{Condition, Diagram, SeenPair};
+use crate::core::topology::diagram::{Condition, Diagram, ObservedConnection};
 use crate::core::topology::{Dialled, Server, ServerName, Topology, address};
 use crate::etcd::api::{Alarm, Member, Status};
 use crate::etcd::certificates::parse;
@@ -36,13 +36,13 @@ const FILES: [(&str, Field<String>, &str); 3] = [
 ];
 
 /// All looks with what they are looked at with.
-struct Seen<'a> {
+struct ObservedCluster<'a> {
     topology: &'a Topology,
     /// The round trips that the preflights measured, in ms, by who dials whom.
     measured: &'a BTreeMap<(String, String), f64>,
     /// Whether to show what changes as the cluster is used.
     counters: bool,
-    looks: &'a BTreeMap<ServerName, Look>,
+    observations: &'a BTreeMap<ServerName, StatusObservation>,
     /// The names of the servers by the IDs of their members.
     names: BTreeMap<u64, String>,
     /// The member list that most voters give. If they give none, it is one that a quorum confirms, or else any.
@@ -56,13 +56,13 @@ struct Seen<'a> {
 pub(super) fn report(
     mut state: Value,
     topology: &Topology,
-    looks: &BTreeMap<ServerName, Look>,
+    looks: &BTreeMap<ServerName, StatusObservation>,
     measured: &BTreeMap<(String, String), f64>,
 ) -> Value {
-    let mut seen = Seen::new(topology, looks, measured, clock::now());
+    let mut seen = ObservedCluster::new(topology, looks, measured, clock::now());
     seen.counters = state.known(STATUS.counters()) == Some(true);
     let pairs = seen.pairs();
-    let judged: BTreeMap<String, health::Look> = looks
+    let judged: BTreeMap<String, health::ObservedMemberHealth> = looks
         .iter()
         .map(|(name, look)| (name.to_string(), seen.judged(name, look)))
         .collect();
@@ -129,25 +129,25 @@ pub(super) fn report(
     state
 }
 
-impl<'a> Seen<'a> {
+impl<'a> ObservedCluster<'a> {
     fn new(
         topology: &'a Topology,
-        looks: &'a BTreeMap<ServerName, Look>,
+        observations: &'a BTreeMap<ServerName, StatusObservation>,
         measured: &'a BTreeMap<(String, String), f64>,
         now: OffsetDateTime,
     ) -> Self {
-        let confirmed = looks.values().filter(|look| look.confirmed);
-        let agreed = agreement(topology, looks);
+        let confirmed = observations.values().filter(|look| look.confirmed);
+        let agreed = agreement(topology, observations);
         let members = agreed
             .into_iter()
             .chain(confirmed)
-            .chain(looks.values())
+            .chain(observations.values())
             .find_map(|look| look.members.as_deref());
         Self {
             topology,
             measured,
             counters: false,
-            looks,
+            observations,
             names: names_of(topology, members.unwrap_or_default()),
             members,
             agreed: agreed.and_then(|look| look.status.as_ref()),
@@ -176,7 +176,7 @@ impl<'a> Seen<'a> {
             })
             .collect();
         let alarms: BTreeSet<&(u64, Alarm)> = self
-            .looks
+            .observations
             .values()
             .flat_map(|look| &look.alarms)
             .filter(|(id, _)| !self.names.contains_key(id))
@@ -195,7 +195,7 @@ impl<'a> Seen<'a> {
         }
     }
 
-    fn judged(&self, name: &ServerName, look: &Look) -> health::Look {
+    fn judged(&self, name: &ServerName, look: &StatusObservation) -> health::ObservedMemberHealth {
         let server = self.topology.servers().get(name);
         let id = self.id(name);
         let listed = |members: &[Member]| match members.iter().find(|member| Some(member.id) == id) {
@@ -225,7 +225,7 @@ impl<'a> Seen<'a> {
                 (end - self.now).whole_days() - i64::from(end < self.now),
             ))
         });
-        health::Look {
+        health::ObservedMemberHealth {
             network: server.map(|server| server.network.to_string()).unwrap_or_default(),
             outbound_only: server.is_some_and(|server| server.outbound_only),
             unreached: look.unreached.clone(),
@@ -253,7 +253,7 @@ impl<'a> Seen<'a> {
 
     /// A member's alarms, as any member tells them.
     fn alarms(&self, id: Option<u64>) -> BTreeSet<String> {
-        let all = self.looks.values().flat_map(|look| &look.alarms);
+        let all = self.observations.values().flat_map(|look| &look.alarms);
         all.filter(|(member, _)| Some(*member) == id)
             .map(|(_, alarm)| alarm.to_string())
             .collect()
@@ -269,7 +269,7 @@ impl<'a> Seen<'a> {
     }
 
     fn pair(&self, (from, viewer): (&ServerName, &Server), (to, peer): (&ServerName, &Server)) -> Pair {
-        let here = self.looks.get(from);
+        let here = self.observations.get(from);
         let expected = address(viewer, peer).ok();
         // etcd may count a peer as lost that it hears all the time (see `crate::fleet::members::stale_connections`).
         let heard = || {
@@ -287,7 +287,7 @@ impl<'a> Seen<'a> {
             .flatten()
             .map(|address| address.to_string())
             .collect();
-        let there = self.looks.get(to);
+        let there = self.observations.get(to);
         let rejected = there
             .into_iter()
             .flat_map(|look| &look.server.rejected)
@@ -316,7 +316,14 @@ impl<'a> Seen<'a> {
 
     /// Where one dials another: address and port, as the kernel has them.
     fn dialled(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<String> {
-        let address: IpAddr = self.looks.get(from)?.server.addresses.get(to.as_str())?.parse().ok()?;
+        let address: IpAddr = self
+            .observations
+            .get(from)?
+            .server
+            .addresses
+            .get(to.as_str())?
+            .parse()
+            .ok()?;
         Some(SocketAddr::new(address, port).to_string())
     }
 
@@ -324,7 +331,7 @@ impl<'a> Seen<'a> {
     fn source(&self, from: &ServerName, to: &ServerName) -> Option<IpAddr> {
         let servers = self.topology.servers();
         let (viewer, peer) = (servers.get(from)?, servers.get(to)?);
-        let (here, there) = (&self.looks.get(from)?.server, &self.looks.get(to)?.server);
+        let (here, there) = (&self.observations.get(from)?.server, &self.observations.get(to)?.server);
         let dialled: IpAddr = here.addresses.get(to.as_str())?.parse().ok()?;
         let dialled = SocketAddr::new(dialled.to_canonical(), peer.peer_port);
         let outgoing: Vec<_> = here
@@ -342,7 +349,7 @@ impl<'a> Seen<'a> {
     }
 
     /// `lonely`: a peer is not connected to it.
-    fn member(&self, look: &Look, judged: &health::Look, lonely: bool) -> Value {
+    fn member(&self, look: &StatusObservation, judged: &health::ObservedMemberHealth, lonely: bool) -> Value {
         let (status, metrics) = (look.status.as_ref(), look.metrics.as_ref());
         let number = |of: &dyn Fn(&Status) -> Option<u64>| Value::from(status.and_then(of).map(large));
         let counter = |of: &dyn Fn(&Status) -> Option<u64>| if self.counters { number(of) } else { Value::Null };
@@ -392,20 +399,20 @@ impl<'a> Seen<'a> {
     }
 
     fn pair_status(&self, pair: &Pair) -> Value {
-        let find = |name: &str| self.looks.keys().find(|known| known.as_str() == name);
+        let find = |name: &str| self.observations.keys().find(|known| known.as_str() == name);
         let (from, to) = (find(&pair.from), find(&pair.to));
         let source = from.zip(to).and_then(|(from, to)| self.source(from, to));
-        let metrics = from.and_then(|from| self.looks.get(from)?.metrics.as_ref());
+        let metrics = from.and_then(|from| self.observations.get(from)?.metrics.as_ref());
         let id = to.and_then(|to| self.id(to)).map(|id| format!("{id:x}"));
         let lost = metrics.map(|metrics| {
             let lost = metrics.disconnected_peers.iter();
             lost.filter(|((_, remote), _)| Some(remote) == id.as_ref())
                 .fold(0, |all: u64, (_, count)| all.saturating_add(*count))
         });
-        let dialled = from.and_then(|from| self.looks.get(from)?.dialled.get(&pair.to));
+        let dialled = from.and_then(|from| self.observations.get(from)?.dialled.get(&pair.to));
         let rejected = pair.rejected.as_ref().map_or(0, |(count, ..)| *count);
         let reached = to
-            .and_then(|to| self.looks.get(to))
+            .and_then(|to| self.observations.get(to))
             .is_some_and(|look| look.unreached.is_none());
         object!(PAIR_STATUS {
             from: pair.from.as_str(),
@@ -433,14 +440,14 @@ impl<'a> Seen<'a> {
     }
 
     fn least_round_trip(&self, pair: &Pair) -> Option<f64> {
-        let (_, from) = self.looks.iter().find(|(name, _)| name.as_str() == pair.from)?;
+        let (_, from) = self.observations.iter().find(|(name, _)| name.as_str() == pair.from)?;
         let address = from.server.addresses.get(&pair.to)?.parse().ok()?;
         let dialled = SocketAddr::new(address, pair.port);
         from.server.least_round_trips.get(&dialled.to_string()).copied()
     }
 
-    fn diagram(&self, judged: &BTreeMap<String, health::Look>, pairs: &[Pair]) -> Diagram {
-        let condition = |(name, look): (&ServerName, &Look)| {
+    fn diagram(&self, judged: &BTreeMap<String, health::ObservedMemberHealth>, pairs: &[Pair]) -> Diagram {
+        let condition = |(name, look): (&ServerName, &StatusObservation)| {
             let judged = judged.get(name.as_str())?;
             let status = look.status.as_ref();
             let condition = if judged.unreached.is_some() || judged.service.is_some() || judged.unhealthy.is_some() {
@@ -454,21 +461,21 @@ impl<'a> Seen<'a> {
             };
             Some((name.to_string(), condition))
         };
-        let conditions = self.looks.iter().filter_map(condition).collect();
-        let pairs = pairs.iter().map(|pair| SeenPair {
+        let conditions = self.observations.iter().filter_map(condition).collect();
+        let pairs = pairs.iter().map(|pair| ObservedConnection {
             from: pair.from.clone(),
             to: pair.to.clone(),
             rtt_ms: self.steady_round_trip(pair),
             dead: pair.connected == Some(false) || pair.unreachable.is_some(),
         });
         let title = format!("etcd cluster {}", self.topology.cluster());
-        Diagram::of(self.topology, &title).with_seen(&conditions, &pairs.collect::<Vec<_>>())
+        Diagram::of(self.topology, &title).with_observations(&conditions, &pairs.collect::<Vec<_>>())
     }
 
     /// The round trip in ms, as the kernel measures it on the connections. etcd's probes are the fallback. Their average begins at 0, so it is too
     /// low in a member's first minutes (`probing/status.go`).
     fn round_trip(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<f64> {
-        let look = self.looks.get(from)?;
+        let look = self.observations.get(from)?;
         let id = self.id(to).map(|id| format!("{id:x}"));
         // So near is only the end of a link.
         let servers = self.topology.servers();
@@ -485,7 +492,7 @@ impl<'a> Seen<'a> {
     }
 }
 
-fn expiry(look: &Look) -> Value {
+fn expiry(look: &StatusObservation) -> Value {
     if look.server.certificates.is_empty() {
         return Value::Null;
     }

@@ -1,11 +1,11 @@
 //! The attribute `snapshots` of a member's status.
 
 use super::schema::SNAPSHOTS_STATUS;
-use crate::backend::etcd::status::snapshots::ScheduledLook;
+use crate::backend::etcd::status::snapshots::ScheduledSnapshotsStatus;
 use crate::plugin::declare::object;
 use crate::plugin::value::Value;
 
-pub(super) fn value(look: &ScheduledLook) -> Value {
+pub(super) fn value(look: &ScheduledSnapshotsStatus) -> Value {
     let newest = look.newest.as_ref();
     object!(SNAPSHOTS_STATUS {
         directory: look.directory.as_str(),

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use proptest::prelude::*;
 
 use super::{report, schema};
-use crate::backend::etcd::status::{self as look, Look};
+use crate::backend::etcd::status::{self as look, StatusObservation};
 use crate::core::membership::health::Fsyncs;
 use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 use crate::etcd::api::{Member, Status};
@@ -38,7 +38,7 @@ fn topology_of(servers: &[(&str, &str)]) -> Topology {
 }
 
 /// A look at a server that measures these numbers, and whose kernel and clock say these.
-fn seen(number: &str, clock: &str) -> Look {
+fn fake_observation(number: &str, clock: &str) -> StatusObservation {
     let metrics = format!(
         "etcd_server_has_leader 1\netcd_disk_wal_fsync_duration_seconds_sum {number}\netcd_disk_wal_fsync_duration_seconds_count 10\n\
          etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"0.064\"}} 10\netcd_server_quota_backend_bytes {number}\n\
@@ -51,18 +51,21 @@ fn seen(number: &str, clock: &str) -> Look {
          rejected[]={number} 10.0.0.11 EOF\ndate_last={clock}\n"
     ));
     output.elapsed = Duration::from_millis(10);
-    Look {
+    StatusObservation {
         server: look::read(&output, &topology(), 2380, SystemTime::now()),
         fsyncs: metrics.fsyncs(None).map(Fsyncs::from),
         metrics: Some(metrics),
-        ..Look::default()
+        ..StatusObservation::default()
     }
 }
 
 /// The status that Terraform gets if one server sends these values and the other sends valid ones.
 fn status(number: &str, clock: &str) -> Value {
-    let looks = [("a1", seen(number, clock)), ("b1", seen("25", "1700000000.000000000"))];
-    let looks: BTreeMap<ServerName, Look> = looks
+    let looks = [
+        ("a1", fake_observation(number, clock)),
+        ("b1", fake_observation("25", "1700000000.000000000")),
+    ];
+    let looks: BTreeMap<ServerName, StatusObservation> = looks
         .into_iter()
         .map(|(name, look)| (ServerName::parse(name).unwrap(), look))
         .collect();
@@ -94,9 +97,9 @@ fn a_number_that_is_none_is_unknown_of_that_member_alone() {
 fn an_unasked_member_is_null_and_not_unhealthy() {
     let looks = ["a1", "b1"].map(|name| {
         let unreached = (name == "b1").then(|| "no answer".to_owned());
-        let look = Look {
+        let look = StatusObservation {
             unreached,
-            ..seen("25", "1700000000.000000000")
+            ..fake_observation("25", "1700000000.000000000")
         };
         (ServerName::parse(name).unwrap(), look)
     });
@@ -115,7 +118,7 @@ fn an_unasked_member_is_null_and_not_unhealthy() {
 #[test]
 fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
     let looks = ["a1", "b1"].map(|name| {
-        let mut look = seen("25", "1700000000.000000000");
+        let mut look = fake_observation("25", "1700000000.000000000");
         look.server.service = "failed".to_owned();
         (ServerName::parse(name).unwrap(), look)
     });
@@ -155,15 +158,15 @@ fn of_three(answers: [(u64, usize); 3]) -> Value {
             is_learner: false,
             errors: Vec::new(),
         };
-        let look = Look {
+        let look = StatusObservation {
             status: Some(status),
             confirmed: leader != 0,
             members: Some(members[..listed].to_vec()),
-            ..seen("25", "1700000000.000000000")
+            ..fake_observation("25", "1700000000.000000000")
         };
         (ServerName::parse(&own.name).unwrap(), look)
     });
-    let looks: BTreeMap<ServerName, Look> = looks.collect();
+    let looks: BTreeMap<ServerName, StatusObservation> = looks.collect();
     report::report(Value::object([]), &topology, &looks, &BTreeMap::new())
 }
 

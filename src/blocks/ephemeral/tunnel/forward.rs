@@ -54,12 +54,12 @@ impl Forward {
     ///
     /// # Errors
     /// A message that says why there is none.
-    pub(super) async fn first_look(&self) -> Result<(), String> {
+    pub(super) async fn wait_for_healthy_member(&self) -> Result<(), String> {
         let deadline = Instant::now() + self.within;
         loop {
             let last = match borrow(&self.connections, &self.cluster, &self.topology, QUESTION).await {
                 Err(why) => why,
-                Ok(etcd_client) => match self.look(&etcd_client).await {
+                Ok(etcd_client) => match self.check_member_health(&etcd_client).await {
                     Ok(()) => return Ok(()),
                     Err(why) => why,
                 },
@@ -72,7 +72,7 @@ impl Forward {
     }
 
     /// Looks who is healthy, and cuts the connections to those that were and are no more.
-    async fn look(&self, etcd_client: &EtcdClient<'_>) -> Result<(), String> {
+    async fn check_member_health(&self, etcd_client: &EtcdClient<'_>) -> Result<(), String> {
         let asked = self.topology.servers().keys().map(|name| async move {
             let asking = async {
                 let (api, status) = etcd_client
@@ -116,7 +116,7 @@ impl Forward {
                 if let Ok(etcd_client) = borrow(&self.connections, &self.cluster, &self.topology, QUESTION).await {
                     loop {
                         sleep(AGAIN).await;
-                        if self.look(&etcd_client).await.is_err() {
+                        if self.check_member_health(&etcd_client).await.is_err() {
                             break;
                         }
                     }

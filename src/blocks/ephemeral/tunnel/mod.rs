@@ -87,7 +87,7 @@ impl Tunnel {
         let ended = CancellationToken::new();
         let guard = ended.clone().drop_guard();
         let healthy = tokio::select! {
-            healthy = forward.first_look() => healthy,
+            healthy = forward.wait_for_healthy_member() => healthy,
             () = context.stop.cancelled() => return Err(trouble("The tunnel was not opened", "The run was stopped on request.".to_owned()).into()),
         };
         if let Err(why) = healthy {

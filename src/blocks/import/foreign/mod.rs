@@ -21,7 +21,7 @@ use crate::etcd::certificates::PrivateKeyPem;
 use crate::etcd::foreign::ForeignMember;
 use crate::etcd::version::Version;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
-use crate::fleet::members::foreign::{self, Sight};
+use crate::fleet::members::foreign::{self, ObservedForeignService};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
 use crate::host::Secret;
@@ -34,9 +34,9 @@ use crate::plugin::value::{Value, from_value};
 const READ: Duration = Duration::from_secs(20);
 
 /// The observed state of the member on one server.
-struct Seen {
+struct ObservedForeignServer {
     keys: ShownKeys,
-    sight: Sight,
+    service: ObservedForeignService,
     foreign_member: ForeignMember,
     version: Version,
 }
@@ -51,7 +51,7 @@ struct Answer {
 ///
 /// # Errors
 /// If a member can't be asked or can't be adopted.
-pub(super) async fn look(
+pub(super) async fn read_foreign_cluster(
     connections: &Connections,
     given: &Given,
     service: &str,
@@ -80,7 +80,7 @@ pub(super) async fn look(
     let mut cluster = describe(given, service, &seen);
     let mut trust = trust::Trust::default();
     if tls {
-        trust = trust::look(connections, name, &models, &seen).await?;
+        trust = trust::read_certificates(connections, name, &models, &seen).await?;
         cluster.set(CLUSTER.certificate_authorities(), trust.cas.clone());
     }
     let ignores_common_names = seen.values().any(|one| tls && !one.foreign_member.client_cert_auth);
@@ -107,7 +107,7 @@ pub(super) async fn look(
     let id = answers.values().next().map_or(0, |answer| answer.status.cluster_id);
     let token = format!("adopted-{id:x}");
     for (server, one) in &seen {
-        if let Some(other) = one.sight.token.as_ref().filter(|other| **other != token) {
+        if let Some(other) = one.service.token.as_ref().filter(|other| **other != token) {
             return Err(cluster_error(format!(
                 "Server {server} belongs to a cluster of the same name with the token {other:?}. Give this cluster a different name."
             )));
@@ -133,9 +133,9 @@ async fn on_servers(
     name: &str,
     models: &BTreeMap<String, ServerModel>,
     service: &str,
-) -> Result<BTreeMap<String, Seen>, Diagnostics> {
+) -> Result<BTreeMap<String, ObservedForeignServer>, Diagnostics> {
     let looked = on_each(connections, models, READ, false, |_, host| async move {
-        let sight = foreign::look(&host, name, service, None).await?;
+        let sight = foreign::observe_foreign_service(&host, name, service, None).await?;
         Ok((ShownKeys::with_machine(&host).await?, sight))
     })
     .await;
@@ -154,9 +154,9 @@ async fn on_servers(
                     diagnostics.append(refuse(&refusal.why).coded(code));
                 }
                 Ok((foreign_member, version)) => {
-                    let one = Seen {
+                    let one = ObservedForeignServer {
                         keys,
-                        sight,
+                        service: sight,
                         foreign_member,
                         version,
                     };
@@ -172,7 +172,7 @@ async fn on_servers(
 }
 
 /// The cluster as far as its servers tell.
-fn describe(given: &Given, service: &str, seen: &BTreeMap<String, Seen>) -> Value {
+fn describe(given: &Given, service: &str, seen: &BTreeMap<String, ObservedForeignServer>) -> Value {
     let mut servers = given.servers.clone();
     for (server, one) in seen {
         let mut with_key = servers.entry(server).clone();
@@ -346,19 +346,19 @@ fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<Stri
 fn to_imported_member(
     cluster: &str,
     server: &str,
-    one: Seen,
+    one: ObservedForeignServer,
     status: Option<&Status>,
     members: &[Member],
 ) -> Result<ImportedMember, String> {
     let name = ClusterName::parse(cluster).map_err(|error| error.to_string())?;
-    let data_dir = one.sight.data.imported(&name);
+    let data_dir = one.service.data.imported(&name);
     let data_dir = data_dir.map_err(|why| format!("Server {server}: {why}."))?;
     let listed = members
         .iter()
         .find(|member| Some(member.id) == status.map(|status| status.member_id));
     Ok(ImportedMember {
         keys: one.keys,
-        executable: one.sight.executable,
+        executable: one.service.executable,
         version: Some(one.version.to_string()),
         data_dir: Some(data_dir),
         config: one.foreign_member.config,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{READ, Seen};
+use super::{ObservedForeignServer, READ};
 use crate::blocks::import::hindered;
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::Code;
@@ -31,11 +31,11 @@ pub(super) struct Trust {
 ///
 /// # Errors
 /// If they are not.
-pub(super) async fn look(
+pub(super) async fn read_certificates(
     connections: &Connections,
     name: &str,
     models: &BTreeMap<String, ServerModel>,
-    seen: &BTreeMap<String, Seen>,
+    seen: &BTreeMap<String, ObservedForeignServer>,
 ) -> Result<Trust, Diagnostics> {
     let read = on_each(connections, models, READ, false, |server, host| {
         let files = seen[server].foreign_member.certificates.clone();
@@ -45,7 +45,7 @@ pub(super) async fn look(
                 .set("client", &files.client_ca_file)
                 .set("certificate", &files.certificate)
                 .set("key", &files.key)
-                .set("main", seen[server].sight.process.as_deref().unwrap_or("0"))
+                .set("main", seen[server].service.process.as_deref().unwrap_or("0"))
                 .include(PROCESS_FILE)
                 .line("tell_process_file peer \"$peer\"; tell_process_file client \"$client\"")
                 .line("tell_process_file certificate \"$certificate\"; tell_process_file key \"$key\"");

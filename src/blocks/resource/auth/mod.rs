@@ -34,13 +34,15 @@ impl AuthResource {
         Self { connections }
     }
 
-    async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+    async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
         let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
         if !is_enabled(&api).await? {
             return Ok(None);
         }
-        let private = Thing::of(KIND, state).seen(&api, &request.private).await?;
+        let private = Thing::of(KIND, state)
+            .refreshed_private_state(&api, &request.private)
+            .await?;
         Ok(Some((state.clone(), private)))
     }
 
@@ -146,7 +148,7 @@ impl Resource for AuthResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let found = self.look(&request).await;
+        let found = self.refresh(&request).await;
         looked(&self.connections, "Access control", request, found).await
     }
 

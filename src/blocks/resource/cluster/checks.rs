@@ -106,7 +106,7 @@ impl ClusterResource {
             snapshot: !planned.get(CLUSTER.restore()).is_null(),
         };
         let is_untouched = |token| {
-            let shown = self.connections.session(token).seen.shown();
+            let shown = self.connections.session(token).observations.shown();
             !shown.is_empty() && shown.values().all(|server| server.token.is_none())
         };
         let cluster = if founded == Some(false) {

@@ -37,7 +37,7 @@ use crate::backend::etcd::cluster::READ;
 use crate::backend::etcd::cluster::clearing::{Before, Previous};
 use crate::backend::etcd::cluster::reconcile::ClusterBackend;
 use crate::backend::etcd::cluster::refreshing::observed;
-use crate::backend::etcd::cluster::servers::seen;
+use crate::backend::etcd::cluster::servers::bootstrap_decision_input;
 use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::blocks::ownership::bootstrapped::note_refresh;
 use crate::blocks::ownership::replacing::{self, Holds};

@@ -31,7 +31,7 @@ impl ClusterResource {
             let Ok(host) = self.connections.connect(server, READ, false).await else {
                 return false;
             };
-            let sight = foreign::look(&host, &cluster.name, service, None).await;
+            let sight = foreign::observe_foreign_service(&host, &cluster.name, service, None).await;
             sight.is_ok_and(|sight| !sight.awaits_adoption(adopted.contains::<String>(name)))
         };
         let answers = futures::future::join_all(cluster.servers.iter().map(has_no_member)).await;
@@ -112,7 +112,11 @@ impl ClusterResource {
             cluster.adopted_from.is_some() && seen.as_ref().is_ok_and(is_own)
         });
         private.adopted.extend(has_own_member.map(|(name, _)| name.clone()));
-        let mut refreshed = phase(&state).refresh(cluster.token(), &cluster.initial_members(), &seen(&observed));
+        let mut refreshed = phase(&state).refresh(
+            cluster.token(),
+            &cluster.initial_members(),
+            &bootstrap_decision_input(&observed),
+        );
         let awaits_adoption = refreshed.lost && self.awaits_adoption(cluster, &state, &private.adopted).await;
         refreshed.lost &= !awaits_adoption;
         let session = self.connections.session(cluster.token());
@@ -120,8 +124,8 @@ impl ClusterResource {
         let shown = observed
             .iter()
             .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.shown())));
-        session.seen.note_shown(shown.collect());
-        session.seen.note_no_data(
+        session.observations.note_shown(shown.collect());
+        session.observations.note_no_data(
             !awaits_adoption
                 && observed
                     .values()

@@ -113,7 +113,7 @@ fn of_existing(
     }
     let has_no_data = connections
         .session(prior.known(CLUSTER.token()).unwrap_or_default())
-        .seen
+        .observations
         .has_no_data();
     if !has_no_data {
         diagnostics.push(ClusterRefusal::ClusterRestoreChanged.into());

@@ -126,7 +126,7 @@ impl K3sClusterResource {
             moved: fresh(&prior, &planned).filter(|_| !prior.is_null()),
             renewed,
             refused: OnceLock::new(),
-            seen: Mutex::default(),
+            last_observations: Mutex::default(),
         };
         let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(STRANDED));
         let session = self.connections.session(decoded.cluster.id());

@@ -98,7 +98,7 @@ impl K3sClusterResource {
         }
         state.set(K3S_CLUSTER.rules(), rules);
         state.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
-        let mut refreshed = phase(&state).refresh_k3s(cluster.id(), &observe::seen(&observed));
+        let mut refreshed = phase(&state).refresh_k3s(cluster.id(), &observe::to_decision_input(&observed));
         // With a `datastore` no server has data.
         refreshed.lost &= decoded.translation.is_some();
         let session = self.connections.session(cluster.id());

@@ -189,7 +189,7 @@ impl K3sServerResource {
             }
         };
         let binary = decoded.server.binary.clone().unwrap_or_default();
-        let seen = match install::look(&host, &decoded.server, &binary).await {
+        let seen = match install::observe_installation(&host, &decoded.server, &binary).await {
             Ok(seen) => seen,
             Err(error) => return (state, unknown(&error)),
         };

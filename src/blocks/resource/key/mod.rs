@@ -39,11 +39,14 @@ impl KeyResource {
         Self { connections }
     }
 
-    async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+    async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
         let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
         let thing = Thing::of(KIND, state);
-        let (there, private) = tokio::try_join!(api.entry(key(state), READ), thing.seen(&api, &request.private))?;
+        let (there, private) = tokio::try_join!(
+            api.entry(key(state), READ),
+            thing.refreshed_private_state(&api, &request.private)
+        )?;
         let Some(there) = there else { return Ok(None) };
         let before = PrivateState::read(&request.private);
         let private = PrivateState::read(&private).with(Note::ExactValue);
@@ -157,7 +160,7 @@ impl Resource for KeyResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let found = self.look(&request).await;
+        let found = self.refresh(&request).await;
         let what = format!("The key {}", key(&request.state));
         looked(&self.connections, &what, request, found).await
     }

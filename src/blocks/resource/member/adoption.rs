@@ -18,7 +18,7 @@ use crate::core::topology::{ClusterName, Server, Topology};
 use crate::etcd::foreign::{Endpoint, ForeignMember};
 use crate::etcd::installation::OtherInstallation;
 use crate::etcd::layout::PACKAGE_DATA;
-use crate::fleet::members::foreign::{self, Sight};
+use crate::fleet::members::foreign::{self, ObservedForeignService};
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
@@ -46,7 +46,7 @@ impl MemberResource {
             }
             return Diagnostics::new();
         }
-        let Ok(sight) = foreign::look(&host, name, service, wanted.as_str()).await else {
+        let Ok(sight) = foreign::observe_foreign_service(&host, name, service, wanted.as_str()).await else {
             return Diagnostics::new();
         };
         match (&sight.chosen, sight.member(service, &server), ClusterName::parse(name)) {
@@ -73,7 +73,7 @@ impl MemberResource {
 fn hand_over(
     server: &str,
     cluster: &ClusterName,
-    sight: Sight,
+    sight: ObservedForeignService,
     old: &ForeignMember,
     planned: &mut Value,
     wanted: &Value,

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::Decoded;
 use super::warnings::Warning;
-use crate::backend::etcd::member::observe::{self, Look};
-use crate::backend::etcd::member::seen::Seen;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
+use crate::backend::etcd::member::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{copied, transfer};
 use crate::config::kind::Kind;
 use crate::config::model::service_state::ServiceState;
@@ -18,7 +18,7 @@ use crate::etcd::api::{Api, Status};
 use crate::fleet::members::ahead::Answer;
 use crate::fleet::members::complaints::ClusterComplaints;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::sight;
+use crate::fleet::members::observe_service;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -72,7 +72,7 @@ impl Complaints<'_> {
             None => Warning::MemberSilent {
                 server,
                 has_quorum_without: has_quorum.is_some(),
-                log: sight::log(host, &self.decoded.layout.unit_name()).await.lines,
+                log: observe_service::log(host, &self.decoded.layout.unit_name()).await.lines,
             },
         });
         // A member may be silent for lack of a quorum, and then nothing is wrong with it.
@@ -87,9 +87,9 @@ impl Complaints<'_> {
             layout,
             ..
         } = self.decoded;
-        let look = Look {
+        let look = ObserveOptions {
             data_id: true,
-            ..Look::default()
+            ..ObserveOptions::default()
         };
         let seen = observe::observe(host, member, layout, look).await.ok()?;
         // A survey would wait for this member again. If the others have a quorum, the plan shows it as silent anyway.
@@ -104,7 +104,7 @@ impl Complaints<'_> {
     }
 
     /// Waits for the answer of a process that was started a moment ago. One that ends meanwhile is met in the middle of ending again and again.
-    pub(super) async fn settles(&self, host: &Host, seen: &Seen) -> Settled {
+    pub(super) async fn settles(&self, host: &Host, seen: &ObservedMemberServer) -> Settled {
         let until = Instant::now() + STARTING;
         loop {
             if let Some(answer) = self.answer(QUESTION).await {
@@ -137,7 +137,7 @@ impl Complaints<'_> {
     }
 
     /// A warning if the member's process ends again and again.
-    pub(super) async fn of_loop(&self, host: &Host, seen: &Seen) -> Option<Diagnostic> {
+    pub(super) async fn of_loop(&self, host: &Host, seen: &ObservedMemberServer) -> Option<Diagnostic> {
         let server = &self.decoded.member.server;
         if !seen.ends_again || self.answers(server).await {
             return None;

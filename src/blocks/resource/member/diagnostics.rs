@@ -5,7 +5,7 @@ use super::model::MemberModel;
 use super::warnings::Warning;
 use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::errors::WantedError;
-use crate::backend::etcd::member::seen::Setting;
+use crate::backend::etcd::member::observation::Setting;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::joining::BEFORE_ROTATION;
 use crate::core::membership::member::MemberRefusal;

@@ -5,7 +5,7 @@ mod sentences;
 pub(super) use sentences::upgrade;
 
 use crate::backend::etcd::member::difference::{Difference, Drift, Kind};
-use crate::backend::etcd::member::seen::Seen;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::damage::Damage;
 use crate::etcd::reconnect;
@@ -19,7 +19,7 @@ const OBJECT: &str = "object";
 const SERVER: &str = "server";
 
 /// Whether the member was imported and its foreign service has it still, though that may be stopped by now. `state` is that of the last refresh.
-pub(super) fn awaits_adoption(state: &Value, seen: &Seen) -> bool {
+pub(super) fn awaits_adoption(state: &Value, seen: &ObservedMemberServer) -> bool {
     seen.token.is_none() && (seen.foreign_runs() || (is_to_be_adopted(state) && seen.foreign_service.is_some()))
 }
 

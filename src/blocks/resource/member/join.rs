@@ -69,11 +69,11 @@ impl MemberResource {
 /// Whether this run's refresh of a founded cluster found no data on the server, or did not have the server yet. With data, a member only continues.
 fn is_without_data(session: &Session, server: &str) -> bool {
     let absent = session
-        .seen
+        .observations
         .absent()
-        .filter(|_| session.seen.is_bootstrapped() == Some(true));
+        .filter(|_| session.observations.is_bootstrapped() == Some(true));
     absent.is_some_and(|absent| {
-        let is_new = !absent.unreached.contains(server) && !session.seen.shown().contains_key(server);
+        let is_new = !absent.unreached.contains(server) && !session.observations.shown().contains_key(server);
         is_new || absent.without_data.contains(server)
     })
 }

@@ -14,7 +14,7 @@ use crate::etcd::put_away;
 use crate::fleet::members::claim::Owner;
 use crate::fleet::members::leave::Delete;
 use crate::fleet::members::leaving::{Departed, failed};
-use crate::fleet::members::sight::leave_out_strangers;
+use crate::fleet::members::observe_service::leave_out_strangers;
 use crate::fleet::servers::mounted;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 

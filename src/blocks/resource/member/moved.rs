@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn only_peers_that_were_there_before_move() {
+    fn only_existing_peers_count_as_moved() {
         let name = ClusterName::parse("main").unwrap();
         let domain = Domain::of_cluster(&name);
         let servers = vec![

@@ -10,8 +10,8 @@ use super::warnings::Warning;
 use super::{ANSWER, Decoded, MemberResource, READ, adoption, decoded, drift, far_leader, side_services, state};
 use crate::ambient::clock;
 use crate::backend::etcd::member::drift::drift;
-use crate::backend::etcd::member::observe::{self, Look};
-use crate::backend::etcd::member::seen::Seen;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
+use crate::backend::etcd::member::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{binary, copied};
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::service_state::ServiceState;
@@ -31,7 +31,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 /// The purpose and expiry time of each expired certificate of a member.
-fn ended(seen: &Seen) -> BTreeMap<&'static str, OffsetDateTime> {
+fn ended(seen: &ObservedMemberServer) -> BTreeMap<&'static str, OffsetDateTime> {
     let purposes = [
         ("peer", "incoming peer connections"),
         ("peer-client", "outgoing peer connections"),
@@ -70,12 +70,12 @@ impl MemberResource {
             }
         };
         let binary = binary::path(&decoded.member, &decoded.version);
-        let look = Look {
+        let look = ObserveOptions {
             binary: &binary,
             files: true,
             key: true,
             callers: true,
-            ..Look::default()
+            ..ObserveOptions::default()
         };
         let (seen, asked) = tokio::join!(
             observe::observe(&host, &decoded.member, &decoded.layout, look),
@@ -124,7 +124,7 @@ impl MemberResource {
             seen.lacks_etcdctl,
             seen.scheduled.unmounted.as_deref(),
         );
-        let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen, asked).await;
+        let (mut state, mut diagnostics) = self.state_from_observation(state, &decoded, &host, seen, asked).await;
         diagnostics.extend(without_wal);
         diagnostics.extend(locked_out);
         diagnostics.append(of_side_services);
@@ -145,12 +145,12 @@ impl MemberResource {
         (state, diagnostics)
     }
 
-    async fn seen_state(
+    async fn state_from_observation(
         &self,
         mut state: Value,
         decoded: &Decoded,
         host: &Host,
-        mut seen: Seen,
+        mut seen: ObservedMemberServer,
         asked: Asked,
     ) -> (Value, Diagnostics) {
         state.set(MEMBER.configuration(), seen.configuration.clone());

@@ -14,5 +14,5 @@ pub(super) fn warning(connections: &Connections, prior: &Value, planned: &Value)
         .any(|line| line == "enable-v2: true");
     let token = prior.known(MEMBER.cluster().token()).filter(|_| is_on)?;
     let starts_over = planned.known(MEMBER.cluster().token()) != Some(token);
-    (starts_over || connections.session(token).seen.has_no_quorum()).then(|| Warning::V2KeysLost.into())
+    (starts_over || connections.session(token).observations.has_no_quorum()).then(|| Warning::V2KeysLost.into())
 }

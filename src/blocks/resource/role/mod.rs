@@ -37,11 +37,14 @@ impl RoleResource {
         Self { connections }
     }
 
-    async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+    async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
         let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
         let (name, thing) = (name(state), Thing::of(KIND, state));
-        let (observed, private) = tokio::join!(observe(&api, &name), thing.seen(&api, &request.private));
+        let (observed, private) = tokio::join!(
+            observe(&api, &name),
+            thing.refreshed_private_state(&api, &request.private)
+        );
         let (observed, private) = (observed?, private?);
         Ok(observed.map(|observed| {
             let mut now = state.clone();
@@ -152,7 +155,7 @@ impl Resource for RoleResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let found = self.look(&request).await;
+        let found = self.refresh(&request).await;
         let what = format!("The role {}", name(&request.state));
         let mut response = looked(&self.connections, &what, request, found).await;
         if permissions::has_withheld(response.state.get(ROLE.permissions())) {

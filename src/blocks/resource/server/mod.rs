@@ -156,7 +156,7 @@ impl ServerResource {
     }
 
     /// A look without patience. A server that is down must not stop the others from being managed.
-    async fn look(&self, server: &ServerModel) -> Result<Observed, Diagnostics> {
+    async fn observe_for_refresh(&self, server: &ServerModel) -> Result<Observed, Diagnostics> {
         if let Err(error) = self.connections.connect(server, READ, false).await {
             let unseen = Unseen {
                 connections: &self.connections,
@@ -405,7 +405,7 @@ impl Resource for ServerResource {
         self.note_refreshed(&request.state);
         let (mut diagnostics, mut private) = (Diagnostics::new(), request.private);
         let state = match from_value::<ServerModel>(&request.state) {
-            Ok(server) => match self.look(&server).await {
+            Ok(server) => match self.observe_for_refresh(&server).await {
                 Ok(observed) => {
                     // The cluster's plan fails for it. An error here would also stop the plan that removes this server.
                     if !observed.facts.has_tunnels {

@@ -57,7 +57,7 @@ impl SnapshotResource {
             tracing::info!("{file} is a newer snapshot: it stays");
             return Ok(Diagnostics::new());
         }
-        let is_another = store.look(file).await?.is_some_and(|stored| match own {
+        let is_another = store.metadata(file).await?.is_some_and(|stored| match own {
             Some(_) => stored.written != own,
             None => !has_checksum(file.as_ref(), request.prior.get(SNAPSHOT.sha256())),
         });
@@ -189,7 +189,7 @@ impl Resource for SnapshotResource {
             true => Some(found) == size,
             false => Some(found) > size,
         };
-        let (there, diagnostics) = match self.connections.stores().of(file).look(file).await {
+        let (there, diagnostics) = match self.connections.stores().of(file).metadata(file).await {
             Ok(found) => (found.is_some_and(|found| is_complete(found.size)), Diagnostics::new()),
             // An outage of the store must not block the repair of a cluster.
             Err(error) => (true, Diagnostic::from(Warning::NotChecked { file, error }).into()),

@@ -38,11 +38,14 @@ impl UserResource {
         Self { connections }
     }
 
-    async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+    async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
         let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
         let (name, thing) = (name(state), Thing::of(KIND, state));
-        let (observed, private) = tokio::try_join!(api.user(&name, READ), thing.seen(&api, &request.private))?;
+        let (observed, private) = tokio::try_join!(
+            api.user(&name, READ),
+            thing.refreshed_private_state(&api, &request.private)
+        )?;
         Ok(observed.map(|observed| {
             let mut now = state.clone();
             if observed != roles(state) {
@@ -196,7 +199,7 @@ impl Resource for UserResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let found = self.look(&request).await;
+        let found = self.refresh(&request).await;
         let what = format!("The user {}", name(&request.state));
         looked(&self.connections, &what, request, found).await
     }

@@ -1,11 +1,11 @@
 use super::*;
 
-fn looks(layout: &[(&str, &str)]) -> BTreeMap<String, Look> {
-    let look = |network: &str| Look {
+fn healthy_members(layout: &[(&str, &str)]) -> BTreeMap<String, ObservedMemberHealth> {
+    let look = |network: &str| ObservedMemberHealth {
         network: network.to_owned(),
         standing: Some(Standing::Voter),
         leader: Some(1),
-        ..Look::default()
+        ..ObservedMemberHealth::default()
     };
     layout
         .iter()
@@ -20,7 +20,7 @@ fn said(health: &Health) -> Vec<String> {
 #[test]
 fn a_healthy_cluster_has_no_problems() {
     let health = judge(
-        &looks(&[("a1", "a"), ("b1", "b"), ("c1", "c")]),
+        &healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]),
         &[],
         &Elsewhere::default(),
     );
@@ -31,7 +31,7 @@ fn a_healthy_cluster_has_no_problems() {
 
 #[test]
 fn one_dead_server_leaves_a_quorum_that_tolerates_no_failure() {
-    let mut looks = looks(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
     looks.get_mut("c1").unwrap().unreached = Some("no answer".to_owned());
     let health = judge(&looks, &[], &Elsewhere::default());
     assert_eq!(health.has_quorum(), Some(true));
@@ -49,8 +49,8 @@ fn one_dead_server_leaves_a_quorum_that_tolerates_no_failure() {
 }
 
 /// Three members, of which a1 leads, and through b1 no write passes.
-fn stalled() -> BTreeMap<String, Look> {
-    let mut looks = looks(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+fn stalled() -> BTreeMap<String, ObservedMemberHealth> {
+    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
     for (id, (name, look)) in (1..).zip(&mut looks) {
         (look.id, look.writes_stall) = (Some(id), name == "b1");
         look.stop_command = format!("stop {name}");
@@ -89,7 +89,7 @@ fn the_stalled_writes_of_an_unhealthy_member_are_not_the_clusters() {
 
 #[test]
 fn learners_and_strangers_do_not_vote_and_foreign_members_do() {
-    let mut looks = looks(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
     looks.get_mut("b1").unwrap().standing = Some(Standing::Learner);
     looks.get_mut("c1").unwrap().standing = Some(Standing::Stranger);
     let elsewhere = Elsewhere {
@@ -113,7 +113,7 @@ fn a_dead_direction_names_both_ends_and_the_rejection() {
         unreachable: Some("no answer within 3 s".to_owned()),
         ..Pair::default()
     };
-    let looks = looks(&[("a1", "a"), ("b1", "b")]);
+    let looks = healthy_members(&[("a1", "a"), ("b1", "b")]);
     let health = judge(&looks, std::slice::from_ref(&pair), &Elsewhere::default());
     assert_eq!(
         said(&health),
@@ -134,7 +134,7 @@ fn a_dead_direction_names_both_ends_and_the_rejection() {
 
 #[test]
 fn clocks_count_only_as_far_as_they_are_known() {
-    let mut looks = looks(&[("a1", "a"), ("b1", "b")]);
+    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b")]);
     looks.get_mut("a1").unwrap().clock = Some((-200, 50));
     looks.get_mut("b1").unwrap().clock = Some((1000, 150));
     assert_eq!(judge(&looks, &[], &Elsewhere::default()).clock_difference_ms, 1000);
@@ -146,7 +146,7 @@ fn clocks_count_only_as_far_as_they_are_known() {
 
 #[test]
 fn a_line_that_became_long_or_poor_is_said_once() {
-    let mut looks = looks(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
     for look in looks.values_mut() {
         look.election_timeout_ms = Some(1000);
     }
@@ -193,7 +193,7 @@ fn a_line_that_became_long_or_poor_is_said_once() {
 
 #[test]
 fn a_slow_disk_and_a_taken_port_are_said() {
-    let mut looks = looks(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
     looks.get_mut("a1").unwrap().fsyncs = Some(Fsyncs::from((3, 150.0, 2)));
     assert_eq!(
         slow_disk(Some(Fsyncs::from((10, 150.0, 1)))),
@@ -248,14 +248,14 @@ fn an_alarm_outlives_its_member() {
         alarms: vec![("a member that has left (ID 1)".to_owned(), "NOSPACE".to_owned())],
         ..Elsewhere::default()
     };
-    let health = judge(&looks(&[("a1", "a")]), &[], &elsewhere);
+    let health = judge(&healthy_members(&[("a1", "a")]), &[], &elsewhere);
     assert_eq!(health.voters, 1, "it has left");
     assert!(said(&health)[0].contains("a member that has left (ID 1)"));
 }
 
 #[test]
 fn alarms_full_databases_and_ends_of_certificates_are_said() {
-    let mut looks = looks(&[("a1", "a")]);
+    let mut looks = healthy_members(&[("a1", "a")]);
     let look = looks.get_mut("a1").unwrap();
     look.alarms.insert("NOSPACE".to_owned());
     look.size = Some((90, 100));
@@ -272,10 +272,10 @@ fn two_homes_can_not_lose_their_only_relay() {
     let look = |network: &str| {
         (
             network.to_owned(),
-            Look {
+            ObservedMemberHealth {
                 network: network.to_owned(),
                 outbound_only: network != "cloud",
-                ..Look::default()
+                ..ObservedMemberHealth::default()
             },
         )
     };

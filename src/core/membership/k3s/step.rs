@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use super::shared::Entry;
-use super::{K3sRefusal, NotNow, Other, Seen, makes_quorum, start};
+use super::{K3sRefusal, NotNow, ObservedServer, Other, makes_quorum, start};
 use crate::core::membership::member::{
     self, Answer, Cluster, Desired, Listed, MemberRefusal, Memory, Observed, Service, Start, before_restart, join,
 };
 
 /// How often to look again if no server has the permit. Another process may have taken it a moment ago, and start k3s with it.
-const LOOKS_FOR_PERMIT: u8 = 5;
+const MAX_PERMIT_RETRIES: u8 = 5;
 
 pub type Step = member::Step<Operation>;
 
@@ -20,9 +20,9 @@ pub enum Operation {
     /// Take the turn in this process. Then observe the server, and ask the members.
     TakeTurn,
     /// See the data and permits of all servers.
-    LookAtServers,
+    ObserveAllServers,
     /// See whether the other servers run, with valid certificates.
-    LookAtOthers,
+    CheckOthersAreRunning,
     /// Take the cluster's lock, and ask the members once more.
     Lock,
     /// Take the permit from this server, and start k3s with it. Only one process can take it.
@@ -75,7 +75,7 @@ pub struct Facts {
     /// How far the run has come.
     pub progress: Progress,
     /// All servers, if they were observed since the last look at the cluster.
-    pub servers: Option<BTreeMap<String, Seen>>,
+    pub servers: Option<BTreeMap<String, ObservedServer>>,
     /// The other servers with k3s, under the same condition.
     pub others: Option<Vec<Other>>,
     /// Whether the options of the running servers let it join, under the same condition.
@@ -100,7 +100,7 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired, facts:
         },
         (Progress::Started, _) => Step::Perform(Operation::AwaitReady),
         (Progress::Joining, _) => once_it_votes(memory, Step::Perform(Operation::AwaitReady)),
-        (Progress::WithoutQuorum, None) => Step::Perform(Operation::LookAtOthers),
+        (Progress::WithoutQuorum, None) => Step::Perform(Operation::CheckOthersAreRunning),
         (Progress::WithoutQuorum, Some(others)) if makes_quorum(facts.members, others) => {
             Step::Perform(Operation::AwaitReady)
         }
@@ -161,10 +161,10 @@ fn before_start(observed: &Observed, memory: &Memory, desired: &Desired, facts: 
         return unusable_data(cluster, memory, facts).unwrap_or_else(|| restart(observed, memory, desired, facts));
     }
     let Some(servers) = &facts.servers else {
-        return Step::Perform(Operation::LookAtServers);
+        return Step::Perform(Operation::ObserveAllServers);
     };
     match start(&desired.token, &facts.server, servers) {
-        super::Start::Refuse(server, why @ K3sRefusal::NoPermit) if facts.yields < LOOKS_FOR_PERMIT => {
+        super::Start::Refuse(server, why @ K3sRefusal::NoPermit) if facts.yields < MAX_PERMIT_RETRIES => {
             Step::Perform(Operation::Yield(NotNow::InTheWay(server, why)))
         }
         super::Start::Refuse(server, why) => refuse(NotNow::InTheWay(server, why)),
@@ -205,7 +205,7 @@ fn restart(observed: &Observed, memory: &Memory, desired: &Desired, facts: &Fact
         None => begin(Start::Restart, Progress::Started),
         Some(Step::Refuse(MemberRefusal::NoQuorum)) if observed.expired => renew,
         Some(refusal @ Step::Refuse(MemberRefusal::Restart { .. })) if observed.expired => match &facts.others {
-            None => Step::Perform(Operation::LookAtOthers),
+            None => Step::Perform(Operation::CheckOthersAreRunning),
             Some(others) if others.contains(&Other::Expired) => renew,
             Some(_) => refusal,
         },

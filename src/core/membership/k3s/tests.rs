@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn holding(data: Data, permit: bool, runs: bool) -> Seen {
-    Seen::Reached(Holding {
+fn holding(data: Data, permit: bool, runs: bool) -> ObservedServer {
+    ObservedServer::Reached(Holding {
         id: Some("id".to_owned()),
         permit,
         data,
@@ -14,7 +14,7 @@ fn holding(data: Data, permit: bool, runs: bool) -> Seen {
     })
 }
 
-fn servers(all: &[(&str, Seen)]) -> BTreeMap<String, Seen> {
+fn servers(all: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
     all.iter()
         .map(|(name, seen)| ((*name).to_owned(), seen.clone()))
         .collect()
@@ -37,7 +37,7 @@ fn the_first_server_gets_the_permit() {
     let founded = servers(&[
         ("a", holding(Data::Etcd, false, true)),
         ("b", holding(Data::Empty, true, false)),
-        ("c", Seen::Unreached("off".to_owned())),
+        ("c", ObservedServer::Unreached("off".to_owned())),
     ]);
     assert_eq!(
         start("id", "b", &founded),
@@ -64,7 +64,10 @@ fn a_foreign_installation_is_an_obstacle() {
     );
     let refused = choose_bootstrap_server(
         "id",
-        &servers(&[("a", Seen::Reached(other)), ("b", Seen::Unreached("off".to_owned()))]),
+        &servers(&[
+            ("a", ObservedServer::Reached(other)),
+            ("b", ObservedServer::Unreached("off".to_owned())),
+        ]),
     );
     assert_eq!(refused.unwrap_err().len(), 2);
 }
@@ -72,7 +75,7 @@ fn a_foreign_installation_is_an_obstacle() {
 #[test]
 fn a_removed_member_rejoins_and_never_bootstraps() {
     let removed = || holding(Data::Removed, false, false);
-    let with = |others: &[(&str, Seen)]| {
+    let with = |others: &[(&str, ObservedServer)]| {
         let mut all = servers(others);
         all.insert("a".to_owned(), removed());
         all
@@ -88,18 +91,18 @@ fn a_removed_member_rejoins_and_never_bootstraps() {
         );
     }
     assert!(choose_bootstrap_server("id", &empty).is_err() && !is_stranded(&empty) && any_server_has_data(&empty));
-    let off = with(&[("b", Seen::Unreached("off".to_owned()))]);
+    let off = with(&[("b", ObservedServer::Unreached("off".to_owned()))]);
     assert!(matches!(
         start("id", "a", &off),
         Start::Refuse(_, K3sRefusal::Unreached(_))
     ));
 }
 
-fn any_seen() -> impl Strategy<Value = Seen> {
+fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
     prop_oneof![
-        1 => Just(Seen::Unreached("off".to_owned())),
+        1 => Just(ObservedServer::Unreached("off".to_owned())),
         6 => (any::<bool>(), 0u8..4, any::<bool>(), any::<bool>()).prop_map(|(ours, data, permit, runs)| {
-            Seen::Reached(Holding {
+            ObservedServer::Reached(Holding {
                 id: ours.then(|| "id".to_owned()),
                 permit: permit && ours,
                 data: match data {
@@ -117,10 +120,10 @@ fn any_seen() -> impl Strategy<Value = Seen> {
 proptest! {
     /// No server founds if any server has data or is unreachable.
     #[test]
-    fn a_cluster_is_never_bootstrapped_twice(seen in prop::collection::vec(any_seen(), 1..5), who in 0usize..5) {
-        let all: BTreeMap<String, Seen> =
+    fn a_cluster_is_never_bootstrapped_twice(seen in prop::collection::vec(any_observed_server(), 1..5), who in 0usize..5) {
+        let all: BTreeMap<String, ObservedServer> =
             seen.iter().enumerate().map(|(number, seen)| (format!("s{number}"), seen.clone())).collect();
-        let empty = |seen: &Seen| matches!(seen, Seen::Reached(holding) if holding.data == Data::Empty);
+        let empty = |seen: &ObservedServer| matches!(seen, ObservedServer::Reached(holding) if holding.data == Data::Empty);
         if choose_bootstrap_server("id", &all).is_ok() {
             prop_assert!(seen.iter().all(empty));
         }
@@ -152,7 +155,7 @@ fn the_last_server_that_makes_a_quorum_waits_for_it() {
 fn a_server_that_the_cluster_did_not_reach_does_not_join() {
     let all = servers(&[
         ("a", holding(Data::Etcd, false, true)),
-        ("b", Seen::Reached(Holding::default())),
+        ("b", ObservedServer::Reached(Holding::default())),
     ]);
     assert_eq!(
         start("id", "b", &all),

@@ -58,7 +58,7 @@ pub(super) fn recognise(observed: &Observed, memory: &Memory, desired: &Desired)
 /// The leader has found that the data lacks entries which the member had acknowledged. It may have forgotten votes too, so its ID has to go.
 pub(super) fn replace_stale(memory: &Memory) -> Step {
     match memory.cluster {
-        None => Step::LookAtCluster,
+        None => Step::ObserveCluster,
         Some(Cluster::NoQuorum) => Step::Refuse(MemberRefusal::NoQuorum),
         Some(Cluster::Lives(lives)) if lives.own == Listed::Not => Step::SetAside,
         Some(Cluster::Lives(lives)) if lives.healthy < quorum(lives.others) => Step::Refuse(MemberRefusal::Quorum {

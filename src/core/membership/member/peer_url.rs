@@ -38,7 +38,7 @@ pub(super) fn settle(memory: &Memory) -> Option<Step> {
     let step = match (memory.answers, memory.cluster) {
         (None, _) => Step::AwaitHealth,
         (Some(_), _) if memory.copied.is_some() => Step::Refuse(MemberRefusal::Copied),
-        (Some(_), None) => Step::LookAtCluster,
+        (Some(_), None) => Step::ObserveCluster,
         (Some(_), Some(Cluster::NoQuorum)) => Step::Refuse(MemberRefusal::Unsettled),
         (Some(_), Some(Cluster::Lives(Lives { peer_url, .. }))) => match peer_url {
             PeerUrl::Wanted => return None,

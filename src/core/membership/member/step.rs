@@ -29,7 +29,7 @@ pub enum Step<O = Operation> {
     /// Bring files into place and start etcd so.
     Install(Start),
     /// See whether the cluster lives, and this member's entry in its member list.
-    LookAtCluster,
+    ObserveCluster,
     /// Give up the turn until the other members of this process were restarted: the leader is the last.
     LetOthersFirst,
     MoveLeader,

@@ -144,7 +144,7 @@ fn a_wiped_member_leaves_before_it_joins_again() {
         permit: None,
         ..permitted()
     };
-    assert_eq!(next_step(&wiped, &desired()), Step::LookAtCluster);
+    assert_eq!(next_step(&wiped, &desired()), Step::ObserveCluster);
     let looked = |cluster| {
         next_step(
             &Case {
@@ -241,7 +241,7 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
         }))
     };
     let step = |observed: &Case| next_step(observed, &desired());
-    assert_eq!(step(&runs(None)), Step::LookAtCluster);
+    assert_eq!(step(&runs(None)), Step::ObserveCluster);
     assert_eq!(step(&runs(lives(4, 3, false))), Step::Install(Start::Restart));
     let weak = MemberRefusal::Restart { voters: 5, healthy: 2 };
     assert!(weak.may_pass());
@@ -444,7 +444,7 @@ fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
     };
     let step = |observed: &Case| next_step(observed, &desired());
     let runs = |cluster| step(&at(Adoption::Runs, cluster));
-    assert_eq!(runs(None), Step::LookAtCluster);
+    assert_eq!(runs(None), Step::ObserveCluster);
     assert_eq!(runs(lives(Listed::Voter, 2, false)), Step::Perform(Operation::Adopt));
     assert_eq!(runs(lives(Listed::Voter, 2, true)), Step::MoveLeader);
     assert!(matches!(runs(lives(Listed::Voter, 1, false)), Step::Refuse(_)));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::core::membership::standing::Sight;
+use crate::core::membership::standing::MemberObservation;
 
 const INSTALLED: Installed = Installed { minor: 5, quota: 9000 };
 
@@ -23,7 +23,7 @@ fn healthy() -> Observed {
     let mut observed = Observed::default();
     for name in ["a", "b", "c"] {
         let holding = Holding {
-            sight: Sight {
+            member: MemberObservation {
                 token: Some("old".into()),
                 data: true,
                 runs: true,
@@ -33,7 +33,7 @@ fn healthy() -> Observed {
             revision: Some(70),
             ..Holding::default()
         };
-        observed.servers.insert(name.into(), Seen::Reached(holding));
+        observed.servers.insert(name.into(), ObservedServer::Reached(holding));
         facts(&mut observed, name).installed = Some(INSTALLED);
     }
     observed
@@ -45,7 +45,7 @@ fn facts<'a>(observed: &'a mut Observed, name: &str) -> &'a mut ServerFacts {
 
 fn holding<'a>(observed: &'a mut Observed, name: &str) -> &'a mut Holding {
     match observed.servers.get_mut(name) {
-        Some(Seen::Reached(holding)) => holding,
+        Some(ObservedServer::Reached(holding)) => holding,
         other => panic!("{other:?}"),
     }
 }
@@ -56,7 +56,7 @@ fn fenced() -> Observed {
     let record = decide(&rollback(&[]), &observed).unwrap().record;
     for name in ["a", "b", "c"] {
         *holding(&mut observed, name) = Holding::default();
-        holding(&mut observed, name).sight.token = Some("new".into());
+        holding(&mut observed, name).member.token = Some("new".into());
         facts(&mut observed, name).record = Some(record.clone());
     }
     observed
@@ -70,7 +70,7 @@ fn refusal(rollback: &Rollback, observed: &Observed) -> (String, RecoveryRefusal
 #[test]
 fn all_members_stop_and_a_healthy_one_begins() {
     let mut observed = healthy();
-    holding(&mut observed, "a").sight.has_leader = false;
+    holding(&mut observed, "a").member.has_leader = false;
     let steps = decide(&rollback(&[]), &observed).unwrap();
     assert_eq!((steps.fence.len(), steps.first), (3, FirstMember::Installed));
     assert_eq!(
@@ -97,8 +97,12 @@ fn the_revision_rises_above_each_known_one() {
 #[test]
 fn new_servers_begin_with_a_permit() {
     let mut observed = Observed::default();
-    observed.servers.insert("a".into(), Seen::Unreached("off".into()));
-    observed.servers.insert("d".into(), Seen::Reached(Holding::default()));
+    observed
+        .servers
+        .insert("a".into(), ObservedServer::Unreached("off".into()));
+    observed
+        .servers
+        .insert("d".into(), ObservedServer::Reached(Holding::default()));
     let steps = decide(&rollback(&["a"]), &observed).unwrap();
     assert_eq!((steps.first, steps.record.first.as_str()), (FirstMember::New, "d"));
     assert_eq!(
@@ -138,7 +142,7 @@ fn what_would_fail_later_is_refused_before_a_member_stops() {
         "b recovery-disk-in-data"
     );
     assert_eq!(
-        refused(|_, all| holding(all, "c").sight.token = Some("x".into())),
+        refused(|_, all| holding(all, "c").member.token = Some("x".into())),
         "c recovery-other-cluster"
     );
 }
@@ -149,7 +153,7 @@ fn only_the_recorded_snapshot_continues_a_cluster_that_has_data() {
     other.snapshot.sha256 = "0b".into();
     let mut observed = fenced();
     assert_eq!(decide(&other, &observed).unwrap().record.sha256, "0b");
-    holding(&mut observed, "a").sight.data = true;
+    holding(&mut observed, "a").member.data = true;
     assert_eq!(
         refusal(&other, &observed),
         ("a".into(), RecoveryRefusal::OtherSnapshot(Some("0a".into())))

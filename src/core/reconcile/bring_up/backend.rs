@@ -22,7 +22,7 @@ pub enum Pairs<V, L> {
 #[async_trait]
 pub trait Backend: RemoveMember + Fleet {
     /// The observed state of the member's server.
-    type Seen: Send + Sync;
+    type ServerObservation: Send + Sync;
     type Status: Send + Sync;
     /// Why the member does not answer as one of a cluster with a leader.
     type NoAnswer: Send;
@@ -32,11 +32,11 @@ pub trait Backend: RemoveMember + Fleet {
     type MissingPairs: Send;
 
     /// Looks at the member's server. Changes nothing.
-    async fn observe(&self) -> Result<Self::Seen, Self::Error>;
+    async fn observe(&self) -> Result<Self::ServerObservation, Self::Error>;
     /// The same for the decision.
-    fn observed(&self, seen: &Self::Seen) -> Observed;
+    fn observed(&self, seen: &Self::ServerObservation) -> Observed;
     /// The object of Terraform's that the member belongs to.
-    fn owner(&self, seen: &Self::Seen) -> Option<Incarnation>;
+    fn owner(&self, seen: &Self::ServerObservation) -> Option<Incarnation>;
     /// Writes down on its server that the member belongs to the object that Terraform creates or changes. `now`: the one that it belongs to.
     /// Returns whether it belonged to another one, or to none.
     async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, Self::Error>;
@@ -50,19 +50,19 @@ pub trait Backend: RemoveMember + Fleet {
     /// Which peer URLs it has of this member.
     fn peer_url(&self, survey: &Self::Survey) -> PeerUrl;
     /// The ID that the data of a member has that does not run, if it can be read.
-    fn data_id(&self, seen: &Self::Seen) -> Option<u64>;
+    fn data_id(&self, seen: &Self::ServerObservation) -> Option<u64>;
     /// Whether the member's data is another server's member's, or another server runs with it.
-    fn copied(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Option<Damage>;
+    fn copied(&self, seen: &Self::ServerObservation, survey: Option<&Self::Survey>) -> Option<Damage>;
 
     /// The error for a server that still differs after the files were written again and again.
-    fn still_differs_error(&self, seen: &Self::Seen) -> Self::Error;
+    fn still_differs_error(&self, seen: &Self::ServerObservation) -> Self::Error;
     /// Brings all files into place, and starts the member so.
     async fn install(
         &self,
-        seen: &Self::Seen,
+        seen: &Self::ServerObservation,
         start: Start,
         survey: Option<&Self::Survey>,
-    ) -> Result<Self::Seen, Self::Error>;
+    ) -> Result<Self::ServerObservation, Self::Error>;
     /// Whether another listed member answers with other members than the survey has. Asked only before [`Start::Join`].
     async fn is_any_list_old(&self, _survey: &Self::Survey) -> bool {
         false

@@ -18,28 +18,39 @@ use crate::core::reconcile::session::Session;
 #[async_trait]
 pub trait Backend: super::Backend {
     /// Brings the program that a restart needs, if it is not there. Returns what is there then.
-    async fn bring_program(&self, seen: &Self::Seen) -> Result<Option<Self::Seen>, Self::Error>;
+    async fn bring_program(
+        &self,
+        seen: &Self::ServerObservation,
+    ) -> Result<Option<Self::ServerObservation>, Self::Error>;
     /// Whether the member's log holds entries that the wanted version can't read.
-    async fn has_old_entries(&self, seen: &Self::Seen) -> Result<bool, Self::Error>;
+    async fn has_old_entries(&self, seen: &Self::ServerObservation) -> Result<bool, Self::Error>;
     /// The minor version that the member runs, or ran last. It has to be known also if the member does not answer.
-    async fn present_minor(&self, seen: &Self::Seen) -> Result<Option<u64>, Self::Error>;
+    async fn present_minor(&self, seen: &Self::ServerObservation) -> Result<Option<u64>, Self::Error>;
     /// Asks all members about their versions. `from`: the minor version that this member is to go back from.
     async fn versions(&self, from: Option<u64>) -> Result<Versions, Self::Error>;
     /// Begins the cluster's downgrade to the wanted version, or cancels the one that has begun.
     async fn set_downgrade(&self, begins: bool) -> Result<(), Self::Error>;
     /// Asks other machines about the member whose data the server has.
-    async fn inquire(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Result<Inquiry, Self::Error>;
+    async fn inquire(
+        &self,
+        seen: &Self::ServerObservation,
+        survey: Option<&Self::Survey>,
+    ) -> Result<Inquiry, Self::Error>;
     /// Gives the data to the member's user, and writes the cluster's token. `has_quorum`: a quorum has confirmed the data's IDs.
-    async fn write_token(&self, seen: &Self::Seen, has_quorum: bool) -> Result<(), Self::Error>;
-    async fn renew(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
+    async fn write_token(&self, seen: &Self::ServerObservation, has_quorum: bool) -> Result<(), Self::Error>;
+    async fn renew(&self, seen: &Self::ServerObservation) -> Result<Self::ServerObservation, Self::Error>;
     /// Stops the member, and leaves everything of it where it is.
     async fn stop(&self) -> Result<(), Self::Error>;
     /// Has the member connect to its peers where they are now.
     async fn redial(&self) -> Result<(), Self::Error>;
     /// Stops the member's foreign service, and starts the member with the same data.
-    async fn adopt(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Result<Self::Seen, Self::Error>;
+    async fn adopt(
+        &self,
+        seen: &Self::ServerObservation,
+        survey: Option<&Self::Survey>,
+    ) -> Result<Self::ServerObservation, Self::Error>;
     /// Returns the member to its foreign service. `Ok` has the error that says so. Fails if its peer URL may have changed.
-    async fn go_back(&self, seen: &Self::Seen) -> Result<Self::Error, Self::Error>;
+    async fn go_back(&self, seen: &Self::ServerObservation) -> Result<Self::Error, Self::Error>;
     /// Makes the member's name its peer URL, if the others can connect to it by that. Returns whether that changed anything.
     async fn rename(&self, survey: &Self::Survey) -> Result<bool, Self::Error>;
     /// Gives the member the peer URLs again that it had in `survey`.
@@ -96,7 +107,7 @@ impl<B: Backend> Kind<B> for Etcd {
         run.ask_versions().await?;
         let step = next_step(&observed, &run.memory, &run.desired.member);
         run.dial_before(&step).await;
-        if !run.memory.closed.is_empty() || (step == Step::LookAtCluster && run.glance(&observed).await?) {
+        if !run.memory.closed.is_empty() || (step == Step::ObserveCluster && run.glance(&observed).await?) {
             return Ok(next_step(&observed, &run.memory, &run.desired.member));
         }
         Ok(step)
@@ -105,29 +116,29 @@ impl<B: Backend> Kind<B> for Etcd {
     async fn perform(&mut self, run: &mut Run<'_, B>, operation: Operation) -> Result<(), Obstacle<B::Error>> {
         let backend = run.backend;
         match operation {
-            Operation::Renew => run.seen = backend.renew(&run.seen).await?,
+            Operation::Renew => run.observation = backend.renew(&run.observation).await?,
             Operation::Inquire => {
-                run.look().await?;
-                run.memory.inquiry = Some(backend.inquire(&run.seen, run.survey.as_ref()).await?);
+                run.take_turn_and_survey().await?;
+                run.memory.inquiry = Some(backend.inquire(&run.observation, run.survey.as_ref()).await?);
             }
             Operation::WriteToken => run.write_token().await?,
             Operation::Stop => {
                 backend.stop().await?;
-                run.seen = backend.observe().await?;
+                run.observation = backend.observe().await?;
                 run.memory.cluster = None;
             }
             Operation::Adopt => {
                 run.may_restart()?;
                 let survey = run.use_survey();
-                run.seen = backend.adopt(&run.seen, survey.as_ref()).await?;
+                run.observation = backend.adopt(&run.observation, survey.as_ref()).await?;
                 (run.memory.answers, run.memory.handed_over) = (None, true);
             }
             Operation::GoBack => {
-                let went_back = backend.go_back(&run.seen).await?;
+                let went_back = backend.go_back(&run.observation).await?;
                 if run.memory.handed_over {
                     return Err(went_back.into());
                 }
-                run.seen = backend.observe().await?;
+                run.observation = backend.observe().await?;
                 run.memory.cluster = None;
             }
             Operation::BeginDowngrade | Operation::CancelDowngrade => {
@@ -172,13 +183,13 @@ impl<B: Backend> Kind<B> for Etcd {
 impl<B: Backend> Run<'_, B> {
     /// The observed state. The program for a restart is brought before this member takes its turn.
     async fn prepared(&mut self) -> Result<Observed, Obstacle<B::Error>> {
-        let mut observed = self.backend.observed(&self.seen);
+        let mut observed = self.backend.observed(&self.observation);
         let restarts = observed.restart_needed && observed.service == Service::Running;
         if restarts || observed.adoption == Some(Adoption::Runs) {
             self.announce_restart();
-            if let Some(seen) = self.backend.bring_program(&self.seen).await? {
-                self.seen = seen;
-                observed = self.backend.observed(&self.seen);
+            if let Some(seen) = self.backend.bring_program(&self.observation).await? {
+                self.observation = seen;
+                observed = self.backend.observed(&self.observation);
             }
         } else if observed.last_minor.is_none() {
             self.memory.changes_from = None;
@@ -188,11 +199,14 @@ impl<B: Backend> Run<'_, B> {
         if observed.adoption.is_some() {
             self.memory.old_entries = Some(false);
         } else if self.memory.old_entries.is_none() {
-            let (wanted, present) = (self.desired.member.minor, self.backend.present_minor(&self.seen).await?);
+            let (wanted, present) = (
+                self.desired.member.minor,
+                self.backend.present_minor(&self.observation).await?,
+            );
             // A member that has just been started may have no process yet.
             let present = present.or(self.memory.changes_from);
             self.memory.changes_from = present.filter(|present| present.abs_diff(wanted) == 1);
-            self.memory.old_entries = Some(self.backend.has_old_entries(&self.seen).await?);
+            self.memory.old_entries = Some(self.backend.has_old_entries(&self.observation).await?);
         }
         Ok(observed)
     }
@@ -211,7 +225,8 @@ impl<B: Backend> Run<'_, B> {
 
     /// A running member is asked under the lock. A stopped one may start without its turn.
     async fn ask_versions(&mut self) -> Result<(), Obstacle<B::Error>> {
-        let is_due = self.memory.cluster.is_some() || self.backend.observed(&self.seen).service != Service::Running;
+        let is_due =
+            self.memory.cluster.is_some() || self.backend.observed(&self.observation).service != Service::Running;
         self.memory.versions = match self.memory.changes_from.filter(|_| is_due) {
             Some(from) => Some(
                 self.backend
@@ -225,7 +240,7 @@ impl<B: Backend> Run<'_, B> {
 
     /// Closing the old connections ends the quorum if the new paths don't work, as when the preflight is switched off.
     async fn redial(&mut self) -> Result<(), Obstacle<B::Error>> {
-        let (backend, seen) = (self.backend, &self.session.seen);
+        let (backend, seen) = (self.backend, &self.session.observations);
         if !seen.had_quorum_before_rerouting() && backend.survey(None).await?.is_some() {
             seen.note_quorum_before_rerouting();
         }
@@ -245,14 +260,14 @@ impl<B: Backend> Run<'_, B> {
         let (backend, has_quorum) = (self.backend, matches!(self.memory.cluster, Some(Cluster::Lives(_))));
         // It changes no list, and others that are to make the quorum may wait for their turn.
         self.end_turn().await;
-        let before = backend.observed(&self.seen);
-        if let Some(seen) = backend.bring_program(&self.seen).await? {
-            self.seen = seen;
+        let before = backend.observed(&self.observation);
+        if let Some(seen) = backend.bring_program(&self.observation).await? {
+            self.observation = seen;
         }
-        backend.write_token(&self.seen, has_quorum).await?;
-        self.seen = backend.observe().await?;
-        if backend.observed(&self.seen).token.is_none() {
-            return Err(backend.still_differs_error(&self.seen).into());
+        backend.write_token(&self.observation, has_quorum).await?;
+        self.observation = backend.observe().await?;
+        if backend.observed(&self.observation).token.is_none() {
+            return Err(backend.still_differs_error(&self.observation).into());
         }
         self.memory.returned =
             before.data == Data::Member && before.service != Service::Running && !before.token_damaged;
@@ -276,8 +291,8 @@ impl<B: Backend> Run<'_, B> {
 
     /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its previous one.
     async fn rename(&mut self) -> Result<(), Obstacle<B::Error>> {
-        self.look().await?;
-        if self.backend.observed(&self.seen).adoption == Some(Adoption::Begun) {
+        self.take_turn_and_survey().await?;
+        if self.backend.observed(&self.observation).adoption == Some(Adoption::Begun) {
             return Ok(());
         }
         self.memory.handed_over = false;
@@ -294,7 +309,7 @@ impl<B: Backend> Run<'_, B> {
             return Err(obstacle);
         }
         self.backend.end_adoption().await?;
-        self.seen = self.backend.observe().await?;
+        self.observation = self.backend.observe().await?;
         // Its connections are verified once more at the end, with the certificate that stays.
         self.memory.to_be_verified = true;
         self.memory.answers = None;

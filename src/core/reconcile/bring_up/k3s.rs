@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use super::{AGAIN, DesiredState, Effect, Kind, Obstacle, Run, Up};
 use crate::core::membership::k3s::shared::{Shared, entry};
 use crate::core::membership::k3s::step::{Facts, Operation, Progress, Step, Unlisted, next_step};
-use crate::core::membership::k3s::{Other, Seen};
+use crate::core::membership::k3s::{ObservedServer, Other};
 use crate::core::membership::member::{Data, MemberRefusal, Service, Start};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
@@ -17,7 +17,7 @@ use crate::core::reconcile::session::Session;
 /// All servers of a cluster, by their names.
 pub struct ObservedFleet {
     /// Their data and permits.
-    pub servers: BTreeMap<String, Seen>,
+    pub servers: BTreeMap<String, ObservedServer>,
     /// The options that all must share, as each has them.
     pub options: BTreeMap<String, Shared>,
 }
@@ -40,13 +40,13 @@ pub trait Backend: super::Backend + Fleet {
     /// The desired values of the options that all servers must share.
     fn options(&self) -> Shared;
     /// Whether the server has other values of these options than the desired ones.
-    fn changes_shared_options(&self, _seen: &Self::Seen) -> bool {
+    fn changes_shared_options(&self, _seen: &Self::ServerObservation) -> bool {
         false
     }
     /// Brings the program and the token, which takes time and needs no turn. Then observes the server.
-    async fn prepare(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
+    async fn prepare(&self, seen: &Self::ServerObservation) -> Result<Self::ServerObservation, Self::Error>;
     /// Fails if the version is too far from that of a running server. Deletes the node password of a previous machine with this name.
-    async fn fit_in(&self, seen: &Self::Seen) -> Result<(), Self::Error>;
+    async fn fit_in(&self, seen: &Self::ServerObservation) -> Result<(), Self::Error>;
     /// The reason why the member list lacks this server, if it does.
     fn unlisted(&self, survey: &Self::Survey) -> Unlisted;
     /// Whether the last survey found a quorum, and no member list that most members confirm.
@@ -100,9 +100,9 @@ impl<B: Backend> Kind<B> for K3s {
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
         let (backend, facts) = (run.backend, &mut self.facts);
         if !std::mem::replace(&mut self.prepared, true) {
-            run.seen = backend.prepare(&run.seen).await?;
+            run.observation = backend.prepare(&run.observation).await?;
         }
-        let observed = backend.observed(&run.seen);
+        let observed = backend.observed(&run.observation);
         if facts.progress == Progress::Untouched {
             match observed.restart_needed && observed.service == Service::Running && observed.data == Data::Member {
                 true => run.announce_restart(),
@@ -111,7 +111,7 @@ impl<B: Backend> Kind<B> for K3s {
             }
         }
         run.memory.others_wait = run.others_wait();
-        run.memory.precedes_joins = backend.changes_shared_options(&run.seen);
+        run.memory.precedes_joins = backend.changes_shared_options(&run.observation);
         facts.unlisted = run
             .survey
             .as_ref()
@@ -130,14 +130,14 @@ impl<B: Backend> Kind<B> for K3s {
         match operation {
             Operation::TakeTurn => {
                 run.take_turn().await?;
-                run.seen = backend.observe().await?;
-                backend.fit_in(&run.seen).await?;
+                run.observation = backend.observe().await?;
+                backend.fit_in(&run.observation).await?;
                 let survey = backend.survey(Some(facts.server.as_str())).await?;
                 run.saw(survey.as_ref());
                 run.survey = survey;
                 (facts.servers, facts.others, facts.entry, facts.locked) = (None, None, None, false);
             }
-            Operation::LookAtServers => {
+            Operation::ObserveAllServers => {
                 let mut fleet = backend.observe_all().await;
                 let answers = |name: &String| run.scope.as_ref().is_some_and(|scope| scope.contains(name));
                 fleet.options.retain(|name, _| *name != facts.server && answers(name));
@@ -148,14 +148,14 @@ impl<B: Backend> Kind<B> for K3s {
                 ));
                 facts.servers = Some(fleet.servers);
             }
-            Operation::LookAtOthers => facts.others = Some(backend.others().await),
+            Operation::CheckOthersAreRunning => facts.others = Some(backend.others().await),
             Operation::Lock => {
-                let before = backend.observed(&run.seen);
-                run.look().await?;
-                run.seen = backend.observe().await?;
+                let before = backend.observed(&run.observation);
+                run.take_turn_and_survey().await?;
+                run.observation = backend.observe().await?;
                 facts.locked = true;
                 // Another run was at work, or k3s has joined by itself.
-                if backend.observed(&run.seen).data != before.data {
+                if backend.observed(&run.observation).data != before.data {
                     run.memory.cluster = None;
                 }
             }

@@ -34,7 +34,7 @@ impl<B: Backend> Run<'_, B> {
             // The entry of a member without data may keep a suspect from leaving.
             Compared::Different(found) if matches!(step, Step::RemoveOld) && found.is_decided() => Some(step),
             Compared::Different(found) => Some(Step::Refuse(MemberRefusal::Disagree(found))),
-            Compared::LookAgain => {
+            Compared::SurveyOutdated => {
                 self.use_survey();
                 None
             }

@@ -5,7 +5,7 @@ use super::*;
 impl<B: Backend> Run<'_, B> {
     pub(super) fn stopped(&self) -> Obstacle<B::Error> {
         Obstacle::Stopped {
-            runs: self.backend.observed(&self.seen).service == Service::Running,
+            runs: self.backend.observed(&self.observation).service == Service::Running,
         }
     }
 
@@ -22,11 +22,11 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// Takes the turn and observes the cluster. No other call changes the cluster until the turn ends.
-    pub(super) async fn look(&mut self) -> Result<(), Obstacle<B::Error>> {
+    pub(super) async fn take_turn_and_survey(&mut self) -> Result<(), Obstacle<B::Error>> {
         let (backend, limits) = (self.backend, self.limits);
         self.take_turn().await?;
         let turn = self.turn.as_mut().expect("the turn was just taken");
-        let (own, seen) = (Some(self.desired.server.as_str()), &mut self.seen);
+        let (own, seen) = (Some(self.desired.server.as_str()), &mut self.observation);
         let observe_again = async move { backend.observe().await.map(|now| *seen = now) };
         let survey = survey_under_lock(backend, turn, own, limits, observe_again).await?;
         self.saw(survey.as_ref());
@@ -37,13 +37,13 @@ impl<B: Backend> Run<'_, B> {
     pub(super) fn cluster(&self, survey: Option<&B::Survey>) -> Cluster {
         survey.map_or(Cluster::NoQuorum, |survey| {
             let list = self.backend.list(survey);
-            Cluster::Lives(list.lives(self.backend.peer_url(survey), self.backend.data_id(&self.seen)))
+            Cluster::Lives(list.lives(self.backend.peer_url(survey), self.backend.data_id(&self.observation)))
         })
     }
 
     pub(super) fn saw(&mut self, survey: Option<&B::Survey>) {
         self.scope = survey.map(|survey| self.backend.list(survey).answering());
-        self.memory.copied = self.backend.copied(&self.seen, survey);
+        self.memory.copied = self.backend.copied(&self.observation, survey);
         self.memory.cluster = Some(self.cluster(survey));
         self.memory.inquiry = None;
     }
@@ -122,10 +122,10 @@ impl<B: Backend> Run<'_, B> {
         self.limits.pause(AGAIN).await.map_err(|_| self.stopped())?;
         // A member that has exited meanwhile needs a start, and no quorum for a restart.
         if self.restarting.is_some()
-            && self.backend.observed(&self.seen).service == Service::Running
+            && self.backend.observed(&self.observation).service == Service::Running
             && !self.backend.runs().await?
         {
-            self.seen = self.backend.observe().await?;
+            self.observation = self.backend.observe().await?;
         }
         Ok(())
     }
@@ -185,7 +185,7 @@ impl<B: Backend> Run<'_, B> {
             if !backend.runs().await? {
                 let may_go_back = self.memory.handed_over && Instant::now() < self.limits.deadline;
                 if may_go_back || (std::mem::take(&mut self.may_resume) && !self.restarted) {
-                    self.seen = backend.observe().await?;
+                    self.observation = backend.observe().await?;
                     return Ok(());
                 }
                 return Err(backend.exited_error().await.into());
@@ -205,7 +205,7 @@ impl<B: Backend> Run<'_, B> {
     pub(super) async fn verify(&mut self, yields: bool) -> Result<B::Verified, Obstacle<B::Error>> {
         let (backend, began) = (self.backend, Instant::now());
         let mut until = self.limits.deadline.min(began + VERIFY);
-        let (mut pause, longest) = LOOKS;
+        let (mut pause, longest) = VERIFY_BACKOFF_RANGE;
         let (mut waited, mut last) = (Waited::from_now(), None);
         loop {
             let missing = match backend.pairs(self.scope.as_ref(), last.take()).await? {

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Backend, ClusterOutcome, ClusterReconciler, Decided, DesiredState, Each, Kind, ObservedFleet, Obstacle};
 use crate::core::membership::bootstrap::{
-    BootstrapDecision, BootstrapRefusal, Seen, decide_bootstrap, decide_resumed_bootstrap,
+    BootstrapDecision, BootstrapRefusal, ObservedServer, decide_bootstrap, decide_resumed_bootstrap,
 };
 use crate::core::membership::k3s;
 use crate::core::membership::phase::may_have_had_quorum;
 use crate::core::membership::preflight::judge;
-use crate::core::membership::vacating::{Leaving, Listed, There, Vacating, decide};
+use crate::core::membership::vacating::{Leaving, Listed, ServerContents, Vacating, decide};
 use crate::core::membership::whereabouts::{Misplaced, Server, misplaced, stays_as};
 
 type Places = BTreeMap<String, Server>;
@@ -19,7 +19,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     pub(super) async fn decide(
         &self,
         (desired, founded): (DesiredState, Option<bool>),
-        look: &B::Look,
+        look: &B::Observations,
         mut snapshot: Option<B::Snapshot>,
         done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<Decided<B::Snapshot>, Obstacle> {
@@ -75,7 +75,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         desired: DesiredState,
         places: &Places,
         staying: &Each,
-        look: &B::Look,
+        look: &B::Observations,
     ) -> Result<(), Obstacle> {
         let mut wrong = misplaced(places);
         if desired != DesiredState::Views {
@@ -101,11 +101,11 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         fleet: &ObservedFleet,
         done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<bool, Obstacle> {
-        let servers = seen(&fleet.staying);
+        let servers = bootstrap_decision_input(&fleet.staying);
         let decision = match (desired, &self.change.before) {
             (DesiredState::Views, _) => BootstrapDecision::Underway,
             (DesiredState::RetryBootstrap, Some(before)) => {
-                let mut removed = seen(&fleet.leaving);
+                let mut removed = bootstrap_decision_input(&fleet.leaving);
                 removed.retain(|name, _| before.initial_members.contains(name));
                 let (founders, moved) = (&before.initial_members, !self.change.moved.is_empty());
                 let token = &self.change.token;
@@ -169,7 +169,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         };
         let list = survey.map(|survey| self.backend.list(&survey));
         let vacating = fleet.leaving.iter().map(|(name, seen)| {
-            let there = seen.as_ref().ok().map(|seen| There {
+            let contents = seen.as_ref().ok().map(|seen| ServerContents {
                 runs: seen.runs,
                 data: seen.holding.data.clone(),
                 stays_as: stays_as(&seen.machine, places).map(str::to_owned),
@@ -178,14 +178,14 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 None => Listed::Unknown,
                 Some(list) => list.id_on(name).map_or(Listed::No, Listed::Yes),
             };
-            let decision = match (by_list, there) {
-                (true, there) => decide(&Leaving { there, listed }),
+            let decision = match (by_list, contents) {
+                (true, contents) => decide(&Leaving { contents, listed }),
                 (false, None) => Vacating::LeftBehind,
                 // A single k3s server may be a whole cluster.
-                (false, there) if self.change.kind != Kind::Etcd => decide(&Leaving { there, listed }),
+                (false, contents) if self.change.kind != Kind::Etcd => decide(&Leaving { contents, listed }),
                 (
                     false,
-                    Some(There {
+                    Some(ServerContents {
                         stays_as: Some(name), ..
                     }),
                 ) => Vacating::Stays(name),
@@ -219,7 +219,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     async fn try_out(
         &self,
         empty: &BTreeSet<String>,
-        look: &B::Look,
+        look: &B::Observations,
         done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<(), Obstacle> {
         if empty.is_empty() && self.change.moved.is_empty() {
@@ -235,11 +235,11 @@ impl<B: Backend> ClusterReconciler<'_, B> {
 }
 
 /// The servers in the form that the decision on founding takes.
-fn seen(servers: &Each) -> BTreeMap<String, Seen> {
+fn bootstrap_decision_input(servers: &Each) -> BTreeMap<String, ObservedServer> {
     let seen = servers.iter().map(|(name, seen)| {
         let seen = match seen {
-            Ok(seen) => Seen::Reached(seen.holding.clone()),
-            Err(why) => Seen::Unreached(why.clone()),
+            Ok(seen) => ObservedServer::Reached(seen.holding.clone()),
+            Err(why) => ObservedServer::Unreached(why.clone()),
         };
         (name.clone(), seen)
     });

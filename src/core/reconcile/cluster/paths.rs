@@ -43,12 +43,12 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     }
 
     /// Refuses to replace paths that work by paths that don't. `empty` are the servers that have no member yet.
-    pub(super) async fn try_new_paths(&self, look: &B::Look, empty: &BTreeSet<String>) -> Result<(), Obstacle> {
+    pub(super) async fn try_new_paths(&self, look: &B::Observations, empty: &BTreeSet<String>) -> Result<(), Obstacle> {
         if !self.change.reroutes || self.change.before.as_ref().is_none_or(|before| before.recovers) {
             return Ok(());
         }
         if let Ok(Some(_)) = self.backend.survey(None).await {
-            self.session.seen.note_quorum_before_rerouting();
+            self.session.observations.note_quorum_before_rerouting();
         }
         let paths = self.backend.try_new_paths(look, empty).await;
         let (verdict, late) = (verdict(&paths), late_listeners(&paths));

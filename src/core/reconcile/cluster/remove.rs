@@ -19,7 +19,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         &self,
         vacating: &BTreeMap<String, Vacating>,
         votes: bool,
-        look: &B::Look,
+        look: &B::Observations,
     ) -> Vec<(String, Left)> {
         let decided = |decision: &Vacating| -> BTreeSet<String> {
             let decided = vacating.iter().filter(|(_, one)| *one == decision);

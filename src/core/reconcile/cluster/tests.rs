@@ -111,7 +111,7 @@ impl Admin for Scripted {
 
 #[async_trait]
 impl Backend for Scripted {
-    type Look = ();
+    type Observations = ();
     type Snapshot = ();
 
     async fn read_snapshot(&self) -> Result<Option<()>, String> {
@@ -127,7 +127,7 @@ impl Backend for Scripted {
         self.fleet.clone()
     }
 
-    async fn answered_by_others(&self, _: &Self::Look, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn answered_by_others(&self, _: &Self::Observations, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
         self.answered.clone()
     }
 

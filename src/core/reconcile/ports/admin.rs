@@ -72,20 +72,20 @@ pub enum Compared {
     Same,
     Different(Box<Disagreement>),
     /// The comparison took so long that the members have to be asked again.
-    LookAgain,
+    SurveyOutdated,
 }
 
 /// Compares the voters' data, once in a run. Hashing reads the whole database of each.
 pub async fn compare_once<A: Admin>(admin: &A, session: &Session, survey: &A::Survey) -> Compared {
-    if !session.seen.has_compared() {
+    if !session.observations.has_compared() {
         let began = Instant::now();
-        session.seen.note_comparison(admin.compare(survey).await);
+        session.observations.note_comparison(admin.compare(survey).await);
         if began.elapsed() > STALE {
-            return Compared::LookAgain;
+            return Compared::SurveyOutdated;
         }
     }
     let found = session
-        .seen
+        .observations
         .disagreement()
         .filter(|found| found.persists(|id| admin.list(survey).has(id)));
     found.map_or(Compared::Same, |found| Compared::Different(Box::new(found)))

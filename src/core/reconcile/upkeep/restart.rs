@@ -100,7 +100,7 @@ async fn restart_one<B: Backend>(
             Step::Install(Start::Restart) => match compare_once(backend, session, &survey).await {
                 Compared::Same => perform(backend, server, &survey, limits).await.map(|()| Some(true)),
                 Compared::Different(found) => Err(refused(MemberRefusal::Disagree(found))),
-                Compared::LookAgain => Ok(None),
+                Compared::SurveyOutdated => Ok(None),
             },
             Step::LetOthersFirst => Ok(Some(false)),
             Step::MoveLeader => {

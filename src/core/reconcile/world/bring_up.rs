@@ -142,7 +142,7 @@ impl Admin for Member<'_> {
     }
 
     fn list(&self, survey: &Survey) -> MemberList {
-        survey.seen_from(&self.plan.servers)
+        survey.to_member_list(&self.plan.servers)
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
@@ -213,7 +213,7 @@ impl Fleet for Member<'_> {
 
 #[async_trait]
 impl Backend for Member<'_> {
-    type Seen = Machine;
+    type ServerObservation = Machine;
     type Status = Says;
     type NoAnswer = ();
     type Verified = ();
@@ -308,7 +308,7 @@ impl Backend for Member<'_> {
         let _ = given.await;
     }
 
-    fn still_differs_error(&self, _: &Self::Seen) -> Why {
+    fn still_differs_error(&self, _: &Self::ServerObservation) -> Why {
         Why::Late
     }
 

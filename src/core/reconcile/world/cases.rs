@@ -24,7 +24,7 @@ fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
         };
         let mut stage = Stage::new(&story);
         assert_eq!(stage.play(&story), Ok(End::Converged));
-        assert_eq!(stage.world.lock().seen["not back from its restart"], 1);
+        assert_eq!(stage.world.lock().event_counts["not back from its restart"], 1);
     }
 }
 
@@ -50,7 +50,7 @@ fn a_cluster_that_had_a_quorum_is_never_bootstrapped_again() {
         let end = stage.play(&story).unwrap();
         assert_eq!(end == End::Converged, mask == 0b001, "{story:?}: {end:?}");
         let world = stage.world.lock();
-        let recovered = world.seen.get("recovered as advised").copied().unwrap_or(0);
+        let recovered = world.event_counts.get("recovered as advised").copied().unwrap_or(0);
         assert_eq!(recovered, usize::from(mask == 0b011 && !story.k3s), "{story:?}");
         assert_eq!(world.histories.len(), 1 + recovered, "{story:?}");
     }
@@ -71,7 +71,11 @@ fn stopped_members_start_at_their_previous_ports() {
     let story = story(1, 3, vec![founds, moves]);
     let mut stage = Stage::new(&story);
     assert_eq!(stage.play(&story), Ok(End::Converged));
-    let started = stage.world.lock().seen.contains_key("started at its former port");
+    let started = stage
+        .world
+        .lock()
+        .event_counts
+        .contains_key("started at its former port");
     assert!(started || only_rules(), "the story did not come to that");
 }
 
@@ -91,7 +95,7 @@ fn a_recovery_waits_until_all_other_members_are_stopped() {
         let story = story(seed, 5, vec![founds, recovers]);
         let mut stage = Stage::new(&story);
         assert_eq!(stage.play(&story), Ok(End::Converged));
-        assert_eq!(stage.world.lock().seen["recovered"], 1);
+        assert_eq!(stage.world.lock().event_counts["recovered"], 1);
     }
 }
 
@@ -130,7 +134,7 @@ fn a_member_is_not_removed_for_the_object_before_it() {
         }
         let world = stage.world.lock();
         left += world
-            .seen
+            .event_counts
             .get("left to the object that the cluster knows")
             .copied()
             .unwrap_or_default();
@@ -155,7 +159,7 @@ fn members_go_on_in_a_block_with_another_name() {
         let story = story(seed as u64, 3, vec![founds, renames]);
         let mut stage = Stage::new(&story);
         assert_eq!(stage.play(&story), Ok(End::Converged), "{}", Stage::told(&story));
-        let seen = std::mem::take(&mut stage.world.lock().seen);
+        let seen = std::mem::take(&mut stage.world.lock().event_counts);
         left_running += seen.get("left running").copied().unwrap_or_default();
     }
     assert!(left_running > 0 || only_rules(), "no story came to that");
@@ -179,7 +183,13 @@ fn data_that_runs_on_another_server_is_moved_back() {
         let mut stage = Stage::new(&story);
         let end = stage.play(&story);
         assert!(matches!(end, Ok(End::Converged | End::ConvergedAfter(_))), "{end:?}");
-        moved_back += stage.world.lock().seen.get("copy moved back").copied().unwrap_or(0);
+        moved_back += stage
+            .world
+            .lock()
+            .event_counts
+            .get("copy moved back")
+            .copied()
+            .unwrap_or(0);
     }
     assert!(moved_back > 0 || only_rules(), "no story came to that");
 }
@@ -200,7 +210,10 @@ fn a_roll_ends_whenever_the_leader_changes() {
         let story = story(moment as u64, founders, vec![founds.clone(), rolls]);
         let mut stage = Stage::new(&story);
         assert_eq!(stage.play(&story), Ok(End::Converged), "{moment}");
-        assert!(!stage.world.lock().seen.contains_key("no turn in time"), "{moment}");
+        assert!(
+            !stage.world.lock().event_counts.contains_key("no turn in time"),
+            "{moment}"
+        );
     }
 }
 
@@ -252,7 +265,12 @@ fn a_member_that_can_not_read_its_copy_is_replaced() {
         let mut stage = Stage::new(&story);
         let end = stage.play(&story);
         assert!(end.is_ok(), "{moment}: {end:?}");
-        end == Ok(End::Converged) && stage.world.lock().seen.contains_key("copy too old for its member")
+        end == Ok(End::Converged)
+            && stage
+                .world
+                .lock()
+                .event_counts
+                .contains_key("copy too old for its member")
     };
     let mut tries = (0..40).flat_map(|seed| (20..140).step_by(4).map(move |moment| (seed, moment)));
     assert!(tries.any(is_replaced) || only_rules(), "no story came to that");

@@ -15,7 +15,7 @@ use super::etcd::World;
 use super::machine::{Machine, Ports, Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, servers};
-use crate::core::membership::bootstrap::{Holding, Seen, known};
+use crate::core::membership::bootstrap::{Holding, ObservedServer, known};
 use crate::core::membership::phase::Phase;
 use crate::core::membership::{k3s, whereabouts};
 use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Left, Members, clear_all, remaining};
@@ -93,10 +93,14 @@ pub(super) struct Made {
 }
 
 /// The servers in the form that the decision on founding takes.
-pub(super) fn seen(world: &World, servers: &Servers, ports: &Ports) -> BTreeMap<String, Seen> {
+pub(super) fn bootstrap_decision_input(
+    world: &World,
+    servers: &Servers,
+    ports: &Ports,
+) -> BTreeMap<String, ObservedServer> {
     let seen = |server: &Server| match &world.machines[*server] {
-        machine if machine.up => Seen::Reached(holding(machine, ports)),
-        _ => Seen::Unreached("down".to_owned()),
+        machine if machine.up => ObservedServer::Reached(holding(machine, ports)),
+        _ => ObservedServer::Unreached("down".to_owned()),
     };
     servers.iter().map(|server| (name(*server), seen(server))).collect()
 }
@@ -122,7 +126,11 @@ pub(super) fn refreshed(world: &World, phase: Phase, token: u32, founders: &Serv
         true => phase.refresh_k3s(&token, &world.k3s_on_all(servers)).phase,
         false => {
             phase
-                .refresh(&token, &names(founders), &seen(world, servers, ports))
+                .refresh(
+                    &token,
+                    &names(founders),
+                    &bootstrap_decision_input(world, servers, ports),
+                )
                 .phase
         }
     }
@@ -136,7 +144,7 @@ pub(super) fn is_known(world: &World, token: u32, founders: &Servers, servers: &
     known(
         &token.to_string(),
         &names(founders),
-        &seen(world, servers, &Ports::new()),
+        &bootstrap_decision_input(world, servers, &Ports::new()),
     )
 }
 
@@ -282,7 +290,7 @@ impl<'a> Cluster<'a> {
         let renewed = servers.intersection(&previous.servers).copied().filter(is_empty);
         let renewed = renewed.map(name).collect();
         let survey = world.survey(&previous.servers, Server::MAX);
-        match survey.map(|survey| k3s::addresses::to_retire(&survey.seen_from(&previous.servers), &renewed)) {
+        match survey.map(|survey| k3s::addresses::to_retire(&survey.to_member_list(&previous.servers), &renewed)) {
             Some(Ok(listed)) if !listed.is_empty() => renewed,
             _ => BTreeSet::new(),
         }

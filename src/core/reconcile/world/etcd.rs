@@ -64,7 +64,7 @@ pub(super) struct World {
     pub killed: Vec<u32>,
     next_id: Id,
     /// How often each thing was seen, so that it is known that the stories are about something.
-    pub seen: BTreeMap<&'static str, usize>,
+    pub event_counts: BTreeMap<&'static str, usize>,
     /// The log of events, to explain a story that failed.
     pub told: Option<Vec<String>>,
     /// The first thing that happened and must never be.
@@ -114,7 +114,7 @@ impl World {
             unrecorded: Vec::new(),
             killed: Vec::new(),
             next_id: 1000,
-            seen: BTreeMap::new(),
+            event_counts: BTreeMap::new(),
             told: None,
             violation: None,
         }
@@ -163,7 +163,7 @@ impl World {
     }
 
     pub(super) fn note(&mut self, what: &'static str) {
-        *self.seen.entry(what).or_default() += 1;
+        *self.event_counts.entry(what).or_default() += 1;
     }
 
     /// Logs an event, if logging is on.

@@ -71,7 +71,7 @@ impl Survey {
     }
 
     /// The list as a state that has these servers sees it.
-    pub(super) fn seen_from(&self, servers: &Servers) -> MemberList {
+    pub(super) fn to_member_list(&self, servers: &Servers) -> MemberList {
         let entry = |(id, one): (&u32, &super::history::Listed)| Entry {
             id: u64::from(*id),
             server: Some(name(one.server)),
@@ -174,7 +174,7 @@ impl Admin for Leave<'_> {
     }
 
     fn list(&self, survey: &Survey) -> MemberList {
-        survey.seen_from(self.servers)
+        survey.to_member_list(self.servers)
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {

@@ -7,7 +7,7 @@ use crate::core::membership::damage::Damage;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::Ids;
 use crate::core::membership::rollback::Record;
-use crate::core::membership::standing::{Cause, Sight, Standing};
+use crate::core::membership::standing::{Cause, MemberObservation, Standing};
 
 /// A server, by its number.
 pub(super) type Server = usize;
@@ -210,13 +210,13 @@ impl Machine {
         self.log.as_ref().filter(|log| log.files == Files::Readable)
     }
 
-    /// `fleet/members/sight.rs`.
-    pub(super) fn sight(&self) -> Sight {
+    /// `fleet/members/observe_service.rs`.
+    pub(super) fn observe_member(&self) -> MemberObservation {
         let failure = match self.log {
             Some(log) if log.files == Files::Failed => Some(Cause::Damaged(Damage::Files)),
             _ => self.missing_mount().map(Cause::Unmounted),
         };
-        Sight {
+        MemberObservation {
             token: self.token.map(|token| token.to_string()),
             data: self.log.is_some(),
             runs: self.runs(),
@@ -227,7 +227,7 @@ impl Machine {
 
     pub(super) fn standing(&self, token: u32) -> Standing {
         match self.up {
-            true => self.sight().standing(&[&token.to_string()]),
+            true => self.observe_member().standing(&[&token.to_string()]),
             false => Standing::NotReached,
         }
     }

@@ -128,7 +128,7 @@ struct Tally {
     told: usize,
     converged: usize,
     circles: Vec<String>,
-    seen: BTreeMap<&'static str, usize>,
+    event_counts: BTreeMap<&'static str, usize>,
 }
 
 impl Tally {
@@ -140,8 +140,8 @@ impl Tally {
             Err(violation) => return Err(violation),
         }
         self.told += 1;
-        for (what, times) in std::mem::take(&mut stage.world.lock().seen) {
-            *self.seen.entry(what).or_default() += times;
+        for (what, times) in std::mem::take(&mut stage.world.lock().event_counts) {
+            *self.event_counts.entry(what).or_default() += times;
         }
         Ok(())
     }
@@ -154,7 +154,7 @@ impl Tally {
         WANTED
             .iter()
             .copied()
-            .filter(|what| !self.seen.contains_key(what))
+            .filter(|what| !self.event_counts.contains_key(what))
             .collect()
     }
 }
@@ -193,21 +193,21 @@ fn no_mishap_costs_a_member_its_place() {
 
 #[test]
 fn no_change_spreads_damage_or_follows_an_older_state() {
-    let seen = play(&any_difference(), stories() / 5).seen;
+    let seen = play(&any_difference(), stories() / 5).event_counts;
     let tried = ["damaged member replaced", "older state applied"].map(|what| seen.contains_key(what));
     assert!(tried == [true; 2] || only_rules(), "{seen:?}");
 }
 
 #[test]
 fn no_member_leaves_that_can_not_join_again() {
-    let seen = play(&any_hindrance(), stories() / 10).seen;
+    let seen = play(&any_hindrance(), stories() / 10).event_counts;
     let tried = ["replaced in spite of a hindrance", "CAs rotated", "quota raised"].map(|what| seen.contains_key(what));
     assert!(tried == [true; 3] || only_rules(), "{seen:?}");
 }
 
 #[test]
 fn no_new_address_costs_the_quorum() {
-    let seen = play(&any_new_addresses(), stories() / 20).seen;
+    let seen = play(&any_new_addresses(), stories() / 20).event_counts;
     let tried =
         ["closed path refused", "empty machines refused", "moved by itself"].map(|what| seen.contains_key(what));
     assert!(tried == [true; 3] || only_rules(), "{seen:?}");
@@ -215,7 +215,7 @@ fn no_new_address_costs_the_quorum() {
 
 #[test]
 fn no_rollback_leaves_two_clusters() {
-    let seen = play(&any_rollback(), stories() / 10).seen;
+    let seen = play(&any_rollback(), stories() / 10).event_counts;
     let tried =
         ["rolled back", "rolled back onto new servers", "rollback continued"].map(|what| seen.contains_key(what));
     assert!(tried == [true; 3] || only_rules(), "{seen:?}");
@@ -238,7 +238,7 @@ fn members_without_a_wal_join_again_one_by_one() {
         };
         let mut stage = Stage::new(&story);
         assert_eq!(stage.play(&story), Ok(End::Converged));
-        assert_eq!(stage.world.lock().seen["joined again without a WAL"], 3);
+        assert_eq!(stage.world.lock().event_counts["joined again without a WAL"], 3);
     }
 }
 
@@ -258,7 +258,7 @@ fn a_quorum_with_damaged_files_is_recovered() {
     let mut stage = Stage::new(&story);
     let end = stage.play(&story);
     assert!(matches!(end, Ok(End::ConvergedAfter(_))), "{end:?}");
-    assert_eq!(stage.world.lock().seen["recovered as advised"], 1);
+    assert_eq!(stage.world.lock().event_counts["recovered as advised"], 1);
 }
 
 /// One server, a quorum or all.
@@ -287,7 +287,7 @@ fn members_go_on_with_their_own_data() {
             };
             let mut stage = Stage::new(&story);
             assert_eq!(stage.play(&story), Ok(End::Converged), "{}", Stage::told(&story));
-            assert!(stage.world.lock().seen.contains_key(note), "{story:?}");
+            assert!(stage.world.lock().event_counts.contains_key(note), "{story:?}");
         }
     }
 }

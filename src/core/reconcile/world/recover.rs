@@ -10,7 +10,7 @@ use super::history::{History, Listed, initial_member_id, voters};
 use super::machine::{Log, Process, Server, Servers};
 use super::shared::Shared;
 use super::turn::{name, servers};
-use crate::core::membership::recovery::{Holding, Seen, Wanted};
+use crate::core::membership::recovery::{Holding, ObservedServer, Wanted};
 use crate::core::membership::voters::Says;
 use crate::core::reconcile::clear::{Cause, Failure};
 use crate::core::reconcile::recover::Backend;
@@ -51,20 +51,20 @@ impl Recovering<'_> {
         self.servers.difference(&self.lost).copied().filter(has_data).collect()
     }
 
-    pub(super) async fn observe_servers(&self) -> BTreeMap<String, Seen> {
+    pub(super) async fn observe_servers(&self) -> BTreeMap<String, ObservedServer> {
         self.world.moment().await;
         let world = self.world.lock();
         let seen = |server: Server| match &world.machines[server] {
-            machine if !self.servers.contains(&server) && machine.runs() => Seen::Stranger,
-            machine if self.servers.contains(&server) && machine.up => Seen::Reached(Holding {
+            machine if !self.servers.contains(&server) && machine.runs() => ObservedServer::Stranger,
+            machine if self.servers.contains(&server) && machine.up => ObservedServer::Reached(Holding {
                 is_unadopted: machine.foreign || machine.adopting,
-                sight: machine.sight(),
+                member: machine.observe_member(),
                 says: world.says(server),
                 revision: None,
                 disk_inside: None,
                 recovered: machine.log.is_some_and(|log| log.history != self.history),
             }),
-            _ => Seen::Unreached("down".to_owned()),
+            _ => ObservedServer::Unreached("down".to_owned()),
         };
         let said: Vec<Says> = self.servers.iter().filter_map(|server| world.says(*server)).collect();
         (&self.servers | &servers(said.iter().filter_map(Says::voters).flatten()))
@@ -91,7 +91,7 @@ impl Recovering<'_> {
 impl Backend for Recovering<'_> {
     type Reader = ();
 
-    async fn observe(&self, _: &Wanted) -> BTreeMap<String, Seen> {
+    async fn observe(&self, _: &Wanted) -> BTreeMap<String, ObservedServer> {
         self.observe_servers().await
     }
 

@@ -63,7 +63,7 @@ impl Admin for Action<'_> {
     }
 
     fn list(&self, survey: &Survey) -> MemberList {
-        survey.seen_from(self.servers)
+        survey.to_member_list(self.servers)
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {

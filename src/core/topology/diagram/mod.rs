@@ -59,7 +59,7 @@ pub struct Edge {
 
 /// The observed state of one directed pair.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SeenPair {
+pub struct ObservedConnection {
     pub from: String,
     /// The server that it connects to.
     pub to: String,
@@ -105,16 +105,16 @@ impl Diagram {
     }
 
     #[must_use]
-    pub fn with_seen(mut self, conditions: &BTreeMap<String, Condition>, pairs: &[SeenPair]) -> Self {
+    pub fn with_observations(mut self, conditions: &BTreeMap<String, Condition>, pairs: &[ObservedConnection]) -> Self {
         for place in self.networks.values_mut().flatten() {
             place.condition = conditions.get(&place.name).copied();
         }
         for edge in &mut self.edges {
-            let ends = |pair: &&SeenPair| {
+            let ends = |pair: &&ObservedConnection| {
                 let way = (pair.from.as_str(), pair.to.as_str());
                 way == (&edge.one, &edge.other) || way == (&edge.other, &edge.one)
             };
-            let both: Vec<&SeenPair> = pairs.iter().filter(ends).collect();
+            let both: Vec<&ObservedConnection> = pairs.iter().filter(ends).collect();
             edge.rtt_ms = both.iter().filter_map(|pair| pair.rtt_ms).max_by(f64::total_cmp);
             let dead = both.iter().filter(|pair| pair.dead);
             edge.dead = dead.map(|pair| (pair.from.clone(), pair.to.clone())).collect();

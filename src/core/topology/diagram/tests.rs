@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use super::{Condition, Diagram, SeenPair};
+use super::{Condition, Diagram, ObservedConnection};
 use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 
 /// So many servers in each of the networks `frankfurt`, `home`, `office`.
@@ -32,7 +32,7 @@ fn topology(layout: &[usize]) -> Topology {
     Topology::new(cluster, domain, Scheme::Https, servers.collect()).unwrap()
 }
 
-fn seen(topology: &Topology, dead: &[(&str, &str)], down: &[&str]) -> Diagram {
+fn observed_diagram(topology: &Topology, dead: &[(&str, &str)], down: &[&str]) -> Diagram {
     let names: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
     let condition = |(at, name): (usize, &String)| {
         let condition = match (down.contains(&name.as_str()), at) {
@@ -52,14 +52,14 @@ fn seen(topology: &Topology, dead: &[(&str, &str)], down: &[&str]) -> Diagram {
         } else {
             38.2 + f64::from(to.as_bytes()[1] % 4)
         };
-        SeenPair {
+        ObservedConnection {
             from: from.clone(),
             to: to.clone(),
             rtt_ms: Some(far).filter(|_| !lost),
             dead: lost,
         }
     });
-    Diagram::of(topology, "etcd cluster main").with_seen(&conditions, &pairs.collect::<Vec<_>>())
+    Diagram::of(topology, "etcd cluster main").with_observations(&conditions, &pairs.collect::<Vec<_>>())
 }
 
 #[test]
@@ -71,14 +71,14 @@ fn three_servers_in_three_networks_as_they_are_meant_to_be() {
 
 #[test]
 fn five_servers_with_a_dead_direction() {
-    let diagram = seen(&topology(&[2, 2, 1]), &[("f1", "h2")], &[]);
+    let diagram = observed_diagram(&topology(&[2, 2, 1]), &[("f1", "h2")], &[]);
     insta::assert_snapshot!("five-mermaid", diagram.mermaid());
     insta::assert_snapshot!("five-svg", diagram.svg());
 }
 
 #[test]
 fn seven_servers_one_of_them_down() {
-    let diagram = seen(&topology(&[3, 2, 2]), &[], &["o2"]);
+    let diagram = observed_diagram(&topology(&[3, 2, 2]), &[], &["o2"]);
     insta::assert_snapshot!("seven-mermaid", diagram.mermaid());
     insta::assert_snapshot!("seven-svg", diagram.svg());
 }

@@ -74,7 +74,7 @@ impl History {
             began: Instant::now(),
             file: File::create(&file)?,
             shared: Arc::default(),
-            last_seen: RefCell::default(),
+            last_known_values: RefCell::default(),
         };
         let history = Self {
             number,
@@ -127,7 +127,7 @@ struct Clients {
     file: File,
     shared: Arc<Shared>,
     /// The value that a swap expects, by key.
-    last_seen: RefCell<BTreeMap<String, String>>,
+    last_known_values: RefCell<BTreeMap<String, String>>,
 }
 
 impl Clients {
@@ -152,7 +152,7 @@ impl Clients {
                 host,
                 kind: chance.one_of(&KINDS).context("no kind")?,
                 value: format!("{host}-{count}"),
-                expected: self.last_seen.borrow().get(&key).cloned().unwrap_or_default(),
+                expected: self.last_known_values.borrow().get(&key).cloned().unwrap_or_default(),
                 key,
                 found: String::new(),
                 call: self.began.elapsed().as_micros(),
@@ -175,7 +175,9 @@ impl Clients {
         let wrote = answered.kind == Kind::Put || answered.kind == Kind::Swap && answered.found == answered.expected;
         self.shared.writes.fetch_add(u64::from(wrote), Ordering::Relaxed);
         let now = if wrote { &answered.value } else { &answered.found };
-        self.last_seen.borrow_mut().insert(answered.key.clone(), now.clone());
+        self.last_known_values
+            .borrow_mut()
+            .insert(answered.key.clone(), now.clone());
     }
 }
 

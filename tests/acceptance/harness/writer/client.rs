@@ -21,7 +21,7 @@ const AGAIN: Duration = Duration::from_millis(100);
 /// How many keys are read at once.
 const PAGE: i64 = 5000;
 /// Prints the paths that exist, and the member's port for clients. It is one script, since it runs several times a second while a member is down.
-const LOOK: &str = r#"for path in /etc/plain-client /var/lib/rancher/k3s/server/tls/etcd; do
+const LOOKUP_SCRIPT: &str = r#"for path in /etc/plain-client /var/lib/rancher/k3s/server/tls/etcd; do
   if test -e "$path"; then echo "$path"; fi
 done
 path=/etc/etcd/main/etcd.yaml
@@ -150,7 +150,7 @@ impl Client {
         }
         let looking = self
             .looking
-            .get_or_insert_with(|| look_up(&self.prefix, &self.host, self.certificate));
+            .get_or_insert_with(|| spawn_endpoint_lookup(&self.prefix, &self.host, self.certificate));
         let found = timeout(patience, looking).await.context("the look goes on")?;
         self.looking = None;
         Ok(self.way.insert(found??).clone())
@@ -158,12 +158,12 @@ impl Client {
 }
 
 /// The look takes processes of their own, and a thread where it may take its time.
-fn look_up(prefix: &str, host: &str, certificate: &'static str) -> JoinHandle<Result<Way>> {
+fn spawn_endpoint_lookup(prefix: &str, host: &str, certificate: &'static str) -> JoinHandle<Result<Way>> {
     let (prefix, host) = (prefix.to_owned(), host.to_owned());
     tokio::task::spawn_blocking(move || {
         let lab = Lab::attach(&prefix)?;
         let public = lab.public_address(&host)?.context("no public address")?;
-        let found = lab.exec(&host, LOOK)?.stdout;
+        let found = lab.exec(&host, LOOKUP_SCRIPT)?.stdout;
         let has = |path: &str| found.lines().any(|line| line == path);
         // etcd's default, if there is no configuration yet.
         let port: u16 = found.lines().find_map(|line| line.parse().ok()).unwrap_or(2379);

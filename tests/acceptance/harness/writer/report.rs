@@ -137,7 +137,7 @@ impl fmt::Display for Written {
 }
 
 #[test]
-fn pauses_and_losses_are_seen() {
+fn pauses_and_losses_are_reported() {
     let at = |number, host: &str, millis| Acknowledged {
         number,
         host: host.into(),

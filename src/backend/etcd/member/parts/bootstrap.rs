@@ -22,7 +22,7 @@ impl Part for Bootstrap {
 
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
         let mut found = Differences::default();
-        if on.apply.is_some() && on.seen.permit.is_some() && on.seen.restore.is_none() {
+        if on.apply.is_some() && on.observed.permit.is_some() && on.observed.restore.is_none() {
             found.files.push(WantedFile {
                 path: on.decoded.layout.bootstrap_config_file().to_string(),
                 mode: 0o640,

@@ -12,7 +12,7 @@ use crate::backend::etcd::member::errors::WantedError;
 use crate::backend::etcd::member::file::CertificateFiles;
 use crate::backend::etcd::member::file::WantedFile;
 use crate::backend::etcd::member::model::MemberModel;
-use crate::backend::etcd::member::seen::Seen;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::model::cluster::{CaModel, ClusterCas};
 use crate::config::model::keys::Keys;
 use crate::config::schema::member::CERTIFICATES;
@@ -47,7 +47,7 @@ impl Part for Certificates {
 
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
         Ok(Differences {
-            drift: drift(on.decoded, on.seen),
+            drift: drift(on.decoded, on.observed),
             files: on
                 .apply
                 .map(|apply| apply.certificates.files.clone())
@@ -79,7 +79,7 @@ impl Part for Certificates {
 pub(in crate::backend::etcd::member) fn issue(
     decoded: &Decoded,
     keys: &Keys,
-    seen: &Seen,
+    seen: &ObservedMemberServer,
     hosts: &[String],
 ) -> Result<CertificateFiles, WantedError> {
     let Decoded {
@@ -150,7 +150,7 @@ pub(in crate::backend::etcd::member) fn issue(
 }
 
 /// The drift of the certificate files on the server, by path. Needs no keys, and issues nothing.
-fn drift(decoded: &Decoded, seen: &Seen) -> Drift {
+fn drift(decoded: &Decoded, seen: &ObservedMemberServer) -> Drift {
     let Decoded {
         member,
         topology,
@@ -277,7 +277,7 @@ impl WantedLeaf {
         &self,
         layout: &Layout,
         authority: &CaModel,
-        seen: &Seen,
+        seen: &ObservedMemberServer,
         now: OffsetDateTime,
         window: Duration,
     ) -> Result<Result<OffsetDateTime, (String, Difference)>, CertificateError> {

@@ -45,7 +45,7 @@ impl Part for Configuration {
         let text = configurations(on.decoded)?.standing;
         Ok(Differences {
             restart: on
-                .seen
+                .observed
                 .configuration
                 .as_deref()
                 .and_then(|before| restart(before, &text)),

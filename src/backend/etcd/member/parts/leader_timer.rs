@@ -7,7 +7,7 @@ use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::file;
 use crate::backend::etcd::member::file::WantedFile;
 use crate::backend::etcd::member::model::MemberModel;
-use crate::backend::etcd::member::seen::Seen;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
 use crate::etcd::leader_timer::{paths, texts, timer_name};
@@ -34,11 +34,11 @@ impl Part for LeaderTimer {
         script.set("leader_timer", timer.unwrap_or_default())
     }
 
-    fn compare(&self, OnServer { decoded, seen, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
         Ok(Differences::of_drift(differences(
             &decoded.member,
             &decoded.layout,
-            seen,
+            observed,
         )))
     }
 
@@ -85,7 +85,7 @@ fn wanted(member: &MemberModel, layout: &Layout) -> Option<Vec<WantedFile>> {
 }
 
 /// How the server differs from what is wanted, by file or part.
-fn differences(member: &MemberModel, layout: &Layout, seen: &Seen) -> Drift {
+fn differences(member: &MemberModel, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     let Some(files) = wanted(member, layout) else {
         for path in paths(layout).iter().filter(|path| seen.files.contains_key(*path)) {

@@ -26,8 +26,12 @@ impl Part for Metrics {
 
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
         let wanted = wanted(on);
-        let mut found = Differences::of_drift(file::drift(wanted.as_slice(), on.seen));
-        found.needs_steps |= wanted.is_none() && on.seen.files.contains_key(&member_file(on.decoded.layout.cluster()));
+        let mut found = Differences::of_drift(file::drift(wanted.as_slice(), on.observed));
+        found.needs_steps |= wanted.is_none()
+            && on
+                .observed
+                .files
+                .contains_key(&member_file(on.decoded.layout.cluster()));
         Ok(found)
     }
 
@@ -56,7 +60,7 @@ fn wanted(on: OnServer<'_>) -> Option<WantedFile> {
     let Decoded { member, layout, .. } = on.decoded;
     let certificates = on
         .apply
-        .map_or(&on.seen.certificates, |apply| &apply.certificates.leaves);
+        .map_or(&on.observed.certificates, |apply| &apply.certificates.leaves);
     member.metrics?;
     let ends = FILES
         .into_iter()

@@ -22,7 +22,7 @@ use super::difference::{Drift, Kind};
 use super::errors::BringUpError;
 use super::file::WantedFile;
 use super::model::MemberModel;
-use super::seen::Seen;
+use super::observation::ObservedMemberServer;
 use crate::core::membership::restart_reason::RestartReason;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
@@ -94,7 +94,7 @@ pub(super) trait Part: Sync {
 #[derive(Clone, Copy)]
 pub(super) struct OnServer<'a> {
     pub decoded: &'a Decoded,
-    pub seen: &'a Seen,
+    pub observed: &'a ObservedMemberServer,
     /// `None` in a refresh.
     pub apply: Option<ApplyInputs<'a>>,
 }
@@ -120,7 +120,7 @@ pub(super) struct Differences {
 
 impl Differences {
     /// Of a part that has only these files.
-    fn of_files(files: Vec<WantedFile>, seen: &Seen) -> Self {
+    fn of_files(files: Vec<WantedFile>, seen: &ObservedMemberServer) -> Self {
         Self {
             drift: super::file::drift(&files, seen),
             files,

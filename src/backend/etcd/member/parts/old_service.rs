@@ -27,8 +27,8 @@ impl Part for OldService {
 
     /// A server that joined later may use a service of that name for something else.
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
-        let drop_in = DropIn::of(&on.decoded.member).filter(|_| on.seen.was_adopted);
-        let drift = drop_in.map_or_else(Drift::default, |drop_in| file::drift(&[drop_in.0], on.seen));
+        let drop_in = DropIn::of(&on.decoded.member).filter(|_| on.observed.was_adopted);
+        let drift = drop_in.map_or_else(Drift::default, |drop_in| file::drift(&[drop_in.0], on.observed));
         Ok(Differences::of_drift(drift))
     }
 

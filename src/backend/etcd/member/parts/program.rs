@@ -17,7 +17,7 @@ impl Part for Program {
     }
 
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
-        let (Decoded { member, version, .. }, seen) = (on.decoded, on.seen);
+        let (Decoded { member, version, .. }, seen) = (on.decoded, on.observed);
         let executable = binary::executable(member, version, seen)?;
         let Some(apply) = on.apply else {
             return Ok(Differences::of_drift(drift(on, executable.as_str())));
@@ -50,11 +50,11 @@ impl Part for Program {
     }
 }
 
-fn drift(OnServer { decoded, seen, .. }: OnServer<'_>, executable: &str) -> Drift {
+fn drift(OnServer { decoded, observed, .. }: OnServer<'_>, executable: &str) -> Drift {
     let mut found = Drift::default();
-    let sums = decoded.member.binary_sha256.as_ref().zip(seen.binary_sum.as_ref());
-    let program = match seen.binary.as_deref() {
-        _ if seen.loose.is_some() => Some(Kind::ProgramWritable.into()),
+    let sums = decoded.member.binary_sha256.as_ref().zip(observed.binary_sum.as_ref());
+    let program = match observed.binary.as_deref() {
+        _ if observed.loose.is_some() => Some(Kind::ProgramWritable.into()),
         None => Some(Kind::ProgramMissing.into()),
         Some("") => Some(Difference::with(Kind::ProgramDiffers, "the file is not an etcd binary")),
         Some(version) if version != decoded.version.to_string() => Some(Difference::with(
@@ -70,13 +70,13 @@ fn drift(OnServer { decoded, seen, .. }: OnServer<'_>, executable: &str) -> Drif
     if let Some(program) = program {
         found.note(executable, program);
     }
-    if seen.service == Service::Running {
-        let sums = seen.running_sum.as_ref().zip(seen.binary_sum.as_ref());
+    if observed.service == Service::Running {
+        let sums = observed.running_sum.as_ref().zip(observed.binary_sum.as_ref());
         if sums.is_some_and(|(runs, there)| runs != there) {
             let text = "the running etcd differs from the binary that is now on disk";
             found.note(PROCESS, Difference::with(Kind::ProcessDiffers, text));
         }
-        if let Some(other) = seen.other_executable(executable) {
+        if let Some(other) = observed.other_executable(executable) {
             found.note(
                 PROCESS,
                 Difference::with(Kind::ProcessDiffers, format!("the member runs the binary {other}")),

@@ -26,7 +26,7 @@ impl Part for ReconnectService {
 
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
         let (service, mut found) = (desired(on.decoded), Drift::default());
-        if let Some(drift) = service.drift(&on.seen.reconnect) {
+        if let Some(drift) = service.drift(&on.observed.reconnect) {
             found.note(reconnect::unit_name(&service.name), Kind::from(drift));
         }
         Ok(Differences::of_drift(found))

@@ -37,7 +37,7 @@ impl Part for Revocations {
         vec![layout.revoked_file().to_string()]
     }
 
-    fn compare(&self, OnServer { decoded, seen, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
         let (cluster, mut found) = (&decoded.member.cluster, Differences::default());
         if !is_wanted(&decoded.member) {
             return Ok(found);
@@ -47,7 +47,7 @@ impl Part for Revocations {
             mode: 0o640,
             contents: revocation_list(cluster.token(), &cluster.revoked()).map_err(WantedError::from)?,
         };
-        if let Some(kind) = list.difference(seen) {
+        if let Some(kind) = list.difference(observed) {
             let text = if kind == Kind::Missing { "is missing" } else { "differs" };
             found
                 .drift

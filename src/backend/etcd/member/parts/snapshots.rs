@@ -8,7 +8,7 @@ use crate::backend::etcd::member::difference::{Drift, Kind};
 use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::file::WantedFile;
 use crate::backend::etcd::member::model::MemberModel;
-use crate::backend::etcd::member::seen::{Seen, Setting};
+use crate::backend::etcd::member::observation::{ObservedMemberServer, Setting};
 use crate::backend::etcd::member::{Decoded, binary, file};
 use crate::config::schema::member::KEEP;
 use crate::config::schema::member::MEMBER;
@@ -46,16 +46,16 @@ impl Part for Snapshots {
             .set("reader", version.as_ref().map_or("etcdctl", restoring::tool))
     }
 
-    fn compare(&self, OnServer { decoded, seen, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
         Ok(Differences::of_drift(differences(
-            wanted(decoded, seen)?.as_ref(),
+            wanted(decoded, observed)?.as_ref(),
             &decoded.layout,
-            seen,
+            observed,
         )))
     }
 
-    fn write(&self, script: Script, OnServer { decoded, seen, .. }: OnServer<'_>) -> Result<Script, BringUpError> {
-        Ok(put(script, wanted(decoded, seen)?.as_ref(), &decoded.layout))
+    fn write(&self, script: Script, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Script, BringUpError> {
+        Ok(put(script, wanted(decoded, observed)?.as_ref(), &decoded.layout))
     }
 
     fn removal(&self) -> Option<Removal> {
@@ -76,7 +76,7 @@ struct Wanted {
 ///
 /// # Errors
 /// If something on the server is in the way.
-fn wanted(decoded: &Decoded, seen: &Seen) -> Result<Option<Wanted>, BringUpError> {
+fn wanted(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Option<Wanted>, BringUpError> {
     let Decoded {
         member,
         topology,
@@ -185,13 +185,13 @@ fn left_over(wanted: Option<&Wanted>, layout: &Layout) -> Vec<String> {
 pub(in crate::backend::etcd::member) async fn try_bucket(
     host: &Host,
     decoded: &Decoded,
-    seen: &Seen,
+    seen: &ObservedMemberServer,
 ) -> Result<Option<String>, BringUpError> {
     let (Decoded { member, layout, .. }, wanted) = (decoded, wanted(decoded, seen)?);
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
     let settings = [copying::script_file(layout), secret_file(layout), ca_file(layout)];
     let mut files = wanted.iter().flat_map(|wanted| &wanted.files);
-    let changes = files.any(|file| settings.contains(&file.path) && !file.is_there(seen));
+    let changes = files.any(|file| settings.contains(&file.path) && !file.is_up_to_date(seen));
     let Some(s3) = s3.filter(|_| changes) else {
         return Ok(None);
     };
@@ -209,7 +209,7 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
 }
 
 /// How the server differs from what is wanted, by file or part.
-fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen) -> Drift {
+fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     for path in left_over(wanted, layout) {
         if seen.files.contains_key(&path) {

@@ -16,7 +16,7 @@ impl Part for Sysctl {
     /// A refresh shows the value in the attribute.
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
         Ok(Differences {
-            needs_steps: on.decoded.member.tcp_retries2 != on.seen.tcp_retries2,
+            needs_steps: on.decoded.member.tcp_retries2 != on.observed.tcp_retries2,
             ..Differences::default()
         })
     }

@@ -6,7 +6,7 @@ use crate::backend::etcd::member::difference::Kind;
 use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::file::WantedFile;
 use crate::backend::etcd::member::model::MemberModel;
-use crate::backend::etcd::member::seen::Seen;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::{Decoded, binary};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
@@ -46,18 +46,18 @@ impl Part for Unit {
         own.into_iter().chain(others).collect()
     }
 
-    fn compare(&self, OnServer { decoded, seen, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
-        let mut found = Differences::of_files(files(decoded, seen)?, seen);
-        if seen.lacks_command {
+    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+        let mut found = Differences::of_files(files(decoded, observed)?, observed);
+        if observed.lacks_command {
             found
                 .drift
                 .note(format!("etcdctl-{}", decoded.member.cluster.name), Kind::Missing);
         }
-        if !seen.enabled {
+        if !observed.enabled {
             found.drift.note(BOOT, Kind::NotEnabled);
         }
         // Each script that installs the member enables it.
-        found.needs_steps = seen.lacks_command || !seen.enabled;
+        found.needs_steps = observed.lacks_command || !observed.enabled;
         Ok(found)
     }
 
@@ -82,7 +82,7 @@ impl Part for Unit {
     }
 
     fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
-        if !on.seen.lacks_command {
+        if !on.observed.lacks_command {
             return Ok(script);
         }
         Ok(script
@@ -112,7 +112,7 @@ fn spec(decoded: &Decoded, binary: ServerPath, arch: Arch) -> Result<UnitSpec, B
 ///
 /// # Errors
 /// If etcd is not built for the server's processor, or the executable's path can't be used in a unit.
-fn files(decoded: &Decoded, seen: &Seen) -> Result<Vec<WantedFile>, BringUpError> {
+fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<WantedFile>, BringUpError> {
     let Decoded {
         member,
         topology,

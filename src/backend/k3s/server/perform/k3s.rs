@@ -42,7 +42,7 @@ impl bring_up::k3s::Fleet for Reached<'_, '_> {
         let options: BTreeMap<_, _> = options.collect();
         self.last().lender = options.keys().next().cloned();
         ObservedFleet {
-            servers: observe::seen(&observed),
+            servers: observe::to_decision_input(&observed),
             options,
         }
     }
@@ -54,7 +54,7 @@ impl bring_up::k3s::Fleet for Reached<'_, '_> {
             &server.cluster.servers,
             QUESTION * 3,
             false,
-            |_, host| async move { install::look(&host, server, "").await },
+            |_, host| async move { install::observe_installation(&host, server, "").await },
         )
         .await;
         looked.remove(self.name());

@@ -1,15 +1,15 @@
 use super::*;
-use crate::backend::etcd::member::seen::{self, Seen};
+use crate::backend::etcd::member::observation::{self, ObservedMemberServer};
 use crate::etcd::version::Version;
 use crate::host::Output;
 
-fn seen(there: &str, runs: Option<&str>) -> Seen {
+fn observation_with_checksums(there: &str, runs: Option<&str>) -> ObservedMemberServer {
     let answer = Output::new("", String::new(), 0, "mark-");
-    Seen {
+    ObservedMemberServer {
         binary: Some("3.6.14".into()),
         binary_sum: Some(there.into()),
         running_sum: runs.map(Into::into),
-        ..seen::seen(&answer)
+        ..observation::parse_observation(&answer)
     }
 }
 
@@ -29,27 +29,27 @@ fn version() -> Version {
 fn a_changed_program_is_brought_again_and_what_runs_it_restarted() {
     let left = block("3.6.14", Value::Null, Some("right"));
     let program = known(&left, &left);
-    let fine = seen("right", Some("right"));
+    let fine = observation_with_checksums("right", Some("right"));
     assert!(!program.is_to_be_brought(&version(), &fine) && !program.runs_other(&fine));
     // The file was changed under a process, and the process was started from it.
-    let only_file = seen("wrong", Some("right"));
+    let only_file = observation_with_checksums("wrong", Some("right"));
     assert!(program.is_to_be_brought(&version(), &only_file) && !program.runs_other(&only_file));
-    let both = seen("wrong", Some("wrong"));
+    let both = observation_with_checksums("wrong", Some("wrong"));
     assert!(program.is_to_be_brought(&version(), &both) && program.runs_other(&both));
     program.note_brought();
-    let mended = seen("right", Some("wrong"));
+    let mended = observation_with_checksums("right", Some("wrong"));
     assert!(!program.is_to_be_brought(&version(), &mended) && program.runs_other(&mended));
     // The next run finds the process as it was, however this one ended.
     assert!(known(&left, &left).runs_other(&mended));
     // A program that this run installed is right, regardless of the state.
-    let other = seen("other", Some("other"));
+    let other = observation_with_checksums("other", Some("other"));
     assert!(!program.is_to_be_brought(&version(), &other) && !program.runs_other(&other));
 }
 
 #[test]
 fn nothing_is_compared_with_a_sum_of_something_else() {
     let left = block("3.6.14", Value::Null, Some("right"));
-    let other = seen("other", Some("other"));
+    let other = observation_with_checksums("other", Some("other"));
     for (prior, planned) in [
         // A state of an older provider, another version, and the user's own file on the server.
         (block("3.6.14", Value::Null, None), block("3.6.14", Value::Null, None)),
@@ -64,7 +64,7 @@ fn nothing_is_compared_with_a_sum_of_something_else() {
     let program = known(&own, &own);
     assert!(!program.is_to_be_brought(&version(), &other) && !program.runs_other(&other));
     assert!(
-        program.runs_other(&seen("other", Some("right"))),
+        program.runs_other(&observation_with_checksums("other", Some("right"))),
         "it is run from there"
     );
     // From elsewhere now: brought once.

@@ -17,7 +17,7 @@ fn a_permit_is_void_once_the_peers_are_others() {
         cluster: Some(cluster),
         ..void()
     };
-    assert_eq!(next_step(&void(), &desired()), Step::LookAtCluster);
+    assert_eq!(next_step(&void(), &desired()), Step::ObserveCluster);
     let step = next_step(&looked(Cluster::NoQuorum), &desired());
     assert_eq!(step, Step::Refuse(MemberRefusal::NoCluster));
     // It founded nothing, and is listed as a voter: it starts as that.
@@ -104,7 +104,7 @@ fn a_token_that_an_interrupted_create_left_is_no_obstacle() {
         next_step(&other(false), &desired()),
         Step::Refuse(MemberRefusal::OtherCluster("other".into()))
     );
-    assert_eq!(next_step(&other(true), &desired()), Step::LookAtCluster, "it joins");
+    assert_eq!(next_step(&other(true), &desired()), Step::ObserveCluster, "it joins");
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn data_without_a_token_is_said_to_be_that() {
         next_step(&observed(None), &desired()),
         Step::Refuse(MemberRefusal::TokenGone)
     );
-    assert_eq!(next_step(&observed(Some("t")), &desired()), Step::LookAtCluster);
+    assert_eq!(next_step(&observed(Some("t")), &desired()), Step::ObserveCluster);
 }
 
 #[test]

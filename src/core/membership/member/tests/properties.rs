@@ -105,7 +105,7 @@ impl World {
                 prop_assert!(observed.ca_has_expired && observed.service == Service::Running);
                 observed.service = Service::Stopped;
             }
-            Step::LookAtCluster => {
+            Step::ObserveCluster => {
                 prop_assert!(
                     !observed.expired || observed.service != Service::Running || observed.adoption.is_some(),
                     "members that can't be asked are asked"
@@ -378,7 +378,7 @@ proptest! {
                             return Ok(());
                         }
                         prop_assert!(!peer_url_differs || world.url == PeerUrl::Wanted || !world.lives(), "{:?} is left", world.url);
-                        let looks = matches!(again, Step::Perform(Operation::CountStartedInitialMembers) | Step::AwaitHealth | Step::LookAtCluster);
+                        let looks = matches!(again, Step::Perform(Operation::CountStartedInitialMembers) | Step::AwaitHealth | Step::ObserveCluster);
                         let late = again == Step::Promote;
                         prop_assert!(looks || late || !verify, "a second run changes something: {again:?}");
                         world.perform(&again)?;

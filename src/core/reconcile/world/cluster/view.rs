@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 
 use super::{Cluster, Places, address, holding, names, went_down};
-use crate::core::membership::k3s::Seen;
+use crate::core::membership::k3s::ObservedServer;
 use crate::core::membership::k3s::own_data::recognised;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::preflight::{self, Findings, Outcome, Pair};
@@ -56,7 +56,7 @@ impl Admin for View<'_> {
     }
 
     fn list(&self, survey: &Survey) -> MemberList {
-        survey.seen_from(self.cluster.previous.map_or(self.servers, |previous| &previous.servers))
+        survey.to_member_list(self.cluster.previous.map_or(self.servers, |previous| &previous.servers))
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, String> {
@@ -96,7 +96,7 @@ impl View<'_> {
 }
 
 /// `backend/k3s/cluster/own_data.rs`. Each cluster has an authority of its own.
-fn recognise(world: &World, token: u32, servers: &mut BTreeMap<String, Seen>) {
+fn recognise(world: &World, token: u32, servers: &mut BTreeMap<String, ObservedServer>) {
     let authorities: BTreeMap<String, String> = world
         .machines
         .iter()
@@ -104,12 +104,12 @@ fn recognise(world: &World, token: u32, servers: &mut BTreeMap<String, Seen>) {
         .filter_map(|(server, machine)| Some((name(server), machine.log?.history.to_string())))
         .collect();
     let reached = servers.iter().filter_map(|(name, seen)| match seen {
-        Seen::Reached(holding) => Some((name.as_str(), (holding, authorities.get(name).map(String::as_str)))),
-        Seen::Unreached(_) => None,
+        ObservedServer::Reached(holding) => Some((name.as_str(), (holding, authorities.get(name).map(String::as_str)))),
+        ObservedServer::Unreached(_) => None,
     });
     let own = recognised(&token.to_string(), servers.len(), &reached.collect());
     for name in own.into_iter().map(str::to_owned).collect::<Vec<_>>() {
-        if let Some(Seen::Reached(holding)) = servers.get_mut(&name) {
+        if let Some(ObservedServer::Reached(holding)) = servers.get_mut(&name) {
             holding.id = Some(token.to_string());
         }
     }
@@ -117,7 +117,7 @@ fn recognise(world: &World, token: u32, servers: &mut BTreeMap<String, Seen>) {
 
 #[async_trait]
 impl Backend for View<'_> {
-    type Look = ObservedFleet;
+    type Observations = ObservedFleet;
     type Snapshot = ();
 
     async fn read_snapshot(&self) -> Result<Option<()>, String> {
@@ -130,7 +130,7 @@ impl Backend for View<'_> {
         let (staying, leaving) = tokio::join!(each(&staying), each(leave));
         let mut k3s = self.cluster.world.lock().k3s_on_all(self.servers);
         for (name, _) in staying.iter().filter(|(_, seen)| seen.is_err()) {
-            k3s.insert(name.clone(), Seen::Unreached("down".to_owned()));
+            k3s.insert(name.clone(), ObservedServer::Unreached("down".to_owned()));
         }
         if self.cluster.previous.is_some() {
             recognise(&self.cluster.world.lock(), self.cluster.token, &mut k3s);
@@ -148,7 +148,7 @@ impl Backend for View<'_> {
         look.clone()
     }
 
-    async fn answered_by_others(&self, _: &Self::Look, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn answered_by_others(&self, _: &Self::Observations, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
         BTreeMap::new()
     }
 

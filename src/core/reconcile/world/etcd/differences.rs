@@ -78,7 +78,9 @@ impl World {
         if self.k3s || known.contains(&server) {
             return false;
         }
-        let list = self.survey(known, Server::MAX).map(|survey| survey.seen_from(known));
+        let list = self
+            .survey(known, Server::MAX)
+            .map(|survey| survey.to_member_list(known));
         keeps_name(&name(server), list.as_ref())
     }
 }

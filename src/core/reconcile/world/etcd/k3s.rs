@@ -1,7 +1,7 @@
 //! The things that k3s does by itself: it founds alone, adds itself as a learner, and promotes learners.
 
 use super::*;
-use crate::core::membership::k3s::{Data, Holding, Seen};
+use crate::core::membership::k3s::{Data, Holding, ObservedServer};
 use crate::core::reconcile::world::machine::Servers;
 use crate::core::reconcile::world::turn::name;
 
@@ -75,12 +75,12 @@ impl World {
     }
 
     /// `backend/k3s/observe.sh`.
-    pub(crate) fn k3s_on(&self, server: Server) -> Seen {
+    pub(crate) fn k3s_on(&self, server: Server) -> ObservedServer {
         let machine = &self.machines[server];
         if !machine.up {
-            return Seen::Unreached("down".to_owned());
+            return ObservedServer::Unreached("down".to_owned());
         }
-        Seen::Reached(Holding {
+        ObservedServer::Reached(Holding {
             id: machine.token.map(|token| token.to_string()),
             permit: machine.permit.is_some(),
             has_bootstrapped_marker: machine.has_bootstrapped_marker,
@@ -95,7 +95,7 @@ impl World {
         })
     }
 
-    pub(crate) fn k3s_on_all(&self, servers: &Servers) -> BTreeMap<String, Seen> {
+    pub(crate) fn k3s_on_all(&self, servers: &Servers) -> BTreeMap<String, ObservedServer> {
         servers
             .iter()
             .map(|server| (name(*server), self.k3s_on(*server)))

@@ -137,7 +137,7 @@ impl Stage {
                 Ok(()) if paused.iter().eq(call.servers) => self.world().note("all paused by an action"),
                 // A call fails at once if its survey finds no quorum. A small cluster has none while the other call pauses a member.
                 Err(Obstacle::NoQuorum)
-                    if call.servers.len() < 3 || self.world().seen.contains_key("leader restarted") => {}
+                    if call.servers.len() < 3 || self.world().event_counts.contains_key("leader restarted") => {}
                 Err(_) if !undisturbed => self.world().note("an action ended early"),
                 outcome => return Err(format!("an action ends as {outcome:?}, and has paused {paused:?}")),
             }

@@ -19,13 +19,13 @@ impl State {
                 missed.push(server);
             }
         }
-        self.look(world);
+        self.refresh_from_machines(world);
         for server in missed {
             world.machines[server].up = true;
         }
     }
 
-    fn look(&mut self, world: &World) {
+    fn refresh_from_machines(&mut self, world: &World) {
         self.deposed
             .retain(|(server, _)| !world.machines[*server].up || !world.machines[*server].is_empty());
         self.members.retain(|server, state| {

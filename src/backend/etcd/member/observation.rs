@@ -21,7 +21,7 @@ use crate::host::{Output, ServiceState, missing_mount, said, tmpfiles};
 const YOUNG: f64 = 60.0;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedMemberServer {
     pub permit: Option<String>,
     /// The peer URLs that it was issued for, in the form of `initial-cluster`.
     pub permit_peers: Option<String>,
@@ -53,7 +53,7 @@ pub(crate) struct Seen {
     pub restart_pending: bool,
     /// `net.ipv4.tcp_retries2`, where an apply has set it.
     pub tcp_retries2: Option<i64>,
-    pub scheduled: SeenScheduled,
+    pub scheduled: ObservedSnapshotSchedule,
     /// Whether it was to be adopted from its foreign service, and that has not come to its end yet.
     pub adopting: bool,
     pub hand_over: HandOver,
@@ -144,14 +144,14 @@ pub(crate) struct ForeignService {
     pub runs: bool,
 }
 
-impl Seen {
+impl ObservedMemberServer {
     /// Whether its foreign service runs it still.
     pub(crate) fn foreign_runs(&self) -> bool {
         self.foreign_service.is_some_and(|foreign_service| foreign_service.runs)
     }
 
     /// Fills in the binary and the processor from `before`, if this observation skipped them.
-    pub(crate) fn after(self, before: &Seen) -> Self {
+    pub(crate) fn after(self, before: &ObservedMemberServer) -> Self {
         Self {
             lacks_etcdctl: self.lacks_etcdctl || (self.binary_path.is_none() && before.lacks_etcdctl),
             binary_path: self.binary_path.or_else(|| before.binary_path.clone()),
@@ -219,7 +219,7 @@ pub(crate) enum Setting {
 
 /// The timer for snapshots, as the server has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SeenScheduled {
+pub(crate) struct ObservedSnapshotSchedule {
     pub timer_fault: Option<Kind>,
     pub directory: bool,
     /// A mount point for the directory, at which nothing is mounted.
@@ -228,7 +228,7 @@ pub(crate) struct SeenScheduled {
     pub wrong: Option<(Setting, String)>,
 }
 
-impl SeenScheduled {
+impl ObservedSnapshotSchedule {
     /// Parses the output of the observing script.
     pub(crate) fn of(output: &Output) -> Self {
         let obstacle = |answer, at| Some((at, output.value(answer)?.to_owned()));
@@ -266,7 +266,7 @@ fn ends_again(output: &Output) -> bool {
 }
 
 /// Parses the output of the observing script.
-pub(crate) fn seen(output: &Output) -> Seen {
+pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
     let text = |key: &str| output.value(key).map(str::to_owned);
     let (own, former) = (ServiceState::of(output), ServiceState::of_foreign(output));
     let service = if own.runs() {
@@ -277,7 +277,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
         Service::Stopped
     };
     let sum = |key: &str| Some(Sha256Sum::parse(output.value(key)?).ok()?.as_str().to_owned());
-    let mut seen = Seen {
+    let mut seen = ObservedMemberServer {
         permit: text("permit"),
         permit_peers: text("permit-peers"),
         restore: Order::read(|key| output.value(&format!("restore.{key}")).map(str::to_owned)),
@@ -305,7 +305,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
         process: Process::of(output),
         restart_pending: output.value("restart-pending").is_some() || own.is_unsupervised(),
         tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
-        scheduled: SeenScheduled::of(output),
+        scheduled: ObservedSnapshotSchedule::of(output),
         leader_timer_fault: timer_fault(ServiceState::of_leader_timer(output)),
         lacks_etcdctl: output.value("lacks-etcdctl").is_some(),
         reconnect: ObservedReconnect::read(output),

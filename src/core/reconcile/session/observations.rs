@@ -9,7 +9,7 @@ use crate::core::membership::older_state::Shown;
 use crate::core::membership::replacing::Absent;
 
 #[derive(Default)]
-pub struct Sightings {
+pub struct RunObservations {
     facts: Mutex<Facts>,
 }
 
@@ -31,7 +31,7 @@ struct Facts {
     voters: Option<usize>,
 }
 
-impl Sightings {
+impl RunObservations {
     /// A cluster that is founded stays so.
     pub(super) fn clear(&self) {
         let mut facts = locked(&self.facts);

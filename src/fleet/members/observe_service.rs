@@ -6,7 +6,7 @@ use futures::future::join_all;
 
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::damage::Damage;
-use crate::core::membership::standing::{Cause, Sight, Standing, Strangers};
+use crate::core::membership::standing::{Cause, MemberObservation, Standing, Strangers};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::scripts::TOKEN;
@@ -14,16 +14,16 @@ use crate::fleet::servers::connections::Connections;
 use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount};
 
 const CAUSE: Fragment = Fragment::functions(include_str!("cause.sh"), &[]);
-const SIGHT: Fragment = Fragment::steps(
+const OBSERVE_SCRIPT: Fragment = Fragment::steps(
     include_str!("sight.sh"),
     &[CAUSE, TOKEN, CONFIG_VALUE, HAS_LOG, missing_mount::SCRIPT],
 );
 const REACH: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_secs(20);
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) struct Seen {
+pub(crate) struct ObservedService {
     /// Without what only etcd can say: whether it has a leader.
-    pub sight: Sight,
+    pub member: MemberObservation,
     /// The state of its service, such as `failed`.
     pub service: String,
     /// Its data directory, unless k3s runs it.
@@ -40,10 +40,10 @@ pub(crate) struct Log {
 
 async fn run(host: &Host, cluster: &str, unit: &str) -> Result<Output, RunError> {
     let script = Script::new("checking whether the member is running")
-        .timeout(LOOK)
+        .timeout(OBSERVE_TIMEOUT)
         .set("unit", unit)
         .set("cluster", cluster);
-    host.run_checked(&script.include(SIGHT)).await
+    host.run_checked(&script.include(OBSERVE_SCRIPT)).await
 }
 
 pub(crate) async fn log(host: &Host, unit: &str) -> Log {
@@ -68,14 +68,18 @@ fn cause(output: &Output) -> Option<Cause> {
     }
 }
 
-pub(crate) async fn look(host: &Host, cluster: &ClusterModel, unit: &str) -> Result<Seen, RunError> {
+pub(crate) async fn observe_member_service(
+    host: &Host,
+    cluster: &ClusterModel,
+    unit: &str,
+) -> Result<ObservedService, RunError> {
     let mut seen = read(&run(host, &cluster.name, unit).await?);
     // Until its adoption, a member has its data elsewhere.
-    seen.sight.data |= cluster.adopted_from.is_some() && seen.sight.token.is_none();
+    seen.member.data |= cluster.adopted_from.is_some() && seen.member.token.is_none();
     Ok(seen)
 }
 
-fn read(output: &Output) -> Seen {
+fn read(output: &Output) -> ObservedService {
     let service = ServiceState::of(output);
     let has_ended = !service.runs() && (service.has_failed() || service.is_starting());
     let failure = match cause(output) {
@@ -83,8 +87,8 @@ fn read(output: &Output) -> Seen {
         Some(damaged @ Cause::Damaged(_)) => Some(damaged),
         cause => has_ended.then(|| cause.unwrap_or(Cause::Exits)),
     };
-    Seen {
-        sight: Sight {
+    ObservedService {
+        member: MemberObservation {
             token: output.value("token").map(str::to_owned),
             data: output.value("no-data").is_none(),
             runs: service.runs(),
@@ -107,8 +111,8 @@ pub(crate) async fn leave_out_strangers(connections: &Connections, cluster: &mut
     let unknown = model.servers.iter().filter(|(name, _)| !standings.contains_key(*name));
     let asked = unknown.map(|(name, server)| async move {
         let host = connections.connect(server, REACH, false).await.ok()?;
-        let seen = look(&host, model, unit).await.ok()?;
-        Some((name.clone(), seen.sight.standing(&[model.token()])))
+        let seen = observe_member_service(&host, model, unit).await.ok()?;
+        Some((name.clone(), seen.member.standing(&[model.token()])))
     });
     let asked: Vec<Option<(String, Standing)>> = join_all(asked).await;
     standings.extend(asked.into_iter().flatten());
@@ -181,7 +185,7 @@ mod tests {
                 let ran = ran.output().unwrap();
                 assert!(ran.status.success(), "{shell:?}: {ran:?}");
                 let output = Output::of_answers(&String::from_utf8_lossy(&ran.stdout));
-                assert_eq!(read(&output).sight.failure, failure, "{shell:?}: {state} {log:?}");
+                assert_eq!(read(&output).member.failure, failure, "{shell:?}: {state} {log:?}");
             }
         }
     }
