@@ -89,7 +89,7 @@ pub struct Reconnect {
 pub enum ReconnectDrift {
     Missing,
     Differs,
-    NotWanted,
+    NotDesired,
     Stopped,
     NotEnabled,
 }
@@ -167,7 +167,7 @@ impl Reconnect {
 
     pub fn drift(&self, observed: &ObservedReconnect) -> Option<ReconnectDrift> {
         let Some(watched) = &self.watched else {
-            return observed.sum.as_ref().map(|_| ReconnectDrift::NotWanted);
+            return observed.sum.as_ref().map(|_| ReconnectDrift::NotDesired);
         };
         match &observed.sum {
             None => Some(ReconnectDrift::Missing),

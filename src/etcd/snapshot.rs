@@ -58,11 +58,11 @@ pub enum SnapshotError {
     Cut { path: String, size: u64 },
     /// It was changed since it was taken.
     #[error(
-        "{path} is damaged: its checksum is {computed_checksum}, but the checksum stored in the file is {wanted}. Copy the file again from its source"
+        "{path} is damaged: its checksum is {computed_checksum}, but the checksum stored in the file is {stored_checksum}. Copy the file again from its source"
     )]
     Damaged {
         path: String,
-        wanted: String,
+        stored_checksum: String,
         computed_checksum: String,
     },
 }
@@ -133,7 +133,7 @@ impl Checking {
         if found.as_ref() != self.tail {
             return Err(SnapshotError::Damaged {
                 path: path.to_owned(),
-                wanted: HEXLOWER.encode(&self.tail),
+                stored_checksum: HEXLOWER.encode(&self.tail),
                 computed_checksum: HEXLOWER.encode(found.as_ref()),
             });
         }

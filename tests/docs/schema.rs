@@ -96,14 +96,14 @@ fn assert_described_at(home: &str, path: &str, attributes: &[Attribute]) {
 }
 
 /// Lists the attributes of the schema, without the content of objects that have their [`home`] on another page.
-fn wanted(page: &str, path: &str, attributes: &[Attribute], listing: &mut Listing) {
+fn list_schema_attributes(page: &str, path: &str, attributes: &[Attribute], listing: &mut Listing) {
     for attribute in attributes {
         let entry = (section(attribute).to_owned(), label(attribute));
         let here = listing.entry(path.to_owned()).or_default();
         here.insert(attribute.name.to_owned(), entry);
         if let Some(nested) = nested(attribute).filter(|_| home(page, attribute).is_none()) {
             let dot = if path.is_empty() { "" } else { "." };
-            wanted(page, &format!("{path}{dot}{}", attribute.name), nested, listing);
+            list_schema_attributes(page, &format!("{path}{dot}{}", attribute.name), nested, listing);
         }
     }
 }
@@ -211,7 +211,7 @@ fn depth(attributes: &[Attribute], around: usize) -> usize {
 fn assert_documented(page: &str, attributes: &[Attribute]) {
     assert!(depth(attributes, 0) <= DEEPEST, "{page}: raise DEEPEST");
     let mut listing = Listing::new();
-    wanted(page, "", attributes, &mut listing);
+    list_schema_attributes(page, "", attributes, &mut listing);
     let updated = regenerated(page, &read(page), attributes);
     if std::env::var_os("DOCS_UPDATE").is_some() && documented(&read(page)) != listing {
         std::fs::write(root().join(page), &updated).unwrap();

@@ -31,7 +31,13 @@ impl Defragment {
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
         let invocation = Invocation::of(&self.connections, config)?;
         let backend = invocation.members(progress).await?;
-        let freed = defragment(&backend, &backend.session, &invocation.wanted(config), &backend.limits).await;
+        let freed = defragment(
+            &backend,
+            &backend.session,
+            &invocation.selected_servers(config),
+            &backend.limits,
+        )
+        .await;
         let freed = freed.map_err(|obstacle| invocation.explain(obstacle))?;
         let bytes = freed.iter().copied().fold(0, u64::saturating_add);
         progress.say(format!("{} freed on {} members", size(bytes), freed.len()));

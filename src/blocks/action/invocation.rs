@@ -153,7 +153,7 @@ impl<'a> Invocation<'a> {
     }
 
     /// The servers that are named in `servers`, or all.
-    pub(super) fn wanted(&self, config: &Value) -> BTreeSet<String> {
+    pub(super) fn selected_servers(&self, config: &Value) -> BTreeSet<String> {
         match config.known(COMMON.servers()) {
             Some(named) => named.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
             None => self.model.servers.keys().cloned().collect(),

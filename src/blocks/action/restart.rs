@@ -70,14 +70,20 @@ impl Restart {
             allows_shared: is_set(RESTART.allow_shared_machines()),
         });
         if let Some(reboots) = &reboots {
-            reboots.check(&invocation.wanted(config)).await?;
+            reboots.check(&invocation.selected_servers(config)).await?;
         }
         let members = invocation.members(progress).await?;
         let backend = Restarting {
             members: &members,
             reboots,
         };
-        let restarted = restart(&backend, &members.session, invocation.wanted(config), &members.limits).await;
+        let restarted = restart(
+            &backend,
+            &members.session,
+            invocation.selected_servers(config),
+            &members.limits,
+        )
+        .await;
         Ok(restarted.map_err(|obstacle| invocation.explain(obstacle))?)
     }
 }

@@ -161,7 +161,7 @@ fn permissions() -> impl Strategy<Value = Permissions> {
 proptest! {
     /// Cut off after any call, the next run ends where this one would have, and what was there and stays is never missing.
     #[test]
-    fn a_role_becomes_what_is_wanted(
+    fn a_role_converges_to_the_desired_permissions(
         before in proptest::option::of(permissions()), wanted in permissions(), cut in 0_usize..8,
     ) {
         let mut etcd = Etcd::default();
@@ -185,7 +185,7 @@ proptest! {
     }
 
     #[test]
-    fn a_user_becomes_what_is_wanted(
+    fn a_user_converges_to_the_desired_roles(
         before in proptest::option::of(proptest::collection::btree_set("[a-d]", 0..4)),
         roles in proptest::collection::btree_set("[a-d]", 0..4), password: bool, cut in 0_usize..8, on: bool,
     ) {

@@ -489,7 +489,7 @@ pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<
             None if memory.closed.is_empty() => add,
             None => Step::Refuse(MemberRefusal::RestartFirst(memory.closed.clone())),
         },
-        Listed::Unstarted if peer_url == PeerUrl::Wanted => Step::Install(Start::Join),
+        Listed::Unstarted if peer_url == PeerUrl::OnlyDesired => Step::Install(Start::Join),
         // A member that lost its data must not come back under its old ID: it may have voted.
         Listed::Learner => Step::RemoveOld,
         // etcd does not start with another peer URL than the list has (`advertiseMatchesCluster` in its `embed/config.go`). It never ran, so it is

@@ -165,18 +165,18 @@ mod tests {
             leader: Some(1),
         };
         list.entries[2].minor = Some(6);
-        let lives = list.lives(PeerUrl::Wanted, Some(1));
+        let lives = list.lives(PeerUrl::OnlyDesired, Some(1));
         assert_eq!((lives.own, lives.others, lives.healthy), (Listed::Voter, 2, 2));
-        assert_eq!(list.lives(PeerUrl::Wanted, Some(4)).own, Listed::Not);
+        assert_eq!(list.lives(PeerUrl::OnlyDesired, Some(4)).own, Listed::Not);
         assert!(lives.leads && !lives.given_up && lives.learner.is_none());
         assert_eq!(lives.minors, Some((5, 6)));
         list.entries[2].healthy = false;
-        assert_eq!(list.lives(PeerUrl::Wanted, None).minors, Some((5, 5)));
+        assert_eq!(list.lives(PeerUrl::OnlyDesired, None).minors, Some((5, 5)));
         // The state does not know the server of the last one, and its peer URL names none.
         assert_eq!(list.peers()[2].name, "3");
         assert!(!lives.unnamed);
         list.entries[1].server = None;
-        assert!(list.lives(PeerUrl::Wanted, None).unnamed);
+        assert!(list.lives(PeerUrl::OnlyDesired, None).unnamed);
         list.own = None;
         assert!(!list.leads());
     }

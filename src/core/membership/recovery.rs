@@ -42,7 +42,7 @@ pub struct Holding {
 
 /// The recovery that the user asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct RecoveryRequest {
     /// The token of the cluster that lost its quorum.
     pub before: String,
     /// The token of the one that is to be.
@@ -223,7 +223,7 @@ pub(super) fn admit<'a>(
 }
 
 /// Decides. `servers` are those of the state, and the voters that the state lacks.
-pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, ObservedServer>) -> Recovery {
+pub fn recover(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServer>) -> Recovery {
     let mut refused: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
     let (mut standings, mut said) = (BTreeMap::new(), BTreeMap::new());
@@ -350,8 +350,8 @@ mod tests {
 
     use super::*;
 
-    fn wanted(lost: &[&str]) -> Wanted {
-        Wanted {
+    fn recovery_request(lost: &[&str]) -> RecoveryRequest {
+        RecoveryRequest {
             before: "t".into(),
             after: "u".into(),
             survivor: "a".into(),
@@ -397,7 +397,7 @@ mod tests {
             .collect()
     }
 
-    fn refusals(wanted: &Wanted, seen: &[(&str, ObservedServer)], name: &str) -> Vec<RecoveryRefusal> {
+    fn refusals(wanted: &RecoveryRequest, seen: &[(&str, ObservedServer)], name: &str) -> Vec<RecoveryRefusal> {
         match recover(wanted, &servers(seen)) {
             Recovery::Go(_) => Vec::new(),
             Recovery::Refused(mut reasons) => reasons.remove(name).unwrap_or_default(),
@@ -408,11 +408,11 @@ mod tests {
     fn one_of_three_goes_on_when_two_are_gone() {
         let seen = [("a", holds()), ("b", gone()), ("c", gone())];
         assert_eq!(
-            recover(&wanted(&["b", "c"]), &servers(&seen)),
+            recover(&recovery_request(&["b", "c"]), &servers(&seen)),
             Recovery::Go(BTreeSet::new())
         );
         assert_eq!(
-            refusals(&wanted(&["b"]), &seen, "c"),
+            refusals(&recovery_request(&["b"]), &seen, "c"),
             [RecoveryRefusal::Unreached("no route".into())]
         );
     }
@@ -420,19 +420,28 @@ mod tests {
     #[test]
     fn a_member_that_answers_is_not_lost() {
         let seen = [("a", holds()), ("b", holds()), ("c", gone())];
-        assert_eq!(refusals(&wanted(&["b", "c"]), &seen, "b"), [RecoveryRefusal::Answers]);
+        assert_eq!(
+            refusals(&recovery_request(&["b", "c"]), &seen, "b"),
+            [RecoveryRefusal::Answers]
+        );
         let two = RecoveryRefusal::Quorum {
             with_data: 2,
             members: 3,
             remedy: Remedy::Apply,
         };
-        assert_eq!(refusals(&wanted(&["c"]), &seen, "a"), [two]);
+        assert_eq!(refusals(&recovery_request(&["c"]), &seen, "a"), [two]);
     }
 
     #[test]
     fn a_member_with_damaged_files_is_no_vote_and_no_survivor() {
         let files = || Cause::Damaged(super::super::damage::Damage::Files);
-        let refused = |a, b| refusals(&wanted(&[]), &[("a", a), ("b", b), ("c", fails(files()))], "a");
+        let refused = |a, b| {
+            refusals(
+                &recovery_request(&[]),
+                &[("a", a), ("b", b), ("c", fails(files()))],
+                "a",
+            )
+        };
         assert_eq!(refused(holds(), fails(files())), []);
         assert_eq!(
             refused(fails(files()), holds()),
@@ -458,7 +467,7 @@ mod tests {
             ("d", gone()),
             ("e", gone()),
         ];
-        let go = recover(&wanted(&["c", "d", "e"]), &servers(&seen));
+        let go = recover(&recovery_request(&["c", "d", "e"]), &servers(&seen));
         assert_eq!(go, Recovery::Go(BTreeSet::from(["b".to_owned()])));
     }
 
@@ -478,9 +487,9 @@ mod tests {
             ("d", gone()),
             ("e", gone()),
         ];
-        let imported = wanted(&["c", "d", "e"]);
+        let imported = recovery_request(&["c", "d", "e"]);
         assert_eq!(refusals(&imported, &seen, "a"), []);
-        let shrunk = Wanted {
+        let shrunk = RecoveryRequest {
             removed: names("de"),
             ..imported
         };
@@ -505,7 +514,7 @@ mod tests {
         let fenced = reached(member_with_token("u", false));
         let seen = [("a", done), ("b", fenced), ("c", gone())];
         assert_eq!(
-            recover(&wanted(&["c"]), &servers(&seen)),
+            recover(&recovery_request(&["c"]), &servers(&seen)),
             Recovery::Go(BTreeSet::from(["b".to_owned()]))
         );
     }
@@ -548,7 +557,7 @@ mod tests {
             let servers: BTreeMap<String, ObservedServer> =
                 seen.iter().enumerate().map(|(at, (seen, _))| (["a", "b", "c", "d", "e", "f", "g"][at].to_owned(), seen.clone())).collect();
             let lost = servers.keys().zip(&seen).filter(|(name, (_, lost))| *lost && *name != "a").map(|(name, _)| name.clone()).collect();
-            let wanted = Wanted { lost, ..wanted(&[]) };
+            let wanted = RecoveryRequest { lost, ..recovery_request(&[]) };
             if let Recovery::Go(fenced) = recover(&wanted, &servers) {
                 // No server has a leader, none is unknown, and fewer than a quorum have data.
                 let reached = servers.values().filter_map(|seen| match seen { ObservedServer::Reached(one) => Some(one), _ => None });

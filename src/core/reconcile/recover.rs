@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 
 use super::clear::Failure;
-use crate::core::membership::recovery::{self, ObservedServer, Recovery, RecoveryRefusal, Wanted};
+use crate::core::membership::recovery::{self, ObservedServer, Recovery, RecoveryRefusal, RecoveryRequest};
 
 /// Performs the steps. It decides nothing. An error says why a step failed on the survivor.
 #[async_trait]
@@ -14,15 +14,15 @@ pub trait Backend: Sync {
     type Reader: Send;
 
     /// Observes all servers that the cluster had.
-    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, ObservedServer>;
+    async fn observe(&self, wanted: &RecoveryRequest) -> BTreeMap<String, ObservedServer>;
     /// Stops these members for good, and renames their data. Returns the servers on which that failed.
-    async fn fence(&self, wanted: &Wanted, servers: &BTreeSet<String>) -> BTreeMap<String, Failure>;
+    async fn fence(&self, wanted: &RecoveryRequest, servers: &BTreeSet<String>) -> BTreeMap<String, Failure>;
     /// Has the survivor apply its log to its database. After a crash, acknowledged writes may be in the log alone.
-    async fn read_log(&self, wanted: &Wanted) -> Result<Self::Reader, String>;
+    async fn read_log(&self, wanted: &RecoveryRequest) -> Result<Self::Reader, String>;
     /// Makes a cluster of one from the survivor's database, and starts it.
-    async fn remake(&self, wanted: &Wanted, reader: Self::Reader) -> Result<(), String>;
+    async fn remake(&self, wanted: &RecoveryRequest, reader: Self::Reader) -> Result<(), String>;
     /// Waits until the survivor is the leader.
-    async fn until_it_leads(&self, wanted: &Wanted) -> Result<(), String>;
+    async fn until_it_leads(&self, wanted: &RecoveryRequest) -> Result<(), String>;
 }
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
@@ -45,7 +45,7 @@ pub enum Obstacle {
 ///
 /// # Errors
 /// [`Obstacle`]; another try continues from there.
-pub async fn recover<B: Backend>(backend: &B, wanted: &Wanted) -> Result<(), Obstacle> {
+pub async fn recover<B: Backend>(backend: &B, wanted: &RecoveryRequest) -> Result<(), Obstacle> {
     let others = match recovery::recover(wanted, &backend.observe(wanted).await) {
         Recovery::Go(others) => others,
         Recovery::Refused(reasons) => return Err(Obstacle::Refused(reasons)),

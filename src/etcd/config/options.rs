@@ -32,14 +32,14 @@ pub enum OptionError {
         hint: String,
     },
     /// The value isn't of the option's type.
-    #[error("the option {key} is {value:?}, but must be {wanted}")]
+    #[error("the option {key} is {value:?}, but must be {expected}")]
     Value {
         /// etcd's name of the option.
         key: String,
         /// The value as the user wrote it.
         value: String,
         /// A description of the valid values.
-        wanted: &'static str,
+        expected: &'static str,
     },
 }
 
@@ -63,10 +63,10 @@ pub fn check_option(key: &str, value: &str, version: &Version) -> Result<Value, 
             owned: *owned,
         }),
         Some(option) if option.is_for_users(minor) || option.is_backported_to(version) => typed(option.kind, value)
-            .map_err(|wanted| OptionError::Value {
+            .map_err(|expected| OptionError::Value {
                 key: key.to_owned(),
                 value: value.to_owned(),
-                wanted,
+                expected,
             }),
         None if version.is_newer_than_known() => Ok(guessed(value)),
         _ => Err(OptionError::Unknown {

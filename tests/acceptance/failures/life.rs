@@ -2,9 +2,9 @@
 //! refuse with a code. The judge looks at each such apply, and all that clients saw has to be linearizable.
 
 mod change;
+mod desired;
 mod fault;
 mod history;
-mod wanted;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -18,9 +18,9 @@ use crate::harness::outside::{journals, one_cluster, within};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
 use change::{Change, Snapshot};
+use desired::{DesiredCluster, HOSTS};
 use fault::Fault;
 use history::History;
-use wanted::{HOSTS, Wanted};
 
 /// How long a cluster may take to serve again by itself.
 const RETURN: Duration = Duration::from_secs(180);
@@ -62,7 +62,7 @@ struct Step {
 struct Life<'a> {
     lab: &'a Lab,
     terraform: Terraform<'a>,
-    wanted: Wanted,
+    desired: DesiredCluster,
     snapshot: Option<Snapshot>,
     history: History,
     /// For histories and snapshots. It stays if the trial fails.
@@ -80,8 +80,8 @@ fn live(mut chance: Chance, steps: usize) -> Result<()> {
         .host(HostSpec::new("c1", "C", [192, 168, 7, 31]).forwarded(&ports))
         .all_on(file_system.context("no file system")?)
         .up()?;
-    let mut life = Life::begin(&lab, Wanted::first(&mut chance), &folder)?;
-    let mut told = vec![format!("{file_system:?}, {:?}", life.wanted)];
+    let mut life = Life::begin(&lab, DesiredCluster::first(&mut chance), &folder)?;
+    let mut told = vec![format!("{file_system:?}, {:?}", life.desired)];
     let lived = (1..=steps).try_for_each(|number| {
         let step = life.draw(&mut chance);
         told.push(format!("{number}. {step:.1?}"));
@@ -95,33 +95,33 @@ fn live(mut chance: Chance, steps: usize) -> Result<()> {
     });
     let ended = lived.and_then(|()| life.end());
     ended.with_context(|| {
-        let (told, folder, journals) = (told.join("\n"), folder.display(), journals(&lab, &Vec::from_iter(life.wanted.hosts)));
+        let (told, folder, journals) = (told.join("\n"), folder.display(), journals(&lab, &Vec::from_iter(life.desired.hosts)));
         format!("{journals}\n{told}\nThe histories are in {folder}. To repeat: ACCEPTANCE_SEED={seed} TRIALS={steps} tests/slow life")
     })?;
     Ok(std::fs::remove_dir_all(folder)?)
 }
 
 impl<'a> Life<'a> {
-    fn begin(lab: &'a Lab, wanted: Wanted, folder: &Path) -> Result<Self> {
+    fn begin(lab: &'a Lab, desired: DesiredCluster, folder: &Path) -> Result<Self> {
         HOSTS.iter().try_for_each(|host| fault::give_volume(lab, host))?;
         let terraform = Terraform::new(lab, "1.15")?;
         terraform.judge.accept(CUT_OFF);
-        terraform.converge(&wanted.render(lab)?)?;
+        terraform.converge(&desired.render(lab)?)?;
         Ok(Self {
-            history: History::begin(lab, folder, 0, &wanted.hosts)?,
+            history: History::begin(lab, folder, 0, &desired.hosts)?,
             lab,
             terraform,
-            wanted,
+            desired,
             snapshot: None,
             folder: folder.to_owned(),
         })
     }
 
     fn draw(&self, chance: &mut Chance) -> Step {
-        let changes = Change::draw_some(chance, &self.wanted, self.snapshot.is_some());
+        let changes = Change::draw_some(chance, &self.desired, self.snapshot.is_some());
         let takes: Duration = changes.iter().map(|change| change.takes_about()).sum();
         Step {
-            fault: Fault::draw(chance, &self.wanted.hosts, &changes),
+            fault: Fault::draw(chance, &self.desired.hosts, &changes),
             after: takes.mul_f64(chance.fraction()),
             lasts: Duration::from_secs_f64(1.0 + 9.0 * chance.fraction()),
             changes,
@@ -130,10 +130,10 @@ impl<'a> Life<'a> {
 
     /// Returns the codes with which applies were refused after the fault had healed.
     fn take(&mut self, step: &Step) -> Result<Vec<String>> {
-        let before = (self.wanted.version, self.wanted.allow_downgrade, self.wanted.home);
+        let before = (self.desired.version, self.desired.allow_downgrade, self.desired.home);
         step.changes.iter().try_for_each(|change| self.begin_change(*change))?;
-        self.history.through(&self.wanted.hosts);
-        self.terraform.write("main.tf", &self.wanted.render(self.lab)?)?;
+        self.history.through(&self.desired.hosts);
+        self.terraform.write("main.tf", &self.desired.render(self.lab)?)?;
         let mut refusals = Vec::new();
         if Change::needs_order(&step.changes) {
             refusals = self.put_in_order(before)?;
@@ -154,12 +154,12 @@ impl<'a> Life<'a> {
             return Ok(Vec::new());
         }
         ensure!(ORDER.iter().any(|code| together.errors.contains(*code)), "{together}");
-        let wanted = (self.wanted.version, self.wanted.allow_downgrade, self.wanted.home);
-        (self.wanted.version, self.wanted.allow_downgrade, self.wanted.home) = before;
-        self.terraform.write("main.tf", &self.wanted.render(self.lab)?)?;
+        let wanted = (self.desired.version, self.desired.allow_downgrade, self.desired.home);
+        (self.desired.version, self.desired.allow_downgrade, self.desired.home) = before;
+        self.terraform.write("main.tf", &self.desired.render(self.lab)?)?;
         self.converge(false).context(together.to_string())?;
-        (self.wanted.version, self.wanted.allow_downgrade, self.wanted.home) = wanted;
-        self.terraform.write("main.tf", &self.wanted.render(self.lab)?)?;
+        (self.desired.version, self.desired.allow_downgrade, self.desired.home) = wanted;
+        self.terraform.write("main.tf", &self.desired.render(self.lab)?)?;
         Ok(together.errors.into_iter().collect())
     }
 
@@ -230,7 +230,7 @@ impl<'a> Life<'a> {
     }
 
     fn await_all_members(&self) -> Result<()> {
-        let hosts = Vec::from_iter(self.wanted.hosts.iter().copied());
+        let hosts = Vec::from_iter(self.desired.hosts.iter().copied());
         within("every member takes writes", RETURN, || {
             one_cluster(self.lab, &hosts).map(|_| true)
         })

@@ -366,7 +366,7 @@ impl<'a> Trials<'a> {
             terraform.apply().with_context(what)?;
         }
         self.scene.is_whole().with_context(what)?;
-        self.runs_what_is_wanted().with_context(what)?;
+        self.assert_runs_desired_config().with_context(what)?;
         let written = writer.stop().with_context(what)?;
         written.nothing_lost().with_context(what)?;
         let pause = written.longest_pause;
@@ -384,7 +384,7 @@ impl<'a> Trials<'a> {
     }
 
     /// As each member itself says, and its configuration.
-    fn runs_what_is_wanted(&self) -> Result<()> {
+    fn assert_runs_desired_config(&self) -> Result<()> {
         for host in &self.scene.hosts {
             let runs = status(self.lab(), host)?.version;
             ensure!(runs == VERSIONS[self.version], "{host} runs {runs}");

@@ -20,7 +20,7 @@ use crate::prefix;
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-fn metrics_are_served_only_where_they_are_wanted() -> Result<()> {
+fn metrics_are_served_only_where_they_are_configured() -> Result<()> {
     let lab = Builder::standard(&prefix("metrics")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
     let base = Configuration::new(&lab, &["a1"], CHOSEN)?;

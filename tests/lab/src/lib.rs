@@ -25,21 +25,21 @@ pub mod needs;
 mod network;
 pub mod offline;
 mod operate;
+mod required_roots;
 mod root_disk;
 pub mod spec;
 mod traits;
 mod vm;
 mod wan;
-mod wanted;
 
 pub use command::Output;
 pub use hold::hold_packets;
 pub use image::{build_root, cache_folder, private_key_file};
 pub use lab::Lab;
+pub use required_roots::systems_of_tests;
 pub use spec::{Builder, FileSystem, Hairpin, HostSpec, Init, Ipv6, Public, Site, System};
 pub use traits::Trait;
 pub use wan::{CONTROLLER, Delay};
-pub use wanted::systems_of_tests;
 
 /// The password of the users `admin`, `ops` and `guest` on every host, for SSH and (for `ops`) for sudo.
 pub const PASSWORD: &str = "lab-password";

@@ -7,7 +7,7 @@ use futures::future::join_all;
 
 use super::servers::{MAKE_DIRECTORY, observe};
 use super::survivor::{self, QUESTION, Recovering};
-use crate::core::membership::recovery::{Holding, ObservedServer, Wanted};
+use crate::core::membership::recovery::{Holding, ObservedServer, RecoveryRequest};
 use crate::core::membership::standing::Cause;
 use crate::core::membership::unmounted;
 use crate::core::reconcile::clear::Failure;
@@ -194,23 +194,23 @@ impl Recovering<'_> {
 impl Backend for Recovering<'_> {
     type Reader = survivor::Reader;
 
-    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, ObservedServer> {
+    async fn observe(&self, wanted: &RecoveryRequest) -> BTreeMap<String, ObservedServer> {
         self.observe_servers(&wanted.after, Some(&wanted.survivor)).await
     }
 
-    async fn fence(&self, wanted: &Wanted, fenced: &BTreeSet<String>) -> BTreeMap<String, Failure> {
+    async fn fence(&self, wanted: &RecoveryRequest, fenced: &BTreeSet<String>) -> BTreeMap<String, Failure> {
         self.stop_members(fenced, &wanted.after, None).await
     }
 
-    async fn read_log(&self, wanted: &Wanted) -> Result<Self::Reader, String> {
+    async fn read_log(&self, wanted: &RecoveryRequest) -> Result<Self::Reader, String> {
         survivor::read_log(self, wanted).await
     }
 
-    async fn remake(&self, wanted: &Wanted, reader: Self::Reader) -> Result<(), String> {
+    async fn remake(&self, wanted: &RecoveryRequest, reader: Self::Reader) -> Result<(), String> {
         survivor::remake(self, wanted, reader).await
     }
 
-    async fn until_it_leads(&self, wanted: &Wanted) -> Result<(), String> {
+    async fn until_it_leads(&self, wanted: &RecoveryRequest) -> Result<(), String> {
         survivor::has_leader(self, &wanted.survivor).await
     }
 }

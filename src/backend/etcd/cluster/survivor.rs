@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::ClusterPrivateState;
-use crate::core::membership::recovery::{BUMP, Log, Wanted};
+use crate::core::membership::recovery::{BUMP, Log, RecoveryRequest};
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiTarget, Pages};
 use crate::etcd::config::CONFIG_VALUE;
@@ -56,7 +56,7 @@ pub(crate) struct Reader {
     process: String,
 }
 
-pub(super) async fn read_log(recovering: &Recovering<'_>, wanted: &Wanted) -> Result<Reader, String> {
+pub(super) async fn read_log(recovering: &Recovering<'_>, wanted: &RecoveryRequest) -> Result<Reader, String> {
     let name = &wanted.survivor;
     let host = recovering.connect(name).await?;
     let script = recovering
@@ -70,7 +70,7 @@ pub(super) async fn read_log(recovering: &Recovering<'_>, wanted: &Wanted) -> Re
 
 pub(super) async fn remake(
     recovering: &Recovering<'_>,
-    wanted: &Wanted,
+    wanted: &RecoveryRequest,
     Reader { host, process }: Reader,
 ) -> Result<(), String> {
     let token = root_file(format!("/etc/etcd/{}/token", recovering.before.name), &wanted.after);

@@ -47,7 +47,7 @@ pub(crate) enum BinaryError {
     )]
     MissingAtHostPath { server: String, path: String },
     #[error(
-        "the binary at {path} on server {server} is etcd {actual}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of \
+        "the binary at {path} on server {server} is etcd {actual}, but `version` is {desired}. Set `version` to the binary's version, or provide a binary of \
          the configured version"
     )]
     OtherVersion {
@@ -55,10 +55,10 @@ pub(crate) enum BinaryError {
         path: String,
         /// The version that it reports; empty if it reports none.
         actual: String,
-        wanted: Version,
+        desired: Version,
     },
     #[error(
-        "{path} has the SHA-256 sum {actual}, but binary.sha256 is {wanted}. This step changed nothing on server {server}. Check that the file is the build that \
+        "{path} has the SHA-256 sum {actual}, but binary.sha256 is {expected}. This step changed nothing on server {server}. Check that the file is the build that \
          you want. If it is, correct binary.sha256, and apply again"
     )]
     OtherSum {
@@ -66,7 +66,7 @@ pub(crate) enum BinaryError {
         /// The program, here or on the server.
         path: String,
         actual: String,
-        wanted: String,
+        expected: String,
     },
     /// Nothing says what the archive is to be.
     #[error(
@@ -155,7 +155,7 @@ fn is_as_given(member: &MemberModel, version: &Version, seen: &ObservedMemberSer
             server: member.server.clone(),
             path: place(member, version, seen),
             actual: found.clone(),
-            wanted: wanted.clone(),
+            expected: wanted.clone(),
         }),
         _ => Ok(()),
     }
@@ -283,7 +283,7 @@ pub(super) async fn provide(
                     server,
                     path,
                     actual: found.clone(),
-                    wanted: version.clone(),
+                    desired: version.clone(),
                 },
             })
         }
@@ -321,7 +321,7 @@ async fn upload(
             server: member.server.clone(),
             path: from.display().to_string(),
             actual: found.clone(),
-            wanted: wanted.clone(),
+            expected: wanted.clone(),
         });
     }
     let uploads: Vec<(&str, &str)> = files.iter().map(|(_, name, sum)| (*name, sum.as_str())).collect();

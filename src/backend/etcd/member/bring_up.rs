@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::binary::Known;
 use super::errors::BringUpError;
-use super::errors::WantedError;
+use super::errors::DesiredFilesError;
 use super::model::MemberModel;
 use super::moved::Moved;
 use crate::config::model::keys::Keys;
@@ -88,7 +88,7 @@ impl BringUp<'_> {
         let tls = authorities
             .map(|all| self.keys.for_this_run(all))
             .transpose()
-            .map_err(WantedError::from)?;
+            .map_err(DesiredFilesError::from)?;
         let etcd_client = EtcdClient::new(self.connections, &self.member.cluster, self.topology, tls);
         Ok(self.etcd_client.get_or_init(|| etcd_client))
     }

@@ -15,7 +15,7 @@ pub(crate) enum Kind {
     /// A file has other contents, another mode or another owner.
     Differs,
     /// A file is there that is to be gone.
-    NotWanted,
+    ShouldNotExist,
     ProgramMissing,
     ProgramDiffers,
     /// The program can be changed by another user than root.
@@ -60,7 +60,7 @@ impl Kind {
     pub(crate) const ALL: [Self; 23] = [
         Self::Missing,
         Self::Differs,
-        Self::NotWanted,
+        Self::ShouldNotExist,
         Self::ProgramMissing,
         Self::ProgramDiffers,
         Self::ProgramWritable,
@@ -88,7 +88,7 @@ impl Kind {
         match self {
             Self::Missing => "missing",
             Self::Differs => "differs",
-            Self::NotWanted => "not-wanted",
+            Self::ShouldNotExist => "not-wanted",
             Self::ProgramMissing => "program-missing",
             Self::ProgramDiffers => "program-differs",
             Self::ProgramWritable => "program-writable",

@@ -24,7 +24,7 @@ use crate::host::RunError;
 
 /// Why it can't be said what is to be on the server.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum WantedError {
+pub(crate) enum DesiredFilesError {
     /// The server is not part of the cluster.
     #[error(transparent)]
     View(#[from] ViewError),
@@ -49,7 +49,7 @@ pub(crate) enum BringUpError {
     Binary(#[from] BinaryError),
     /// It can't be said what is to be there.
     #[error(transparent)]
-    Wanted(#[from] WantedError),
+    DesiredFiles(#[from] DesiredFilesError),
     #[error(transparent)]
     Path(#[from] PathError),
     /// The server is not part of the cluster.
@@ -293,7 +293,7 @@ impl BringUpError {
     }
 
     pub(crate) fn lacks_ca_key(&self) -> bool {
-        matches!(self, Self::Wanted(WantedError::Key(KeyError::NoKey(..))))
+        matches!(self, Self::DesiredFiles(DesiredFilesError::Key(KeyError::NoKey(..))))
     }
 
     /// Whether its server was not reached, or no longer.

@@ -12,13 +12,13 @@ use crate::host::{FileSpec, Script};
 
 /// A file that is to be on the server, owned by root and readable by the member.
 #[derive(Clone)]
-pub(super) struct WantedFile {
+pub(super) struct DesiredFile {
     pub path: String,
     pub mode: u32,
     pub contents: Vec<u8>,
 }
 
-impl WantedFile {
+impl DesiredFile {
     /// Whether the server has it with these contents.
     pub(super) fn is_up_to_date(&self, seen: &ObservedMemberServer) -> bool {
         seen.files
@@ -47,7 +47,7 @@ impl WantedFile {
 }
 
 /// The drift of those files that the server lacks, or has with other contents.
-pub(super) fn drift(files: &[WantedFile], seen: &ObservedMemberServer) -> Drift {
+pub(super) fn drift(files: &[DesiredFile], seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     for file in files {
         if let Some(kind) = file.difference(seen) {
@@ -60,7 +60,7 @@ pub(super) fn drift(files: &[WantedFile], seen: &ObservedMemberServer) -> Drift 
 /// The certificate files of a member: those that are good stay, the others are issued.
 #[derive(Default)]
 pub(super) struct CertificateFiles {
-    pub files: Vec<WantedFile>,
+    pub files: Vec<DesiredFile>,
     /// When each of them ends.
     pub expiry: BTreeMap<&'static str, OffsetDateTime>,
     /// All of them in PEM, by file.
@@ -68,7 +68,7 @@ pub(super) struct CertificateFiles {
     /// Whether an authority has ended that the member trusts alone, and another one takes its place.
     pub replaces_expired_ca: bool,
     /// The files of those that have ended.
-    pub expired: Vec<WantedFile>,
+    pub expired: Vec<DesiredFile>,
 }
 
 /// SHA-256 of a file's contents in hexadecimal.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::binary::{self, BinaryError};
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::file::{CertificateFiles, WantedFile};
+use super::file::{CertificateFiles, DesiredFile};
 use super::observation::{self, ObservedMemberServer};
 use super::observe::{self, ObserveOptions};
 use super::parts::{self, ApplyInputs, OnServer, PARTS, Part, Stage, certificates, configuration, snapshots};
@@ -31,7 +31,7 @@ const RESTORE: Fragment = Fragment::steps(include_str!("restore.sh"), &[PRIVILEG
 
 /// The server's desired state, and its differences from the observed state.
 pub(super) struct Plan {
-    pub(super) files: Vec<WantedFile>,
+    pub(super) files: Vec<DesiredFile>,
     pub(super) certificates: CertificateFiles,
     pub(super) configuration: String,
     /// The parts that need their steps.
@@ -283,7 +283,7 @@ impl BringUp<'_> {
             script = script.write_file(&pending);
         }
         // Those that etcd was asked with are there.
-        let is_there = |file: &&WantedFile| asks && self.layout.is_of_trust(&file.path);
+        let is_there = |file: &&DesiredFile| asks && self.layout.is_of_trust(&file.path);
         for file in plan.iter().flat_map(|plan| &plan.files).filter(|file| !is_there(file)) {
             script = file.put(script, self.layout);
         }
@@ -368,11 +368,11 @@ impl BringUp<'_> {
         plan: &Plan,
         seen: &ObservedMemberServer,
     ) -> Result<Script, BringUpError> {
-        let trust = |file: &&WantedFile| self.layout.is_of_trust(&file.path);
+        let trust = |file: &&DesiredFile| self.layout.is_of_trust(&file.path);
         for file in plan.files.iter().filter(trust) {
             script = file.put(script, self.layout);
         }
-        let file = WantedFile {
+        let file = DesiredFile {
             path: self.layout.asked_file().to_string(),
             mode: 0o640,
             contents: check::asked(&plan.configuration).into(),

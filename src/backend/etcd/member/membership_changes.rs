@@ -32,7 +32,7 @@ impl BringUp<'_> {
             (Some(own), Ok(wanted)) if self.member.cluster.adopted_from.is_none() || self.moved.peer_url => {
                 PeerUrl::of(&own.peer_urls, &wanted)
             }
-            _ => PeerUrl::Wanted,
+            _ => PeerUrl::OnlyDesired,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::file::WantedFile;
+use super::file::DesiredFile;
 use super::observation::ObservedMemberServer;
 use super::parts::unit::guard_file;
 use crate::etcd::version::{Minor, Version};
@@ -43,7 +43,7 @@ impl BringUp<'_> {
     ) -> Result<ObservedMemberServer, BringUpError> {
         let before = seen.configuration.as_deref().unwrap_or_default();
         let lines = before.lines().filter(|line| !line.starts_with("snapshot-count:"));
-        let file = WantedFile {
+        let file = DesiredFile {
             path: self.layout.snapshot_file().to_string(),
             mode: 0o640,
             contents: lines

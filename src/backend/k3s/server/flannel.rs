@@ -39,7 +39,11 @@ pub(crate) fn needed<'a>(server: &K3sServerModel, configuration: &str, seen: &'a
 }
 
 /// The value that the provider writes.
-pub(crate) fn wanted<'a>(server: &K3sServerModel, configuration: &str, seen: &'a Interfaces) -> Option<&'a str> {
+pub(crate) fn interface_to_write<'a>(
+    server: &K3sServerModel,
+    configuration: &str,
+    seen: &'a Interfaces,
+) -> Option<&'a str> {
     needed(server, configuration, seen).filter(|_| server.cluster.private_flannel == Some(true))
 }
 

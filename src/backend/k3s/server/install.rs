@@ -91,7 +91,8 @@ impl Installed {
         self.configuration.as_deref() == Some(configuration)
             && self.binary.as_deref() == Some(binary)
             && self.files.0.as_ref() == Some(&unit)
-            && self.interfaces.written.as_deref() == flannel::wanted(server, configuration, &self.interfaces)
+            && self.interfaces.written.as_deref()
+                == flannel::interface_to_write(server, configuration, &self.interfaces)
     }
 
     /// Whether it runs, and a restart changes what it runs with.
@@ -256,7 +257,7 @@ pub(super) fn start(
     if let Some((file, token)) = agent_file.as_ref().zip(tokens.agent) {
         script = script.write_file(&FileSpec::of_root(file, 0o600, format!("{}\n", token.expose())));
     }
-    script = flannel::write(script, flannel::wanted(server, configuration, &seen.interfaces))
+    script = flannel::write(script, flannel::interface_to_write(server, configuration, &seen.interfaces))
         .write_file(&FileSpec::of_root(CONFIGURATION, 0o600, configuration))
         .write_file(&FileSpec::of_root(
             crate::host::unit::unit_path("k3s.service"),

@@ -304,7 +304,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     fn peer_url(&self, _: &Survey) -> PeerUrl {
-        PeerUrl::Wanted
+        PeerUrl::OnlyDesired
     }
 
     fn data_id(&self, seen: &Installed) -> Option<u64> {

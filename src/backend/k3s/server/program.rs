@@ -33,7 +33,7 @@ pub(super) fn local_sum(path: &str) -> std::io::Result<String> {
 }
 
 /// Where the program is to be on the server, and its SHA-256 if the configuration tells it. `None` while a local file can't be read.
-pub(crate) fn wanted(server: &K3sServerModel) -> Option<(String, Option<String>)> {
+pub(crate) fn desired_path_and_checksum(server: &K3sServerModel) -> Option<(String, Option<String>)> {
     let Some(install) = &server.install else {
         return Some((release::path(server.version.as_ref()?), None));
     };
@@ -70,7 +70,7 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
             upload: Some(local), ..
         } => {
             let sum = local_sum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
-            is_wanted(install, local, Some(&sum)).map_err(&failed)?;
+            check_checksum(install, local, Some(&sum)).map_err(&failed)?;
             let to = installed_at(&sum);
             let upload = Upload {
                 from: local.into(),
@@ -117,7 +117,7 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
              only by root (`chown root:root`, `chmod go-w`), or use a different location. This step changed nothing on this server"
         )));
     }
-    is_wanted(install, &path, sum.as_deref()).map_err(&failed)?;
+    check_checksum(install, &path, sum.as_deref()).map_err(&failed)?;
     match (found, &server.version) {
         (None, _) => Err(failed(format!(
             "there is no k3s binary at {path}. Correct `install`, and apply again"
@@ -133,7 +133,7 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
 pub(super) async fn upload_ahead(host: &Host, server: &K3sServerModel) -> Result<Duration, BringUpError> {
     let began = Instant::now();
     if server.install.as_ref().is_some_and(|install| install.upload.is_some())
-        && let Some((path, _)) = wanted(server)
+        && let Some((path, _)) = desired_path_and_checksum(server)
         && observe_installation(host, server, &path).await?.sum.is_none()
     {
         provide(host, server, Duration::ZERO).await?;
@@ -152,7 +152,7 @@ async fn make_place(host: &Host, usual: &str) -> Result<String, RunError> {
 }
 
 /// Compares the SHA-256 of a program with the one that the configuration gives.
-fn is_wanted(install: &Install, path: &str, found: Option<&str>) -> Result<(), String> {
+fn check_checksum(install: &Install, path: &str, found: Option<&str>) -> Result<(), String> {
     match (&install.sha256, found) {
         (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(format!(
             "{path} has the SHA-256 {found}, but `sha256` is {wanted}. This step changed nothing on this server. Check that the file is the build that you want. \

@@ -13,7 +13,7 @@ use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
 use crate::core::membership::consent::{acknowledgement, is_acknowledged, token_given_up};
 use crate::core::membership::quorum;
-use crate::core::membership::recovery::{RecoveryRefusal, Wanted};
+use crate::core::membership::recovery::{RecoveryRefusal, RecoveryRequest};
 use crate::core::reconcile::recover::{Obstacle, recover};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
@@ -203,7 +203,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
 
 /// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
 pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned, survivor: &str) -> Diagnostics {
-    let wanted = Wanted {
+    let wanted = RecoveryRequest {
         before: planned.before.clone(),
         after: planned.after.clone(),
         survivor: survivor.to_owned(),

@@ -224,7 +224,7 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
 /// Sets the attributes that are computed from the servers.
 fn fill(block: &mut Value, decoded: &Decoded) {
     block.set(K3S_CLUSTER.addresses(), addresses::of(decoded));
-    block.set(K3S_CLUSTER.rules(), rules::wanted(decoded));
+    block.set(K3S_CLUSTER.rules(), rules::desired_digests(decoded));
     block.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
     let urls = decoded
         .topology

@@ -23,7 +23,7 @@ pub(super) fn digest(rules: &str) -> String {
 }
 
 /// The digest of the rules that each server is to have.
-pub(super) fn wanted(decoded: &Decoded) -> BTreeMap<String, Value> {
+pub(super) fn desired_digests(decoded: &Decoded) -> BTreeMap<String, Value> {
     let all = decoded.rules().into_iter().flat_map(|all| {
         let names = decoded.topology.servers().keys();
         names.map(move |name| (name.to_string(), digest(&all.nft(name)).into()))
@@ -33,7 +33,7 @@ pub(super) fn wanted(decoded: &Decoded) -> BTreeMap<String, Value> {
 
 /// The same for a plan. With a `datastore`, only the server tells whether it takes new rules.
 pub(super) fn planned(prior: &Value, decoded: &Decoded) -> BTreeMap<String, Value> {
-    let mut all = wanted(decoded);
+    let mut all = desired_digests(decoded);
     for (name, wanted) in all.iter_mut().filter(|_| decoded.for_pods.is_some()) {
         let before = prior.get(K3S_CLUSTER.rules()).entry(name);
         if before != wanted {
@@ -52,7 +52,7 @@ pub(super) fn applied(
     decoded: &Decoded,
     without: &BTreeMap<String, String>,
 ) -> BTreeMap<String, Value> {
-    let mut all = wanted(decoded);
+    let mut all = desired_digests(decoded);
     for (name, value) in &mut all {
         match planned.entry(name).as_str() {
             Some(known) => *value = known.into(),

@@ -123,7 +123,7 @@ impl K3sServerResource {
 pub(super) fn of_flannel(decoded: &Decoded, seen: &Installed) -> (bool, Option<Diagnostic>) {
     let (server, interfaces) = (&decoded.server.server, &seen.interfaces);
     let configuration = seen.configuration.as_deref().unwrap_or(&decoded.configuration);
-    let wanted = flannel::wanted(&decoded.server, configuration, interfaces);
+    let wanted = flannel::interface_to_write(&decoded.server, configuration, interfaces);
     if seen.runs() && wanted != interfaces.written.as_deref() {
         let options = vec!["flannel-iface".to_owned()];
         return (true, Some(Warning::Restarts { server, options }.into()));

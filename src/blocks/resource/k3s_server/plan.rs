@@ -23,7 +23,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     };
     let (binary, sum) = decoded
         .as_ref()
-        .and_then(|decoded| program::wanted(&decoded.server))
+        .and_then(|decoded| program::desired_path_and_checksum(&decoded.server))
         .unzip();
     planned.set(K3S_SERVER.binary(), binary.map_or(Value::Unknown, Value::from));
     let text = |value: &Value| value.as_str().map(install::version_text);

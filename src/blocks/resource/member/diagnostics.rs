@@ -4,7 +4,7 @@ use super::drift;
 use super::model::MemberModel;
 use super::warnings::Warning;
 use crate::backend::etcd::member::errors::BringUpError;
-use crate::backend::etcd::member::errors::WantedError;
+use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::observation::Setting;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::joining::BEFORE_ROTATION;
@@ -47,8 +47,10 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &BringUpError)
         },
         BringUpError::OldForSnapshot { .. } | BringUpError::Version { .. } => MEMBER.version().to_path(),
         BringUpError::Join { .. } => MEMBER.config().to_path(),
-        BringUpError::Wanted(WantedError::Config(_)) | BringUpError::Configuration { .. } => MEMBER.config().to_path(),
-        BringUpError::Wanted(_) => MEMBER.cluster().certificate_authorities().to_path(),
+        BringUpError::DesiredFiles(DesiredFilesError::Config(_)) | BringUpError::Configuration { .. } => {
+            MEMBER.config().to_path()
+        }
+        BringUpError::DesiredFiles(_) => MEMBER.cluster().certificate_authorities().to_path(),
         BringUpError::Refused { refusal, .. } => match refusal {
             MemberRefusal::ForeignData
             | MemberRefusal::DataElsewhere(_)

@@ -97,7 +97,7 @@ mod tests {
             given_up: false,
             unnamed: false,
             unstarted_voter: None,
-            peer_url: PeerUrl::Wanted,
+            peer_url: PeerUrl::OnlyDesired,
         })
     }
 

@@ -7,7 +7,7 @@ use super::{Cluster, Lives, MemberRefusal, Memory, Operation, Step};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerUrl {
     /// The wanted one alone, or the member is not listed.
-    Wanted,
+    OnlyDesired,
     /// The wanted one and others.
     Both,
     /// Others only.
@@ -18,7 +18,7 @@ impl PeerUrl {
     /// Compares the listed peer URLs with the desired one.
     pub fn of(listed: &[String], wanted: &str) -> Self {
         match listed.iter().any(|url| url == wanted) {
-            true if listed.len() == 1 => Self::Wanted,
+            true if listed.len() == 1 => Self::OnlyDesired,
             true => Self::Both,
             false => Self::Other,
         }
@@ -41,7 +41,7 @@ pub(super) fn settle(memory: &Memory) -> Option<Step> {
         (Some(_), None) => Step::ObserveCluster,
         (Some(_), Some(Cluster::NoQuorum)) => Step::Refuse(MemberRefusal::Unsettled),
         (Some(_), Some(Cluster::Lives(Lives { peer_url, .. }))) => match peer_url {
-            PeerUrl::Wanted => return None,
+            PeerUrl::OnlyDesired => return None,
             PeerUrl::Both => Step::Perform(Operation::SettleUrl),
             PeerUrl::Other => Step::Perform(Operation::AddUrl),
         },

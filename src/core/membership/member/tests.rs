@@ -137,7 +137,7 @@ fn a_wiped_member_leaves_before_it_joins_again() {
             given_up: false,
             unnamed: false,
             unstarted_voter: None,
-            peer_url: PeerUrl::Wanted,
+            peer_url: PeerUrl::OnlyDesired,
         }))
     };
     let wiped = Case {
@@ -177,7 +177,7 @@ fn a_wiped_member_leaves_before_it_joins_again() {
         given_up: false,
         unnamed: false,
         unstarted_voter: None,
-        peer_url: PeerUrl::Wanted,
+        peer_url: PeerUrl::OnlyDesired,
     }));
     assert_eq!(
         looked(weak),
@@ -237,7 +237,7 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
             given_up: false,
             unnamed: false,
             unstarted_voter: None,
-            peer_url: PeerUrl::Wanted,
+            peer_url: PeerUrl::OnlyDesired,
         }))
     };
     let step = |observed: &Case| next_step(observed, &desired());
@@ -351,7 +351,7 @@ fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
             given_up: false,
             unnamed: false,
             unstarted_voter: None,
-            peer_url: PeerUrl::Wanted,
+            peer_url: PeerUrl::OnlyDesired,
         })
     };
     let goes_on = |observed: &Case, cluster| goes_on_out_of_turn(observed, &desired(), cluster);
@@ -381,7 +381,7 @@ fn members_stay_within_one_minor_version() {
             given_up: false,
             unnamed: false,
             unstarted_voter: None,
-            peer_url: PeerUrl::Wanted,
+            peer_url: PeerUrl::OnlyDesired,
         }))
     };
     let joins = |minors| Case {
@@ -439,7 +439,7 @@ fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
             given_up: false,
             unnamed: false,
             unstarted_voter: None,
-            peer_url: PeerUrl::Wanted,
+            peer_url: PeerUrl::OnlyDesired,
         }))
     };
     let step = |observed: &Case| next_step(observed, &desired());
@@ -497,7 +497,7 @@ fn a_port_for_peers_changes_with_two_urls_for_a_while() {
     assert_eq!(step(PeerUrl::Other, true), Step::Perform(Operation::AddUrl));
     assert_eq!(step(PeerUrl::Both, true), Step::Install(Start::Restart));
     assert_eq!(step(PeerUrl::Both, false), Step::Perform(Operation::SettleUrl));
-    assert_eq!(step(PeerUrl::Wanted, false), Step::Done);
+    assert_eq!(step(PeerUrl::OnlyDesired, false), Step::Done);
     // An earlier provider version left this state: the member listens at the desired port, the list has the old one.
     assert_eq!(step(PeerUrl::Other, false), Step::Perform(Operation::AddUrl));
     // A port that another process has is no reason to stop the member.

@@ -133,7 +133,7 @@ fn decide(list: &MemberList, servers: usize, memory: &mut Memory) -> Step {
         },
         ..Desired::default()
     };
-    memory.cluster = Some(Cluster::Lives(list.lives(PeerUrl::Wanted, None)));
+    memory.cluster = Some(Cluster::Lives(list.lives(PeerUrl::OnlyDesired, None)));
     next_step(&Observed::to_be_restarted(&desired.token), memory, &desired)
 }
 

@@ -14,7 +14,7 @@ use super::call::{Outcome, Why};
 use super::etcd::{Survey, Violation, World};
 use super::history::{Id, List, Listed, initial_member_id, url};
 use super::leave::HeldLock;
-use super::machine::{Log, Machine, Ports, Process as Runs, Server, Servers, Wanted};
+use super::machine::{Log, Machine, MemberSettings, Ports, Process as Runs, Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, own_server, servers};
 use crate::core::membership::damage::{Damage, by_list, copied};
@@ -35,7 +35,7 @@ pub(super) struct BringUp {
     pub servers: Servers,
     pub ports: Ports,
     pub initial_members: Servers,
-    pub wanted: Wanted,
+    pub settings: MemberSettings,
     /// The state has it already.
     pub existed: bool,
     /// The object of Terraform's that it is.
@@ -117,7 +117,7 @@ impl BringUp {
             initial_member_count: self.initial_members.intersection(&self.servers).count(),
             is_initial_member: self.initial_members.contains(&self.server),
             verify: self.verify,
-            minor: self.wanted.minor,
+            minor: self.settings.minor,
             may_downgrade: true,
             peers_moved: self.peers_moved,
             peer_url_differs: self.peer_url_differs,
@@ -248,7 +248,7 @@ impl Backend for Member<'_> {
                 Runs::Stopped | Runs::Crashed => Service::Stopped,
             },
             installed: self.is_installed(machine),
-            restart_needed: machine.files.is_some_and(|files| files != self.plan.wanted)
+            restart_needed: machine.files.is_some_and(|files| files != self.plan.settings)
                 || machine.restart_pending
                 || (self.k3s && !self.is_installed(machine)),
             expired: false,
@@ -264,7 +264,7 @@ impl Backend for Member<'_> {
                 (false, true, true) => Some(Adoption::Renaming),
             },
             elsewhere: None,
-            other_peer_url: machine.files.is_some_and(|files| files.port != self.plan.wanted.port),
+            other_peer_url: machine.files.is_some_and(|files| files.port != self.plan.settings.port),
         }
     }
 
@@ -317,12 +317,12 @@ impl Backend for Member<'_> {
     }
 
     fn peer_url(&self, survey: &Survey) -> PeerUrl {
-        let wanted = self.plan.wanted.port;
+        let wanted = self.plan.settings.port;
         match survey.own.and_then(|own| survey.list.get(&own)) {
-            Some(own) if own.urls == url(wanted) => PeerUrl::Wanted,
+            Some(own) if own.urls == url(wanted) => PeerUrl::OnlyDesired,
             Some(own) if own.is_dialled_at(wanted) => PeerUrl::Both,
             Some(_) => PeerUrl::Other,
-            None => PeerUrl::Wanted,
+            None => PeerUrl::OnlyDesired,
         }
     }
 

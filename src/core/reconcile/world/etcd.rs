@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::chance::Chance;
 use super::history::{History, Id, List, initial_member_id, url, voters};
-use super::machine::{Files, Log, Machine, Process, Server, Wanted};
+use super::machine::{Files, Log, Machine, MemberSettings, Process, Server};
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::joining::{self, JoinFacts, JoinRefusal};
 use crate::core::membership::member::Ids;
@@ -126,8 +126,8 @@ impl World {
     }
 
     /// What stops a member with these options from joining. One that `has_certificates` needs no keys.
-    pub(super) fn join_obstacle(&self, wanted: Wanted, has_certificates: bool) -> Option<JoinRefusal> {
-        let quota = |files: Wanted| QUOTA / (1 + u64::from(self.small_quota.contains(&files.options)));
+    pub(super) fn join_obstacle(&self, wanted: MemberSettings, has_certificates: bool) -> Option<JoinRefusal> {
+        let quota = |files: MemberSettings| QUOTA / (1 + u64::from(self.small_quota.contains(&files.options)));
         joining::obstacle(&JoinFacts {
             has_ca_keys: Some(has_certificates || !self.lacks_keys),
             database: Some(self.database),

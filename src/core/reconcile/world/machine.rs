@@ -20,7 +20,7 @@ pub(super) type Ports = BTreeMap<Server, u8>;
 
 /// A member's desired minor version, options and port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Wanted {
+pub(super) struct MemberSettings {
     /// 6 for etcd 3.6.
     pub minor: u64,
     /// Represents all options whose change needs a restart.
@@ -74,7 +74,7 @@ pub(super) enum Process {
     /// It ended, and is about to be started again.
     Crashed,
     /// It runs, started from these files.
-    Running(Wanted),
+    Running(MemberSettings),
 }
 
 #[derive(Clone, Debug)]
@@ -112,7 +112,7 @@ pub(super) struct Machine {
     pub bootstrap_peers: Ports,
     /// The mark that the cluster was founded.
     pub has_bootstrapped_marker: bool,
-    pub files: Option<Wanted>,
+    pub files: Option<MemberSettings>,
     /// `initial-cluster` of `etcd.yaml`.
     pub peers: Ports,
     pub enabled: bool,
@@ -147,7 +147,7 @@ pub(super) struct Machine {
     /// The mark that an adoption has begun.
     pub adopting: bool,
     /// The options of the foreign service, as long as the member may go back to it.
-    pub way_back: Option<Wanted>,
+    pub way_back: Option<MemberSettings>,
     pub goes_back: bool,
     pub process: Process,
     /// Whether its etcd believes that there is a leader. It notices a lost leader only after a while.
@@ -250,7 +250,7 @@ impl Machine {
     }
 
     /// The files that its running etcd was started with.
-    pub(super) fn files_run(&self) -> Option<Wanted> {
+    pub(super) fn files_run(&self) -> Option<MemberSettings> {
         match self.process {
             Process::Running(files) => Some(files),
             _ => None,

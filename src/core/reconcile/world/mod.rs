@@ -65,7 +65,7 @@ fn story(seed: u64, initial_member_count: usize, acts: Vec<Act>) -> Story {
 }
 
 /// Each of these has to come about in some story. Otherwise the stories would pass without trying it.
-const WANTED: &[&str] = &[
+const REQUIRED_COVERAGE: &[&str] = &[
     "found",
     "permits",
     "join",
@@ -151,7 +151,7 @@ impl Tally {
     }
 
     fn missing(&self) -> Vec<&'static str> {
-        WANTED
+        REQUIRED_COVERAGE
             .iter()
             .copied()
             .filter(|what| !self.event_counts.contains_key(what))

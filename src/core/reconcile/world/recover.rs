@@ -10,7 +10,7 @@ use super::history::{History, Listed, initial_member_id, voters};
 use super::machine::{Log, Process, Server, Servers};
 use super::shared::Shared;
 use super::turn::{name, servers};
-use crate::core::membership::recovery::{Holding, ObservedServer, Wanted};
+use crate::core::membership::recovery::{Holding, ObservedServer, RecoveryRequest};
 use crate::core::membership::voters::Says;
 use crate::core::reconcile::clear::{Cause, Failure};
 use crate::core::reconcile::recover::Backend;
@@ -91,11 +91,11 @@ impl Recovering<'_> {
 impl Backend for Recovering<'_> {
     type Reader = ();
 
-    async fn observe(&self, _: &Wanted) -> BTreeMap<String, ObservedServer> {
+    async fn observe(&self, _: &RecoveryRequest) -> BTreeMap<String, ObservedServer> {
         self.observe_servers().await
     }
 
-    async fn fence(&self, _: &Wanted, names: &BTreeSet<String>) -> BTreeMap<String, Failure> {
+    async fn fence(&self, _: &RecoveryRequest, names: &BTreeSet<String>) -> BTreeMap<String, Failure> {
         let mut failed = BTreeMap::new();
         for server in servers(names) {
             let fenced = self.on(server, |world| {
@@ -124,7 +124,7 @@ impl Backend for Recovering<'_> {
         failed
     }
 
-    async fn read_log(&self, _: &Wanted) -> Result<(), String> {
+    async fn read_log(&self, _: &RecoveryRequest) -> Result<(), String> {
         let starts = |world: &mut World| {
             let is_old = world.machines[self.survivor]
                 .log
@@ -141,7 +141,7 @@ impl Backend for Recovering<'_> {
             .ok_or_else(|| "it does not start".to_owned())
     }
 
-    async fn remake(&self, _: &Wanted, (): ()) -> Result<(), String> {
+    async fn remake(&self, _: &RecoveryRequest, (): ()) -> Result<(), String> {
         let survivor = self.survivor;
         self.on(survivor, |world| {
             if let Some(other) = self.with_old_data(world).iter().find(|other| **other != survivor) {
@@ -172,7 +172,7 @@ impl Backend for Recovering<'_> {
         .await
     }
 
-    async fn until_it_leads(&self, _: &Wanted) -> Result<(), String> {
+    async fn until_it_leads(&self, _: &RecoveryRequest) -> Result<(), String> {
         tokio::time::sleep(Duration::from_secs(20)).await;
         let leads = self.world.lock().machines[self.survivor].knows_leader;
         leads.then_some(()).ok_or_else(|| "no leader".to_owned())

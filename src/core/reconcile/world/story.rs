@@ -23,7 +23,7 @@ use super::call::Why;
 use super::cluster::Places;
 use super::etcd::{Violation, World};
 use super::history::voters;
-use super::machine::{Files, Machine, Ports, Process as Runs, Server, Servers, Wanted};
+use super::machine::{Files, Machine, MemberSettings, Ports, Process as Runs, Server, Servers};
 use super::shared::{Shared, at};
 use super::terraform::{Config, PlanRefused, Replace, Run, State};
 use crate::core::membership::quorum;
@@ -126,7 +126,7 @@ impl Stage {
             config: Config {
                 members: servers.clone(),
                 servers,
-                wanted: Wanted {
+                member_settings: MemberSettings {
                     minor: 5,
                     options: 0,
                     port: 0,
@@ -194,7 +194,7 @@ impl Stage {
             .copied()
             .collect();
         if act.leaves_network {
-            config.wanted.public = true;
+            config.member_settings.public = true;
             self.world.lock().outside.extend(&servers - &config.servers);
         }
         if !servers.is_empty() {
@@ -204,9 +204,9 @@ impl Stage {
         if config.members.is_empty() {
             config.members.clone_from(&config.servers);
         }
-        config.wanted.options += u32::from(act.roll);
+        config.member_settings.options += u32::from(act.roll);
         if act.roll && act.unfit {
-            self.world.lock().unfit.insert(config.wanted.options);
+            self.world.lock().unfit.insert(config.member_settings.options);
         }
         for server in bits(act.moved).intersection(&config.servers) {
             let port = config.ports.entry(*server).or_default();
@@ -229,7 +229,7 @@ impl Stage {
         let world = self.world.lock();
         let installed = world.machines.iter().enumerate();
         let mut installed = installed.filter_map(|(server, machine)| Some((server, machine.files?)));
-        let present = config.wanted.minor;
+        let present = config.member_settings.minor;
         // A change that has stopped half-way is taken back.
         let other = installed
             .clone()
@@ -247,7 +247,7 @@ impl Stage {
                 && !world.unfit.contains(&files.options)
         });
         if act.upgrade && all_fit && !act.renamed && !self.state.has_deposed() {
-            config.wanted.minor = next;
+            config.member_settings.minor = next;
         }
     }
 
@@ -255,7 +255,7 @@ impl Stage {
     fn upgrades(&self) -> bool {
         let world = self.world();
         let mut installed = world.machines.iter().filter_map(|machine| machine.files);
-        installed.any(|files| files.minor != self.config.wanted.minor)
+        installed.any(|files| files.minor != self.config.member_settings.minor)
     }
 
     fn plan(&mut self, replace: &Replace, parallelism: usize, destroy: bool) -> Result<Run, PlanRefused> {
@@ -358,8 +358,8 @@ impl Stage {
     /// The user takes back what was wrong.
     fn take_back(&mut self) {
         self.config.places = Places::default();
-        while self.world().unfit.contains(&self.config.wanted.options) {
-            self.config.wanted.options += 1;
+        while self.world().unfit.contains(&self.config.member_settings.options) {
+            self.config.member_settings.options += 1;
         }
     }
 

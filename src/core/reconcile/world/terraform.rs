@@ -13,7 +13,7 @@ use super::bring_up::BringUp;
 use super::call::{Outcome, Why};
 use super::cluster::{self, ClusterCall, Places, is_known};
 use super::etcd::World;
-use super::machine::{Addresses, Ports, Server, Servers, Wanted};
+use super::machine::{Addresses, MemberSettings, Ports, Server, Servers};
 use super::turn::Process;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::joining::JoinRefusal;
@@ -31,7 +31,7 @@ pub(super) struct Config {
     /// `for_each` of the members.
     pub members: Servers,
     /// The same for all but the port.
-    pub wanted: Wanted,
+    pub member_settings: MemberSettings,
     /// Where members listen for peers; 0 if nothing is said.
     pub ports: Ports,
     pub places: Places,
@@ -39,22 +39,22 @@ pub(super) struct Config {
 
 impl Config {
     /// The desired state of this server's member.
-    pub(super) fn wanted_on(&self, server: Server) -> Wanted {
-        Wanted {
+    pub(super) fn settings_for(&self, server: Server) -> MemberSettings {
+        MemberSettings {
             port: self.ports.get(&server).copied().unwrap_or_default(),
-            ..self.wanted
+            ..self.member_settings
         }
     }
 
     pub(super) fn asks_the_same(&self, other: &Self) -> bool {
-        (&self.members, self.wanted, self.ports()) == (&other.members, other.wanted, other.ports())
+        (&self.members, self.member_settings, self.ports()) == (&other.members, other.member_settings, other.ports())
     }
 
     fn ports(&self) -> Ports {
         let ports = self
             .servers
             .iter()
-            .map(|server| (*server, self.wanted_on(*server).port));
+            .map(|server| (*server, self.settings_for(*server).port));
         ports.collect()
     }
 }
@@ -216,7 +216,7 @@ impl Run {
         }
         for server in &config.members {
             let prior = self.state.members.get(server).filter(|_| !replace.contains(server));
-            let wanted = config.wanted_on(*server);
+            let settings = config.settings_for(*server);
             let fresh = || Incarnation::parse(&format!("{token}on{server}")).expect("one text");
             let object = prior.map_or_else(fresh, |prior| prior.object.clone());
             let planned = MemberState {
@@ -225,8 +225,8 @@ impl Run {
                 ports: after.ports.clone(),
                 addresses: after.addresses.clone(),
                 initial_members: after.initial_members.clone(),
-                wanted,
-                running_minor: config.wanted.minor,
+                settings,
+                running_minor: config.member_settings.minor,
                 runs: true,
                 verified: true,
                 unreached: false,
@@ -241,10 +241,10 @@ impl Run {
                 let same = prior.ports == planned.ports
                     && prior.initial_members == planned.initial_members
                     && prior.addresses == planned.addresses;
-                if same && prior.wanted == planned.wanted && prior.runs && prior.verified && !prior.drift {
+                if same && prior.settings == planned.settings && prior.runs && prior.verified && !prior.drift {
                     continue;
                 }
-                if config.wanted.minor.abs_diff(prior.running_minor) > 1 {
+                if config.member_settings.minor.abs_diff(prior.running_minor) > 1 {
                     return Err(PlanRefused::Version);
                 }
                 verify = !(prior.runs && prior.verified) || prior.joins_again;
@@ -254,11 +254,11 @@ impl Run {
                 servers: after.servers.clone(),
                 ports: after.ports.clone(),
                 initial_members: after.initial_members.clone(),
-                wanted,
+                settings,
                 existed: prior.is_some(),
                 object,
                 verify,
-                peer_url_differs: prior.is_some_and(|prior| prior.wanted.port != wanted.port || prior.other_url),
+                peer_url_differs: prior.is_some_and(|prior| prior.settings.port != settings.port || prior.other_url),
                 peers_moved: prior.is_some_and(|prior| prior.has_other_addresses(&after.addresses)),
                 size: Size {
                     before: prior.map_or(&after.servers, |prior| &prior.servers).len(),
@@ -455,7 +455,7 @@ impl Run {
             Made::Up(server, up, mut planned) => {
                 let prior = self.state.members.get(&server);
                 let views_only = prior.is_some_and(|prior| {
-                    prior.wanted == up.wanted && prior.runs && prior.verified && (!prior.drift || prior.unreached)
+                    prior.settings == up.settings && prior.runs && prior.verified && (!prior.drift || prior.unreached)
                 });
                 let deposed = self.state.newest_deposed(server);
                 let deposed = deposed.filter(|_| self.creates_first.contains(&server));

@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result, ensure};
 use etcd_lab::Lab;
 
 use super::Life;
+use super::desired::{DesiredCluster, HOSTS, VERSIONS};
 use super::fault::give_volume;
 use super::history::History;
-use super::wanted::{HOSTS, VERSIONS, Wanted};
 use crate::harness::chance::Chance;
 use crate::harness::outside::{ctl, eventually};
 use crate::harness::reinstall::{HostKey, reinstall};
@@ -43,7 +43,7 @@ pub(super) struct Snapshot {
 
 impl Change {
     /// One to three changes for one apply.
-    pub(super) fn draw_some(chance: &mut Chance, wanted: &Wanted, has_snapshot: bool) -> Vec<Self> {
+    pub(super) fn draw_some(chance: &mut Chance, wanted: &DesiredCluster, has_snapshot: bool) -> Vec<Self> {
         let mut changes: Vec<Self> = Vec::new();
         for _ in 0..chance.one_of(&[1, 2, 3]).unwrap_or(1) {
             let next = Self::draw(chance, wanted, has_snapshot);
@@ -89,7 +89,7 @@ impl Change {
                 .any(|one| matches!(one, Self::Grow(_) | Self::Shrink(_) | Self::Replace(..)))
     }
 
-    fn draw(chance: &mut Chance, wanted: &Wanted, has_snapshot: bool) -> Self {
+    fn draw(chance: &mut Chance, wanted: &DesiredCluster, has_snapshot: bool) -> Self {
         let mut one_of = |fits: &dyn Fn(&str) -> bool| {
             let hosts: Vec<&'static str> = HOSTS.into_iter().filter(|host| fits(host)).collect();
             chance.one_of(&hosts)
@@ -141,7 +141,7 @@ impl Change {
 impl Life<'_> {
     /// All that comes before the apply.
     pub(super) fn begin_change(&mut self, change: Change) -> Result<()> {
-        let wanted = &mut self.wanted;
+        let wanted = &mut self.desired;
         match change {
             Change::Grow(host) => wanted.hosts.extend([host]),
             Change::Shrink(host) => {
@@ -170,9 +170,9 @@ impl Life<'_> {
 
     /// What only this change promises, beyond what the judge sees.
     pub(super) fn end_change(&self, change: Change) -> Result<()> {
-        for host in &self.wanted.hosts {
+        for host in &self.desired.hosts {
             let runs = crate::harness::outside::status(self.lab, host)?.version;
-            ensure!(runs == VERSIONS[self.wanted.version], "{host} runs {runs}");
+            ensure!(runs == VERSIONS[self.desired.version], "{host} runs {runs}");
         }
         if let (Change::Restore, Some(snapshot)) = (change, &self.snapshot) {
             let (mut found, file) = (String::new(), snapshot.file.display());
@@ -187,7 +187,7 @@ impl Life<'_> {
 
     fn ctl(&self, arguments: &str) -> Result<String> {
         // Another change of the same step may have left a host without its member.
-        let mut answers = self.wanted.hosts.iter().map(|host| ctl(self.lab, host, arguments));
+        let mut answers = self.desired.hosts.iter().map(|host| ctl(self.lab, host, arguments));
         let first = answers.next().context("no host")?;
         first.or_else(|error| answers.find_map(Result::ok).ok_or(error))
     }
@@ -198,11 +198,11 @@ impl Life<'_> {
         let file = names.find(|file| !file.exists()).context("no name")?;
         let mark = format!("put snapshot {}", file.display());
         eventually("the mark is written", || self.ctl(&mark).map(|_| true))?;
-        self.wanted.snapshot = Some(file.clone());
+        self.desired.snapshot = Some(file.clone());
         self.snapshot = Some(Snapshot {
             file,
-            version: self.wanted.version,
-            access: self.wanted.access,
+            version: self.desired.version,
+            access: self.desired.access,
         });
         Ok(())
     }
@@ -212,7 +212,7 @@ impl Life<'_> {
         let snapshot = self.snapshot.as_ref().context("no snapshot")?;
         self.history.end()?;
         self.terraform.coded("destroy", &["-target=etcd_cluster.main"])?.ok()?;
-        let wanted = &mut self.wanted;
+        let wanted = &mut self.desired;
         (wanted.snapshot, wanted.restore) = (None, Some(snapshot.file.clone()));
         (wanted.version, wanted.access) = (snapshot.version, snapshot.access);
         wanted.home.take_if(|_| snapshot.version == 0);

@@ -4,7 +4,7 @@ use anyhow::Result;
 use etcd_lab::{CONTROLLER, Lab};
 
 use super::change::Change;
-use super::wanted::Hosts;
+use super::desired::Hosts;
 use crate::harness::chance::Chance;
 use crate::harness::outside::on;
 use crate::harness::running::Running;

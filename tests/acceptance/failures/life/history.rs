@@ -16,7 +16,7 @@ use etcd_client::{Compare, CompareOp, GetResponse, Txn, TxnOp, TxnOpResponse};
 use etcd_lab::{Lab, cache_folder};
 use serde::Serialize;
 
-use super::wanted::{HOSTS, Hosts};
+use super::desired::{HOSTS, Hosts};
 use crate::harness::chance::Chance;
 use crate::harness::outside::eventually;
 use crate::harness::writer::client::Client;

@@ -4,7 +4,7 @@ use super::Removal;
 use super::configuration::configurations;
 use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::errors::BringUpError;
-use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
@@ -23,7 +23,7 @@ impl Part for Bootstrap {
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
         let mut found = Differences::default();
         if on.apply.is_some() && on.observed.permit.is_some() && on.observed.restore.is_none() {
-            found.files.push(WantedFile {
+            found.files.push(DesiredFile {
                 path: on.decoded.layout.bootstrap_config_file().to_string(),
                 mode: 0o640,
                 contents: configurations(on.decoded)?.bootstrap.into(),

@@ -8,9 +8,9 @@ use crate::ambient::clock;
 use crate::backend::etcd::member::Decoded;
 use crate::backend::etcd::member::difference::{Difference, Drift, Kind};
 use crate::backend::etcd::member::errors::BringUpError;
-use crate::backend::etcd::member::errors::WantedError;
+use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::file::CertificateFiles;
-use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::model::cluster::{CaModel, ClusterCas};
@@ -81,7 +81,7 @@ pub(in crate::backend::etcd::member) fn issue(
     keys: &Keys,
     seen: &ObservedMemberServer,
     hosts: &[String],
-) -> Result<CertificateFiles, WantedError> {
+) -> Result<CertificateFiles, DesiredFilesError> {
     let Decoded {
         member,
         topology,
@@ -138,7 +138,7 @@ pub(in crate::backend::etcd::member) fn issue(
         // The key first: between the two renames etcd would show a certificate with another's key, and a handshake
         // in that moment is tried again.
         for (ending, contents) in [("key", issued.key_pem.expose()), ("crt", &issued.cert_pem)] {
-            let file = WantedFile {
+            let file = DesiredFile {
                 mode: leaf.mode,
                 ..secret(layout, &format!("{file}.{ending}"), contents)
             };
@@ -189,7 +189,7 @@ fn ca_files(authorities: &ClusterCas) -> [(&'static str, &str); 2] {
     ]
 }
 
-struct WantedLeaf {
+struct DesiredLeaf {
     /// Its name in `certificate_expiry`.
     kind: &'static str,
     /// Its file, without ending.
@@ -203,14 +203,14 @@ fn leaves(
     topology: &Topology,
     version: &Version,
     hosts: &[String],
-) -> Result<[WantedLeaf; 4], ViewError> {
+) -> Result<[DesiredLeaf; 4], ViewError> {
     let (name, server) = topology.find(&member.server)?;
     let domain: &Domain = topology.domain();
     let lifetime = member
         .cluster
         .certificate_lifetime()
         .unwrap_or(LIFETIME_UNTIL_CA_EXPIRES);
-    let leaf = |kind, file, request: LeafRequest| WantedLeaf {
+    let leaf = |kind, file, request: LeafRequest| DesiredLeaf {
         kind,
         file,
         mode: 0o640,
@@ -233,7 +233,7 @@ fn leaves(
             LeafRequest::client_server(server, domain).valid_for(&member.cluster.extra_names()),
         ),
         // Only root on the server can read it. A refresh or a delete borrows it, since they have no keys of authorities.
-        WantedLeaf {
+        DesiredLeaf {
             mode: 0o600,
             ..leaf(
                 CERTIFICATES.operator().as_str(),
@@ -255,11 +255,11 @@ pub(crate) fn issued(
 ) -> Result<Vec<(LeafRequest, Option<String>)>, ViewError> {
     let authorities = member.cluster.certificate_authorities.as_ref();
     let leaves = leaves(member, topology, version, &[])?.into_iter();
-    let certificate = |leaf: &WantedLeaf| authorities.map(|all| leaf.issuing_ca(all).certificate.clone());
+    let certificate = |leaf: &DesiredLeaf| authorities.map(|all| leaf.issuing_ca(all).certificate.clone());
     Ok(leaves.map(|leaf| (leaf.request.clone(), certificate(&leaf))).collect())
 }
 
-impl WantedLeaf {
+impl DesiredLeaf {
     fn is_for_clients(&self) -> bool {
         [CERTIFICATES.client().as_str(), CERTIFICATES.operator().as_str()].contains(&self.kind)
     }
@@ -303,8 +303,8 @@ impl WantedLeaf {
     }
 }
 
-fn secret(layout: &Layout, name: &str, contents: &str) -> WantedFile {
-    WantedFile {
+fn secret(layout: &Layout, name: &str, contents: &str) -> DesiredFile {
+    DesiredFile {
         path: pki(layout, name),
         mode: 0o640,
         contents: contents.into(),

@@ -7,8 +7,8 @@ use super::{Differences, OnServer, Part};
 use super::{Removal, revocations};
 use crate::backend::etcd::member::Decoded;
 use crate::backend::etcd::member::errors::BringUpError;
-use crate::backend::etcd::member::errors::WantedError;
-use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::errors::DesiredFilesError;
+use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::METRICS_OPTION;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::MEMBER;
@@ -49,7 +49,7 @@ impl Part for Configuration {
                 .configuration
                 .as_deref()
                 .and_then(|before| restart(before, &text)),
-            files: vec![WantedFile {
+            files: vec![DesiredFile {
                 path: on.decoded.layout.config_file().to_string(),
                 mode: 0o640,
                 contents: text.into(),
@@ -93,7 +93,7 @@ pub(crate) struct Configurations {
 ///
 /// # Errors
 /// If etcd would not start with it.
-pub(crate) fn configurations(decoded: &Decoded) -> Result<Configurations, WantedError> {
+pub(crate) fn configurations(decoded: &Decoded) -> Result<Configurations, DesiredFilesError> {
     let Decoded {
         member,
         topology,
@@ -108,8 +108,8 @@ pub(crate) fn configurations(decoded: &Decoded) -> Result<Configurations, Wanted
         ..standing.clone()
     };
     Ok(Configurations {
-        standing: render(&standing, version).map_err(WantedError::Config)?,
-        bootstrap: render(&founding, version).map_err(WantedError::Config)?,
+        standing: render(&standing, version).map_err(DesiredFilesError::Config)?,
+        bootstrap: render(&founding, version).map_err(DesiredFilesError::Config)?,
     })
 }
 
@@ -119,7 +119,7 @@ fn standing(
     layout: &Layout,
     name: &ServerName,
     server: &Server,
-) -> Result<MemberConfig, WantedError> {
+) -> Result<MemberConfig, DesiredFilesError> {
     let tls = member.cluster.tls_enabled();
     let mut extra = member.config.clone().unwrap_or_default();
     if member.cluster.founded_empty_at.is_some() && !COMPACTION.iter().any(|(option, _)| extra.contains_key(*option)) {
@@ -152,7 +152,7 @@ fn standing(
         initial_cluster: topology.view(name)?.initial_cluster,
         initial_cluster_state: InitialClusterState::Existing,
         initial_cluster_token: member.cluster.token().to_owned(),
-        revoked_file: revocations::is_wanted(member).then(|| PathBuf::from(&layout.revoked_file())),
+        revoked_file: revocations::needs_revocation_list(member).then(|| PathBuf::from(&layout.revoked_file())),
         peer_tls: tls.then(|| layout.peer_tls()),
         client_tls: tls.then(|| layout.client_tls()),
         heartbeat_interval_ms: member
@@ -169,7 +169,10 @@ fn standing(
 ///
 /// # Errors
 /// If etcd would not start with it.
-pub(in crate::backend::etcd::member) fn joining(decoded: &Decoded, survey: &Survey) -> Result<WantedFile, WantedError> {
+pub(in crate::backend::etcd::member) fn joining(
+    decoded: &Decoded,
+    survey: &Survey,
+) -> Result<DesiredFile, DesiredFilesError> {
     let Decoded {
         member,
         topology,
@@ -187,8 +190,8 @@ pub(in crate::backend::etcd::member) fn joining(decoded: &Decoded, survey: &Surv
         initial_cluster: peers.join(","),
         ..standing(member, topology, layout, name, viewer)?
     };
-    let contents = render(&config, version).map_err(WantedError::Config)?;
-    Ok(WantedFile {
+    let contents = render(&config, version).map_err(DesiredFilesError::Config)?;
+    Ok(DesiredFile {
         path: layout.joining_file().to_string(),
         mode: 0o640,
         contents: contents.into(),

@@ -5,7 +5,7 @@ use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::difference::{Drift, Kind};
 use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::file;
-use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::schema::member::MEMBER;
@@ -73,10 +73,10 @@ pub(crate) async fn missing_tools(host: &Host, host_path: &str) -> Result<Missin
     })
 }
 
-fn wanted(member: &MemberModel, layout: &Layout) -> Option<Vec<WantedFile>> {
+fn desired_files(member: &MemberModel, layout: &Layout) -> Option<Vec<DesiredFile>> {
     let networks = Some(member.cluster.leader_networks()).filter(|networks| !networks.is_empty())?;
     let texts = texts(layout, &networks, &member.cluster.leader_preference().servers);
-    let files = paths(layout).into_iter().zip(texts).map(|(path, text)| WantedFile {
+    let files = paths(layout).into_iter().zip(texts).map(|(path, text)| DesiredFile {
         path,
         mode: 0o644,
         contents: text.into(),
@@ -87,9 +87,9 @@ fn wanted(member: &MemberModel, layout: &Layout) -> Option<Vec<WantedFile>> {
 /// How the server differs from what is wanted, by file or part.
 fn differences(member: &MemberModel, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
-    let Some(files) = wanted(member, layout) else {
+    let Some(files) = desired_files(member, layout) else {
         for path in paths(layout).iter().filter(|path| seen.files.contains_key(*path)) {
-            found.note(path, Kind::NotWanted);
+            found.note(path, Kind::ShouldNotExist);
         }
         return found;
     };
@@ -106,7 +106,7 @@ fn put(script: Script, member: &MemberModel, layout: &Layout) -> Script {
         .set("cluster", layout.cluster().as_str())
         .include(LEADER_TIMER)
         .line("remove_leader_timer \"$cluster\"");
-    let Some(files) = wanted(member, layout) else {
+    let Some(files) = desired_files(member, layout) else {
         return script;
     };
     files

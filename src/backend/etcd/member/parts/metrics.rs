@@ -4,7 +4,7 @@ use super::Removal;
 use super::revocations::FILES;
 use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::errors::BringUpError;
-use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::{Decoded, file};
 use crate::config::schema::member::MEMBER;
@@ -25,7 +25,7 @@ impl Part for Metrics {
     }
 
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
-        let wanted = wanted(on);
+        let wanted = desired_metrics_file(on);
         let mut found = Differences::of_drift(file::drift(wanted.as_slice(), on.observed));
         found.needs_steps |= wanted.is_none()
             && on
@@ -42,7 +42,7 @@ impl Part for Metrics {
             .set("metrics", FOLDER)
             .include(PRIVILEGE)
             .line("only_roots \"$metrics\"");
-        Ok(match wanted(on) {
+        Ok(match desired_metrics_file(on) {
             Some(file) => file.put(script.line("[ -d \"$metrics\" ] || mkdir -m 0755 \"$metrics\""), layout),
             None => script
                 .set("cluster", layout.cluster().as_str())
@@ -56,7 +56,7 @@ impl Part for Metrics {
 }
 
 /// An apply has the certificates that it is about to write.
-fn wanted(on: OnServer<'_>) -> Option<WantedFile> {
+fn desired_metrics_file(on: OnServer<'_>) -> Option<DesiredFile> {
     let Decoded { member, layout, .. } = on.decoded;
     let certificates = on
         .apply
@@ -70,7 +70,7 @@ fn wanted(on: OnServer<'_>) -> Option<WantedFile> {
         Some(snapshots) if snapshots.s3.is_some() => &["server", "bucket"],
         Some(_) => &["server"],
     };
-    Some(WantedFile {
+    Some(DesiredFile {
         path: member_file(layout.cluster()),
         mode: 0o644,
         contents: of_member(layout.cluster(), &ends.collect::<Vec<_>>(), places).into(),

@@ -20,7 +20,7 @@ use super::Decoded;
 use super::binary::Known;
 use super::difference::{Drift, Kind};
 use super::errors::BringUpError;
-use super::file::WantedFile;
+use super::file::DesiredFile;
 use super::model::MemberModel;
 use super::observation::ObservedMemberServer;
 use crate::core::membership::restart_reason::RestartReason;
@@ -112,7 +112,7 @@ pub(super) struct Differences {
     /// What a refresh shows in `drift`. A difference that has its own attribute is not in it.
     pub drift: Drift,
     /// An apply writes those that differ.
-    pub files: Vec<WantedFile>,
+    pub files: Vec<DesiredFile>,
     pub needs_steps: bool,
     /// A reason for a restart that does not follow from `drift`.
     pub restart: Option<RestartReason>,
@@ -120,7 +120,7 @@ pub(super) struct Differences {
 
 impl Differences {
     /// Of a part that has only these files.
-    fn of_files(files: Vec<WantedFile>, seen: &ObservedMemberServer) -> Self {
+    fn of_files(files: Vec<DesiredFile>, seen: &ObservedMemberServer) -> Self {
         Self {
             drift: super::file::drift(&files, seen),
             files,

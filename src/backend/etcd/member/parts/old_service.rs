@@ -4,7 +4,7 @@ use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::difference::{Drift, Kind};
 use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::file;
-use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
@@ -44,13 +44,13 @@ impl Part for OldService {
 }
 
 /// The drop-in that blocks the old service.
-pub(in crate::backend::etcd::member) struct DropIn(WantedFile);
+pub(in crate::backend::etcd::member) struct DropIn(DesiredFile);
 
 impl DropIn {
     /// `None` for a cluster that was not adopted.
     pub(in crate::backend::etcd::member) fn of(member: &MemberModel) -> Option<Self> {
         let (service, cluster) = (member.cluster.adopted_from.as_ref()?, &member.cluster.name);
-        Some(Self(WantedFile {
+        Some(Self(DesiredFile {
             path: drop_in_file(service, cluster),
             mode: 0o644,
             contents: drop_in(service, cluster).into(),
@@ -59,7 +59,7 @@ impl DropIn {
 
     /// It is root's alone, since it outlasts the member's user.
     pub(in crate::backend::etcd::member) fn put(&self, script: Script) -> Script {
-        let WantedFile { path, mode, contents } = self.0.clone();
+        let DesiredFile { path, mode, contents } = self.0.clone();
         script
             .set("drop_in", &path)
             .line("(umask 022; mkdir -p \"${drop_in%/*}\"); relabel \"${drop_in%/*}\"")

@@ -74,7 +74,7 @@ impl From<ReconnectDrift> for Kind {
         match drift {
             ReconnectDrift::Missing => Self::Missing,
             ReconnectDrift::Differs => Self::Differs,
-            ReconnectDrift::NotWanted => Self::NotWanted,
+            ReconnectDrift::NotDesired => Self::ShouldNotExist,
             ReconnectDrift::Stopped => Self::Stopped,
             ReconnectDrift::NotEnabled => Self::NotEnabled,
         }

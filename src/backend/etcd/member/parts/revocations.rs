@@ -4,8 +4,8 @@ use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::Decoded;
 use crate::backend::etcd::member::difference::{Difference, Kind};
 use crate::backend::etcd::member::errors::BringUpError;
-use crate::backend::etcd::member::errors::WantedError;
-use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::errors::DesiredFilesError;
+use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::CERTIFICATES;
 use crate::config::schema::member::MEMBER;
@@ -22,7 +22,7 @@ pub(crate) const FILES: [(&str, &str); 4] = [
 ];
 
 /// Whether the member is given a list.
-pub(super) fn is_wanted(member: &MemberModel) -> bool {
+pub(super) fn needs_revocation_list(member: &MemberModel) -> bool {
     member.cluster.tls_enabled() && !member.cluster.revoked().is_empty()
 }
 
@@ -39,13 +39,13 @@ impl Part for Revocations {
 
     fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
         let (cluster, mut found) = (&decoded.member.cluster, Differences::default());
-        if !is_wanted(&decoded.member) {
+        if !needs_revocation_list(&decoded.member) {
             return Ok(found);
         }
-        let list = WantedFile {
+        let list = DesiredFile {
             path: decoded.layout.revoked_file().to_string(),
             mode: 0o640,
-            contents: revocation_list(cluster.token(), &cluster.revoked()).map_err(WantedError::from)?,
+            contents: revocation_list(cluster.token(), &cluster.revoked()).map_err(DesiredFilesError::from)?,
         };
         if let Some(kind) = list.difference(observed) {
             let text = if kind == Kind::Missing { "is missing" } else { "differs" };

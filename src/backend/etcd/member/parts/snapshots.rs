@@ -6,7 +6,7 @@ use super::Removal;
 use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::difference::{Drift, Kind};
 use crate::backend::etcd::member::errors::BringUpError;
-use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::{ObservedMemberServer, Setting};
 use crate::backend::etcd::member::{Decoded, binary, file};
@@ -48,14 +48,14 @@ impl Part for Snapshots {
 
     fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
         Ok(Differences::of_drift(differences(
-            wanted(decoded, observed)?.as_ref(),
+            desired_setup(decoded, observed)?.as_ref(),
             &decoded.layout,
             observed,
         )))
     }
 
     fn write(&self, script: Script, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Script, BringUpError> {
-        Ok(put(script, wanted(decoded, observed)?.as_ref(), &decoded.layout))
+        Ok(put(script, desired_setup(decoded, observed)?.as_ref(), &decoded.layout))
     }
 
     fn removal(&self) -> Option<Removal> {
@@ -64,8 +64,8 @@ impl Part for Snapshots {
 }
 
 /// The desired files and directory on the server.
-struct Wanted {
-    files: Vec<WantedFile>,
+struct DesiredSnapshotSetup {
+    files: Vec<DesiredFile>,
     /// A file whose contents only the configuration has, which a refresh does not see.
     unread: Option<String>,
     /// `None` while its disk is not mounted: a directory made now would be on the disk below, and hidden by the mount.
@@ -76,7 +76,7 @@ struct Wanted {
 ///
 /// # Errors
 /// If something on the server is in the way.
-fn wanted(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Option<Wanted>, BringUpError> {
+fn desired_setup(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Option<DesiredSnapshotSetup>, BringUpError> {
     let Decoded {
         member,
         topology,
@@ -111,7 +111,7 @@ fn wanted(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Option<Wante
     };
     let cluster = layout.cluster();
     let [script, service, timer, .., copy_script, copy_service] = snapshot_paths(layout);
-    let file = |path, mode, contents: String| WantedFile {
+    let file = |path, mode, contents: String| DesiredFile {
         path,
         mode,
         contents: contents.into(),
@@ -132,7 +132,7 @@ fn wanted(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Option<Wante
             crate::input::tidy(s3.ca_certificate.as_ref()?),
         ))
     });
-    let mut files: Vec<WantedFile> = secret.into_iter().chain(authority).collect();
+    let mut files: Vec<DesiredFile> = secret.into_iter().chain(authority).collect();
     if let Some(bucket) = &what.bucket {
         files.push(file(copy_script, 0o700, bucket.script(layout, &what)));
         files.push(file(copy_service, 0o644, copying::service(layout, &what)));
@@ -142,7 +142,7 @@ fn wanted(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Option<Wante
         file(service, 0o644, scheduled::service(layout, &what)),
         file(timer, 0o644, scheduled::timer(cluster, &what.schedule)),
     ]);
-    Ok(Some(Wanted {
+    Ok(Some(DesiredSnapshotSetup {
         files,
         unread: s3
             .filter(|s3| s3.access_key.is_some() && s3.secret_key.is_none())
@@ -166,7 +166,7 @@ fn snapshot_paths(layout: &Layout) -> [String; 7] {
 }
 
 /// The files that an earlier configuration may have left.
-fn left_over(wanted: Option<&Wanted>, layout: &Layout) -> Vec<String> {
+fn left_over(wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Vec<String> {
     let is_wanted = |path: &String| {
         wanted.is_some_and(|wanted| {
             wanted.unread.as_ref() == Some(path) || wanted.files.iter().any(|file| file.path == *path)
@@ -187,7 +187,7 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
     decoded: &Decoded,
     seen: &ObservedMemberServer,
 ) -> Result<Option<String>, BringUpError> {
-    let (Decoded { member, layout, .. }, wanted) = (decoded, wanted(decoded, seen)?);
+    let (Decoded { member, layout, .. }, wanted) = (decoded, desired_setup(decoded, seen)?);
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
     let settings = [copying::script_file(layout), secret_file(layout), ca_file(layout)];
     let mut files = wanted.iter().flat_map(|wanted| &wanted.files);
@@ -209,11 +209,11 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
 }
 
 /// How the server differs from what is wanted, by file or part.
-fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
+fn differences(wanted: Option<&DesiredSnapshotSetup>, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     for path in left_over(wanted, layout) {
         if seen.files.contains_key(&path) {
-            found.note(&path, Kind::NotWanted);
+            found.note(&path, Kind::ShouldNotExist);
         }
     }
     let Some(wanted) = wanted else { return found };
@@ -233,7 +233,7 @@ fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &ObservedMemberSe
 }
 
 /// Brings it into place, or takes it away.
-fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> Script {
+fn put(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Script {
     let cluster = layout.cluster();
     let script = script
         .set("snapshots_of", cluster.as_str())

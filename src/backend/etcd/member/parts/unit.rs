@@ -4,7 +4,7 @@ use super::{Differences, OnServer, Part};
 use super::{Removal, Stage};
 use crate::backend::etcd::member::difference::Kind;
 use crate::backend::etcd::member::errors::BringUpError;
-use crate::backend::etcd::member::file::WantedFile;
+use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::{Decoded, binary};
@@ -112,7 +112,7 @@ fn spec(decoded: &Decoded, binary: ServerPath, arch: Arch) -> Result<UnitSpec, B
 ///
 /// # Errors
 /// If etcd is not built for the server's processor, or the executable's path can't be used in a unit.
-fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<WantedFile>, BringUpError> {
+fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<DesiredFile>, BringUpError> {
     let Decoded {
         member,
         topology,
@@ -126,24 +126,24 @@ fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<WantedFil
         topology.scheme(),
         std::net::SocketAddr::new(server.loopback(), server.client_port)
     );
-    let command = WantedFile {
+    let command = DesiredFile {
         path: command::file(layout),
         mode: 0o700,
         contents: command::text(layout, executable.as_str(), &endpoint).into(),
     };
     let spec = spec(decoded, executable, binary::arch(&member.server, seen)?)?;
-    let unit = WantedFile {
+    let unit = DesiredFile {
         path: layout.unit_file().to_string(),
         mode: 0o644,
         contents: unit::render(layout, &spec).into(),
     };
     let units = watcher::units(layout.cluster(), layout.guard_file().as_str());
-    let [service, path] = units.map(|(path, contents)| WantedFile {
+    let [service, path] = units.map(|(path, contents)| DesiredFile {
         path,
         mode: 0o644,
         contents: contents.into(),
     });
-    let founded_empty = member.cluster.founded_empty_at.as_ref().map(|time| WantedFile {
+    let founded_empty = member.cluster.founded_empty_at.as_ref().map(|time| DesiredFile {
         path: layout.bootstrapped_empty_at_file().to_string(),
         mode: 0o644,
         contents: format!("{time}\n").into(),
@@ -154,8 +154,8 @@ fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<WantedFil
         .collect())
 }
 
-pub(in crate::backend::etcd::member) fn guard_file(layout: &Layout) -> WantedFile {
-    WantedFile {
+pub(in crate::backend::etcd::member) fn guard_file(layout: &Layout) -> DesiredFile {
+    DesiredFile {
         path: layout.guard_file().to_string(),
         mode: 0o755,
         contents: unit::guard(layout).into(),

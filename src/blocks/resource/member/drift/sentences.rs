@@ -53,7 +53,7 @@ fn kind_of(part: &str, text: &str) -> Option<Kind> {
         (part, _) if is_certificate(part) => Kind::CertificateDue,
         (part, "is missing") if part.ends_with("/etcd") => Kind::ProgramMissing,
         (_, "is missing") => Kind::Missing,
-        (_, "is there, and is not wanted") => Kind::NotWanted,
+        (_, "is there, and is not wanted") => Kind::ShouldNotExist,
         // Only an adoption names a service without its folder. So the delete stays refused, whatever the sentence is.
         (part, _) if part.ends_with(".service") && !part.contains('/') => Kind::NotAdopted,
         _ => return None,

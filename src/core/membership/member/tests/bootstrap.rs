@@ -31,7 +31,7 @@ fn a_permit_is_void_once_the_peers_are_others() {
         given_up: false,
         unnamed: false,
         unstarted_voter: None,
-        peer_url: PeerUrl::Wanted,
+        peer_url: PeerUrl::OnlyDesired,
     });
     assert_eq!(next_step(&looked(lives), &desired()), Step::Install(Start::Join));
 }
@@ -141,7 +141,7 @@ fn an_abandoned_initial_member_is_removed_first() {
             given_up,
             unnamed: false,
             unstarted_voter: None,
-            peer_url: PeerUrl::Wanted,
+            peer_url: PeerUrl::OnlyDesired,
         })),
         ..permitted()
     };
@@ -163,7 +163,7 @@ fn an_abandoned_initial_member_is_removed_first() {
             given_up,
             unnamed: false,
             unstarted_voter: None,
-            peer_url: PeerUrl::Wanted,
+            peer_url: PeerUrl::OnlyDesired,
         })),
         ..joins(0, false)
     };

@@ -158,7 +158,7 @@ impl World {
             Step::Perform(Operation::AddLearner) => {
                 prop_assert!(self.listed == Listed::Not && lives);
                 self.listed = Listed::Unstarted;
-                self.url = PeerUrl::Wanted;
+                self.url = PeerUrl::OnlyDesired;
                 observed.cluster = None;
             }
             Step::Promote => {
@@ -204,7 +204,7 @@ impl World {
             Step::Perform(Operation::SettleUrl) => {
                 prop_assert!(lives && self.url == PeerUrl::Both);
                 prop_assert!(observed.service == Service::Running && !observed.restart_needed);
-                self.url = PeerUrl::Wanted;
+                self.url = PeerUrl::OnlyDesired;
                 observed.cluster = None;
             }
             Step::Perform(Operation::Redial) => {
@@ -322,7 +322,7 @@ fn any_world() -> impl Strategy<Value = World> {
         any::<bool>(),
         any::<bool>(),
         adoption,
-        prop_oneof![3 => Just(PeerUrl::Wanted), 1 => Just(PeerUrl::Both), 1 => Just(PeerUrl::Other)],
+        prop_oneof![3 => Just(PeerUrl::OnlyDesired), 1 => Just(PeerUrl::Both), 1 => Just(PeerUrl::Other)],
     )
         .prop_map(
             |(observed, listed, others, healthy, elsewhere, leads, others_wait, adoption, url)| World {
@@ -377,7 +377,7 @@ proptest! {
                             prop_assert!(unsettled || !matches!(again, Step::Refuse(_)));
                             return Ok(());
                         }
-                        prop_assert!(!peer_url_differs || world.url == PeerUrl::Wanted || !world.lives(), "{:?} is left", world.url);
+                        prop_assert!(!peer_url_differs || world.url == PeerUrl::OnlyDesired || !world.lives(), "{:?} is left", world.url);
                         let looks = matches!(again, Step::Perform(Operation::CountStartedInitialMembers) | Step::AwaitHealth | Step::ObserveCluster);
                         let late = again == Step::Promote;
                         prop_assert!(looks || late || !verify, "a second run changes something: {again:?}");

@@ -15,7 +15,7 @@ impl bring_up::etcd::Backend for Member<'_> {
             Runs::Running(wanted) => Some(wanted.minor),
             _ => seen.last_minor(),
         };
-        let looks = self.plan.wanted.minor >= 7 && runs == Some(6);
+        let looks = self.plan.settings.minor >= 7 && runs == Some(6);
         let old = |world: &mut World| Ok(world.machines[self.plan.server].log.is_some_and(|log| log.old_entries));
         Ok(looks && self.script(old).await?)
     }
@@ -33,7 +33,7 @@ impl bring_up::etcd::Backend for Member<'_> {
     }
 
     async fn set_downgrade(&self, begins: bool) -> Result<(), Why> {
-        let target = begins.then_some(self.plan.wanted.minor);
+        let target = begins.then_some(self.plan.settings.minor);
         self.script(|world| world.set_downgrade(self.plan.server, target)).await
     }
 
@@ -98,24 +98,25 @@ impl bring_up::etcd::Backend for Member<'_> {
 
     async fn add_learner(&self, survey: &Survey) -> Result<(), Why> {
         let has_certificates = self.world.lock().machines[self.plan.server].files.is_some();
-        if let Some(refusal) = self.world.lock().join_obstacle(self.plan.wanted, has_certificates) {
+        if let Some(refusal) = self.world.lock().join_obstacle(self.plan.settings, has_certificates) {
             return Err(Why::Join(refusal));
         }
         self.until_listed(|world| {
             let locked = self.is_locked(world, survey);
             world.may_add(survey.history, survey, locked)?;
-            Ok(world.add_learner(survey.history, self.plan.server, self.plan.wanted.port))
+            Ok(world.add_learner(survey.history, self.plan.server, self.plan.settings.port))
         })
         .await
     }
 
     async fn add_url(&self, survey: &Survey) -> Result<(), Why> {
-        self.update(survey, |own| own.urls |= url(self.plan.wanted.port)).await
+        self.update(survey, |own| own.urls |= url(self.plan.settings.port))
+            .await
     }
 
     async fn settle_url(&self, survey: &Survey) -> Result<(), Why> {
         self.world.lock().note("another port");
-        self.update(survey, |own| own.urls = url(self.plan.wanted.port)).await
+        self.update(survey, |own| own.urls = url(self.plan.settings.port)).await
     }
 
     /// `adopt.sh`. The server may go down before its foreign service is stopped, or after.
@@ -140,7 +141,7 @@ impl bring_up::etcd::Backend for Member<'_> {
             }
             (world.machines[server].foreign, world.machines[server].enabled) = (false, false);
             world.survives(server)?;
-            world.machines[server].files = Some(self.plan.wanted);
+            world.machines[server].files = Some(self.plan.settings);
             world.machines[server].enabled = true;
             if let Err(violation) = world.restart(server) {
                 world.violated(violation);

@@ -16,7 +16,7 @@ impl Member<'_> {
         let server = self.plan.server;
         let machine = &mut world.machines[server];
         (machine.restart_pending, machine.resting) = (true, false);
-        machine.files = Some(self.plan.wanted);
+        machine.files = Some(self.plan.settings);
         machine.peers.clone_from(&self.plan.ports);
         machine.give_to(Some(self.plan.object.clone()));
         match start {

@@ -50,7 +50,10 @@ impl Member<'_> {
         list: Option<&List>,
     ) -> Result<(), Why> {
         let BringUp {
-            server, ports, wanted, ..
+            server,
+            ports,
+            settings,
+            ..
         } = self.plan;
         let authority = world.ca_generation;
         if std::mem::replace(&mut world.machines[*server].ca_generation, authority) > authority {
@@ -66,7 +69,7 @@ impl Member<'_> {
                     machine.bootstrap_peers.clone_from(ports);
                 }
                 machine.restart_pending |= start == Start::Restart || (starts && !self.is_installed(seen));
-                machine.files = Some(*wanted);
+                machine.files = Some(*settings);
                 machine.give_to(Some(self.plan.object.clone()));
                 machine.peers.clone_from(ports);
                 machine.enabled = true;
@@ -116,7 +119,7 @@ impl Member<'_> {
     }
 
     pub(super) fn is_installed(&self, machine: &Machine) -> bool {
-        machine.files == Some(self.plan.wanted) && machine.peers == self.plan.ports && machine.enabled
+        machine.files == Some(self.plan.settings) && machine.peers == self.plan.ports && machine.enabled
     }
 
     /// The member's status, if it answers and knows a leader.

@@ -7,7 +7,7 @@ use crate::core::reconcile::world::turn::name;
 
 impl World {
     /// `backend/k3s/guard.sh`, and k3s until it has data. The error is the state in which the service ends.
-    pub(super) fn start_k3s(&mut self, server: Server, files: Wanted) -> Result<(), Process> {
+    pub(super) fn start_k3s(&mut self, server: Server, files: MemberSettings) -> Result<(), Process> {
         let machine = &mut self.machines[server];
         let (history, id, length) = if machine.tombstone {
             (machine.permit, machine.joining) = (None, None);
@@ -38,7 +38,7 @@ impl World {
         Ok(())
     }
 
-    fn add_itself(&mut self, server: Server, files: Wanted) -> Option<(usize, Id)> {
+    fn add_itself(&mut self, server: Server, files: MemberSettings) -> Option<(usize, Id)> {
         let history = (0..self.histories.len()).find(|history| self.reaches_leader(*history, server))?;
         // Without its address in the translation, the leader never reaches it.
         self.machines[self.commits_at(history)?].view.get(&server)?;

@@ -89,7 +89,7 @@ impl World {
     }
 
     /// The data of a rollback's first member.
-    pub(crate) fn restore_alone(&mut self, server: Server, token: u32, files: Wanted) -> Result<(), Violation> {
+    pub(crate) fn restore_alone(&mut self, server: Server, token: u32, files: MemberSettings) -> Result<(), Violation> {
         let votes = |machine: &Machine| machine.log.is_some() && !machine.lost;
         if let Some(other) = self.machines.iter().position(votes) {
             return Err(format!(
@@ -133,7 +133,7 @@ impl World {
     }
 
     /// `existing`: the first member that answers has exactly the list that this one was given.
-    fn join(&mut self, server: Server, listed: &List, files: Wanted) -> Option<Log> {
+    fn join(&mut self, server: Server, listed: &List, files: MemberSettings) -> Option<Log> {
         let mut peers = listed.values().filter(|one| self.are_connected(server, one.server));
         let peer = peers.find_map(|one| self.machines[one.server].running_log())?;
         let history = peer.history;
@@ -156,7 +156,12 @@ impl World {
     }
 
     /// `new`, with the founding permit.
-    fn bootstrap_member(&mut self, server: Server, token: u32, files: Wanted) -> Result<Option<Log>, Violation> {
+    fn bootstrap_member(
+        &mut self,
+        server: Server,
+        token: u32,
+        files: MemberSettings,
+    ) -> Result<Option<Log>, Violation> {
         let machine = &self.machines[server];
         if machine.restores != self.restores || machine.restores && !machine.snapshot {
             return Err(format!("s{server} founds without the data that it is to have"));

@@ -311,7 +311,8 @@ impl Stage {
         if !self.config.members.is_subset(&vote) {
             return Err(format!("nothing is to be done, and the members are {:?}", of.list()));
         }
-        let runs = |server: &Server| world.machines[*server].process == Runs::Running(self.config.wanted_on(*server));
+        let runs =
+            |server: &Server| world.machines[*server].process == Runs::Running(self.config.settings_for(*server));
         if let Some(other) = self.config.members.iter().find(|server| !runs(server)) {
             return Err(format!(
                 "nothing is to be done, and s{other} is {:?}",

@@ -149,7 +149,7 @@ impl Stage {
     }
 
     async fn delete_wal(&mut self, parallelism: usize) -> Result<(), Violation> {
-        let (members, wanted) = (self.config.members.clone(), self.config.wanted);
+        let (members, wanted) = (self.config.members.clone(), self.config.member_settings);
         members
             .iter()
             .for_each(|at| self.world().machines[*at].wal_deleted = true);
@@ -159,7 +159,7 @@ impl Stage {
             ..Act::default()
         })
         .await?;
-        self.config.wanted = wanted;
+        self.config.member_settings = wanted;
         // "Restart the service of one such member and apply."
         for server in members {
             if !self.world().machines[server].wal_deleted {
@@ -208,7 +208,7 @@ impl Stage {
         self.applies.set(self.applies.get() + 1);
         let (world, servers) = (self.world.clone(), self.state.servers());
         let history = self.world().machines[survivor].log.map_or(0, |log| log.history);
-        let wanted = recovery::Wanted {
+        let wanted = recovery::RecoveryRequest {
             before: self.state.token().unwrap_or_default().to_string(),
             after: self.token.to_string(),
             survivor: name(survivor),
@@ -274,7 +274,7 @@ impl Stage {
             return Ok(());
         };
         self.token += 1;
-        let wanted = recovery::Wanted {
+        let wanted = recovery::RecoveryRequest {
             before: before.to_string(),
             after: self.token.to_string(),
             survivor: name(survivor),

@@ -29,8 +29,8 @@ impl Stage {
             Hindrance::NoSpace | Hindrance::SmallerQuota => self.world().database = QUOTA + 1,
         }
         if let Hindrance::SmallerQuota = hindrance {
-            self.config.wanted.options += 1;
-            self.world().small_quota.insert(self.config.wanted.options);
+            self.config.member_settings.options += 1;
+            self.world().small_quota.insert(self.config.member_settings.options);
         }
         let before = self.world().machines[member].log.map(|log| log.id);
         self.replace(member, "replaced in spite of a hindrance").await?;

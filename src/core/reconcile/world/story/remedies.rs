@@ -132,9 +132,12 @@ impl Stage {
                     }
                 }
             }
-            Deed::SetVersion(minor) => self.config.wanted.minor = minor,
+            Deed::SetVersion(minor) => self.config.member_settings.minor = minor,
             Deed::RevertVersion => {
-                self.config.wanted.minor = self.refreshed().minor(refused).unwrap_or(self.config.wanted.minor)
+                self.config.member_settings.minor = self
+                    .refreshed()
+                    .minor(refused)
+                    .unwrap_or(self.config.member_settings.minor)
             }
             Deed::RevertSettings => {
                 let server = server?;
@@ -142,7 +145,7 @@ impl Stage {
                 let machine = self.world().machines[server].clone();
                 if let Some(files) = machine.files.filter(|_| !machine.runs()) {
                     self.config.ports.insert(server, files.port);
-                    self.config.wanted.minor = files.minor;
+                    self.config.member_settings.minor = files.minor;
                 }
             }
             Deed::KeepServers => {
@@ -229,7 +232,7 @@ impl Stage {
             Remedy::Recover { survivors, lost, .. } => self.recover_by_guide(servers(survivors), servers(lost)).await?,
             Remedy::RaiseQuota { .. } => {
                 self.world().note("quota raised");
-                self.config.wanted.options += 1;
+                self.config.member_settings.options += 1;
             }
             Remedy::RotateCas => {
                 // "Change nothing else." The first and the last step restart the members.
@@ -238,7 +241,7 @@ impl Stage {
                 self.config.members = self.refreshed().members();
                 self.config.servers.clone_from(&self.config.members);
                 for restarts in [1, 0, 1] {
-                    self.config.wanted.options += restarts;
+                    self.config.member_settings.options += restarts;
                     self.applies.set(self.applies.get() + usize::from(restarts == 0));
                     match self.apply_once().await? {
                         End::Refused(failed) if !failed.is_empty() => return Ok(()),

@@ -28,19 +28,18 @@ impl State {
         let is_created = |server: &&usize| replace.contains(server) || !self.members.contains_key(server);
         for server in config.members.iter().filter(is_created) {
             let keeps_files = !replace.contains(server) && world.machines[*server].files.is_some();
-            if let Some(refusal) = world.join_obstacle(config.wanted, keeps_files) {
+            if let Some(refusal) = world.join_obstacle(config.member_settings, keeps_files) {
                 return Err(PlanRefused::Join(refusal));
             }
         }
         let planned = names(&config.servers);
-        let mut upgraded = self
-            .members
-            .iter()
-            .filter(|(server, member)| config.members.contains(server) && member.running_minor != config.wanted.minor);
+        let mut upgraded = self.members.iter().filter(|(server, member)| {
+            config.members.contains(server) && member.running_minor != config.member_settings.minor
+        });
         match upgraded.find(|(server, member)| {
             let staying = world.versions_for(**server, &(&member.servers & &config.servers), None);
             is_deadlock(&names(&member.servers).iter().collect(), &planned.iter().collect())
-                && !joins_without_restart(config.wanted.minor, &staying.answers)
+                && !joins_without_restart(config.member_settings.minor, &staying.answers)
         }) {
             Some((_, member)) => Err(PlanRefused::TwoApplies {
                 running_minor: member.running_minor,

@@ -39,7 +39,7 @@ impl State {
             }
             state.unreached = false;
             state.joins_again = machine.log.is_none();
-            state.drift = machine.log.is_none() || !machine.enabled || machine.files != Some(state.wanted);
+            state.drift = machine.log.is_none() || !machine.enabled || machine.files != Some(state.settings);
             state.drift |= machine.peers != state.ports || machine.foreign || machine.adopting;
             state.drift |= world.k3s && machine.restart_pending;
             state.drift |= !world.k3s && machine.token.is_none();
@@ -51,7 +51,9 @@ impl State {
                 state.running_minor = wanted.minor;
                 let list = world.histories[log.history].list_at(log.length);
                 state.runs &= list.get(&log.id).is_some_and(|own| own.voter);
-                state.other_url = list.get(&log.id).is_some_and(|own| own.urls != url(state.wanted.port));
+                state.other_url = list
+                    .get(&log.id)
+                    .is_some_and(|own| own.urls != url(state.settings.port));
                 state.drift |= state.other_url;
             }
             // Its own answer tells, or its log. If it runs without an answer, its log is compared with the founders' IDs.

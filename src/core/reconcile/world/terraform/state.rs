@@ -7,7 +7,7 @@ use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::leaving::Fate;
 use crate::core::membership::phase::Phase;
 use crate::core::reconcile::world::cluster::Previous;
-use crate::core::reconcile::world::machine::{Addresses, Ports, Server, Servers, Wanted};
+use crate::core::reconcile::world::machine::{Addresses, MemberSettings, Ports, Server, Servers};
 
 #[derive(Clone, Debug)]
 pub(super) struct ClusterState {
@@ -31,7 +31,7 @@ pub(super) struct MemberState {
     pub ports: Ports,
     pub addresses: Addresses,
     pub initial_members: Servers,
-    pub wanted: Wanted,
+    pub settings: MemberSettings,
     pub running_minor: u64,
     pub runs: bool,
     pub verified: bool,

@@ -18,7 +18,7 @@ pub(super) const VERSIONS: [&str; 4] = ["3.4.23", "3.5.30", "3.6.16", "3.7.3"];
 pub(super) type Hosts = BTreeSet<&'static str>;
 
 #[derive(Debug, Default)]
-pub(super) struct Wanted {
+pub(super) struct DesiredCluster {
     pub hosts: Hosts,
     /// A place in [`VERSIONS`].
     pub version: usize,
@@ -36,7 +36,7 @@ pub(super) struct Wanted {
     pub restore: Option<PathBuf>,
 }
 
-impl Wanted {
+impl DesiredCluster {
     pub(super) fn first(chance: &mut Chance) -> Self {
         Self {
             hosts: ["a1", "b1", "c1"].into(),

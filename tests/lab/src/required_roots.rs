@@ -129,7 +129,7 @@ mod tests {
 
     const ACCEPTANCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../acceptance");
 
-    fn wanted(arguments: &str) -> Vec<System> {
+    fn systems_for_arguments(arguments: &str) -> Vec<System> {
         let arguments: Vec<String> = arguments.split_whitespace().map(str::to_owned).collect();
         systems_of_tests(Path::new(ACCEPTANCE), &arguments).unwrap()
     }
@@ -137,14 +137,20 @@ mod tests {
     #[test]
     fn a_run_gets_only_the_roots_of_its_tests() {
         use System::{CloudInit, Debian12, OpenRc, Vm};
-        assert_eq!(wanted(""), [Debian12, OpenRc]);
-        assert_eq!(wanted("--test-threads 2 --skip openrc::"), [Debian12]);
-        assert_eq!(wanted("cloud_init"), [Debian12]);
-        assert_eq!(wanted("--include-ignored cloud_init"), [Debian12, CloudInit]);
-        assert_eq!(wanted("--ignored --exact cloud_init"), [Debian12]);
-        assert_eq!(wanted("--ignored systems::vms::three"), [Debian12, Vm]);
+        assert_eq!(systems_for_arguments(""), [Debian12, OpenRc]);
+        assert_eq!(systems_for_arguments("--test-threads 2 --skip openrc::"), [Debian12]);
+        assert_eq!(systems_for_arguments("cloud_init"), [Debian12]);
+        assert_eq!(
+            systems_for_arguments("--include-ignored cloud_init"),
+            [Debian12, CloudInit]
+        );
+        assert_eq!(systems_for_arguments("--ignored --exact cloud_init"), [Debian12]);
+        assert_eq!(systems_for_arguments("--ignored systems::vms::three"), [Debian12, Vm]);
         // Through a function of its file.
-        assert_eq!(wanted("--include-ignored slow_machines::"), [Debian12, OpenRc]);
+        assert_eq!(
+            systems_for_arguments("--include-ignored slow_machines::"),
+            [Debian12, OpenRc]
+        );
     }
 
     /// Otherwise a test would pass only where an earlier run has left its root.
