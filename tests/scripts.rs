@@ -51,7 +51,7 @@ fn only_in(what: &str, allowed: &[&str], wrong: impl Fn(&str) -> bool) {
 
 /// `key=value` that a script prints by itself could be forged by a value with a line break.
 #[test]
-fn answers_are_told() {
+fn scripts_print_results_only_through_the_output_helper() {
     let key = |text: &str| {
         let key: String = text
             .chars()
@@ -90,7 +90,7 @@ fn answers_are_told() {
 }
 
 #[test]
-fn programs_are_asked_for_their_version_by_no_root() {
+fn root_never_runs_a_binary_for_its_version() {
     only_in(
         "a program is run to say its version",
         // The last two ask only programs of the system.

@@ -16,7 +16,7 @@ use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, Sudo, Target};
 use crate::input::{self, Flaw};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
-use openssh::{Asked, HostSettings, Jump};
+use openssh::{HostQuery, HostSettings, Jump};
 
 pub use schema::{SSH, SshConfig, provider_attributes};
 
@@ -294,7 +294,7 @@ impl SshConfig {
     /// A machine's settings from the configuration of OpenSSH's client, if `config_file` is set.
     fn openssh(&self, host: &str, port: Option<u16>, user: Option<&str>) -> Result<Option<HostSettings>, ConfigError> {
         let Some(file) = &self.config_file else { return Ok(None) };
-        let asked = Asked {
+        let asked = HostQuery {
             host: host.to_owned(),
             user: user.map(str::to_owned),
             port,

@@ -176,7 +176,7 @@ impl Api {
                 .connect_with_connector(connector)
                 .await
                 .map_err(|error| errors::of_transport(&member, &error))?;
-            let client = Client::from_channel(bounds::bounded(channel.clone(), bounds::LARGEST_ANSWER), None).await;
+            let client = Client::from_channel(bounds::bounded(channel.clone(), bounds::MAX_RESPONSE_BYTES), None).await;
             client.map(|client| (client, channel)).map_err(|error| unusable(&error))
         };
         let late = |_| ApiError::Timeout {

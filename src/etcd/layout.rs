@@ -262,7 +262,7 @@ impl Layout {
 
     /// The new configuration that etcd checks before the member is stopped ([`super::config::check`]). The check removes it.
     #[must_use]
-    pub fn asked_file(&self) -> ServerPath {
+    pub fn dry_run_config_file(&self) -> ServerPath {
         self.etc.join("asked.yaml")
     }
 

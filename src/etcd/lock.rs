@@ -18,7 +18,7 @@ pub use on_servers::Servers;
 /// (etcd's `server/lease/lessor.go`, `Promote`), so an election can't end it.
 pub const OUTLIVES: Duration = Duration::from_secs(30);
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
-const QUESTION: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub enum LockError {
     )]
     TooFew,
     #[error("the cluster's lock could not be taken: no member answers. Check that the members are running")]
-    NoMemberAnswers,
+    NoMemberResponds,
 }
 
 /// The lock, held until it is released. Dropped without that it ends by itself after [`OUTLIVES`].
@@ -115,7 +115,11 @@ impl Lock {
     }
 
     async fn lease(apis: &[Api]) -> Result<Self, LockError> {
-        let lease = through(apis, |api| async move { api.lease_grant(OUTLIVES, QUESTION).await }).await?;
+        let lease = through(
+            apis,
+            |api| async move { api.lease_grant(OUTLIVES, REQUEST_TIMEOUT).await },
+        )
+        .await?;
         let lost = Arc::new(AtomicBool::new(false));
         Ok(Self {
             keeping: tokio::spawn(keep(apis.to_vec(), lease, Arc::clone(&lost))),
@@ -131,10 +135,9 @@ impl Lock {
         let Held::Key { lease, .. } = self.held else {
             return Ok(());
         };
-        let created = through(
-            apis,
-            |api| async move { api.create(key, holder, lease, QUESTION).await },
-        );
+        let created = through(apis, |api| async move {
+            api.create(key, holder, lease, REQUEST_TIMEOUT).await
+        });
         match created.await? {
             Created::Now => Ok(()),
             // An answer got lost, and the key had been created.
@@ -145,7 +148,7 @@ impl Lock {
 
     async fn on_servers(apis: &[Api], servers: &Servers, key: &str, who: &str) -> Result<Self, LockError> {
         // One that was taken before the alarm holds.
-        if let Some(value) = through(apis, |api| async move { api.get(key, QUESTION).await }).await? {
+        if let Some(value) = through(apis, |api| async move { api.get(key, REQUEST_TIMEOUT).await }).await? {
             let holder = String::from_utf8_lossy(&value).into_owned();
             return Err(LockError::Held { holder });
         }
@@ -186,7 +189,10 @@ impl Lock {
         self.keeping.abort();
         match &self.held {
             Held::Key { apis, lease } => {
-                let revoke = through(apis, |api| async move { api.lease_revoke(*lease, QUESTION).await });
+                let revoke = through(
+                    apis,
+                    |api| async move { api.lease_revoke(*lease, REQUEST_TIMEOUT).await },
+                );
                 if let Err(error) = revoke.await {
                     tracing::debug!(%error, "the cluster's lock was not released. It expires by itself");
                 }
@@ -208,7 +214,11 @@ async fn keep(apis: Vec<Api>, lease: i64, lost: Arc<AtomicBool>) {
     loop {
         sleep(KEEP_ALIVE).await;
         let asked = Instant::now();
-        match through(&apis, |api| async move { api.lease_keep_alive(lease, QUESTION).await }).await {
+        match through(&apis, |api| async move {
+            api.lease_keep_alive(lease, REQUEST_TIMEOUT).await
+        })
+        .await
+        {
             Ok(true) => alive = asked,
             Ok(false) => break,
             Err(_) if alive.elapsed() + KEEP_ALIVE * 2 > OUTLIVES => break,
@@ -239,7 +249,7 @@ impl Watched {
             } else if alive.elapsed() + KEEP_ALIVE * 2 > OUTLIVES {
                 break;
             }
-            let there = through(&self.apis, |api| async move { api.get(key, QUESTION).await });
+            let there = through(&self.apis, |api| async move { api.get(key, REQUEST_TIMEOUT).await });
             if there.await.is_ok_and(|found| found.is_some()) {
                 break;
             }
@@ -253,7 +263,7 @@ async fn through<'a, T, F>(apis: &'a [Api], ask: impl Fn(&'a Api) -> F) -> Resul
 where
     F: Future<Output = Result<T, ApiError>>,
 {
-    let mut last = LockError::NoMemberAnswers;
+    let mut last = LockError::NoMemberResponds;
     for api in apis {
         match ask(api).await {
             Ok(answer) => return Ok(answer),

@@ -1,6 +1,5 @@
 //! The parts of etcd: its configuration, service unit, certificates, releases and snapshots, and its API.
 
-pub mod answering;
 pub mod api;
 pub mod certificates;
 pub mod command;
@@ -10,6 +9,7 @@ pub mod installation;
 pub mod layout;
 pub mod leader_timer;
 pub mod lock;
+pub mod member_probe;
 pub mod metrics;
 pub mod program;
 pub mod put_away;

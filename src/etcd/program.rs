@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_asked_without_root_and_only_if_it_is_roots() {
+    fn a_binary_runs_unprivileged_and_only_if_root_owns_it() {
         let Some((folder, program)) = program("asked") else {
             return;
         };
@@ -73,7 +73,7 @@ mod tests {
 
     /// The process runs as this user, and its file was deleted. Its program must never run as root.
     #[test]
-    fn a_process_is_asked_as_its_own_user() {
+    fn the_binary_of_a_process_runs_as_that_process_user() {
         let Some((folder, _)) = program("process") else { return };
         for (uid, expected) in [(65534, "65534"), (0, "65534")] {
             let copy = folder.0.join("sh");

@@ -72,7 +72,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_date_is_out_of_bounds(first in "[-+0-9.N%]{0,24}", last in "[-+0-9.N%]{0,24}", elapsed in any::<u64>()) {
-            let mut output = Output::of_answers(&format!("date_first={first}\ndate_last={last}\n"));
+            let mut output = Output::from_reported_lines(&format!("date_first={first}\ndate_last={last}\n"));
             output.elapsed = Duration::from_millis(elapsed);
             for received in [UNIX_EPOCH, SystemTime::now(), UNIX_EPOCH + Duration::from_secs(1 << 40)] {
                 if let Some(offset) = ClockOffset::of(&output, received) {

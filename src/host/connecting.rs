@@ -124,7 +124,7 @@ pub(super) async fn dial(target: &Target, fate: Arc<Fate>, until: Instant) -> Re
         })?
         .collect();
     let dialled = Instant::now();
-    let tcp = timeout_at(until.min(dialled + DIAL), first_to_answer(addresses))
+    let tcp = timeout_at(until.min(dialled + DIAL), connect_to_any_address(addresses))
         .await
         .map_err(|_| ConnectError::TimedOut {
             server: server.clone(),
@@ -148,7 +148,7 @@ impl Target {
     /// Whether a TCP connection to its SSH port opens within the time.
     pub async fn takes_connections(&self, within: Duration) -> bool {
         let opening = async {
-            first_to_answer(
+            connect_to_any_address(
                 tokio::net::lookup_host((self.host.as_str(), self.port))
                     .await?
                     .collect(),
@@ -162,7 +162,7 @@ impl Target {
 }
 
 /// All addresses of a name, the next one starting before the last has failed. (Tunnels and sessions live on whichever came first.)
-async fn first_to_answer(addresses: Vec<SocketAddr>) -> std::io::Result<TcpStream> {
+async fn connect_to_any_address(addresses: Vec<SocketAddr>) -> std::io::Result<TcpStream> {
     use futures::stream::{FuturesUnordered, StreamExt as _};
     let mut dials: FuturesUnordered<_> = addresses
         .into_iter()
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_machine_is_not_asked_so_often_that_it_shuts_us_out() {
+    async fn retries_stay_below_the_penalty_limit_of_sshd() {
         let (outcome, ignored) = with_penalties(Duration::from_secs(5), Duration::from_secs(40)).await;
         assert!(outcome.is_ok() && ignored == 0, "{outcome:?}, {ignored}");
     }

@@ -376,11 +376,11 @@ pub enum RunError {
         "{server}: the output of \"{title}\" can't be used: {fault}. Either the server is damaged, or it is not the server that you expect. Check the \
          server's address, and log in to check the machine"
     )]
-    Answer {
+    InvalidReport {
         /// `user@host:port`.
         server: String,
         title: String,
-        fault: super::answers::AnswerFault,
+        fault: super::reported_values::ReportParseError,
     },
     /// The user asked to stop, and the script had not been sent.
     #[error("{server}: stopped on request before \"{title}\"")]

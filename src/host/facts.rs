@@ -185,8 +185,8 @@ mod tests {
     use super::*;
     use std::time::{Duration, UNIX_EPOCH};
 
-    fn answer(stdout: &str, elapsed_ms: u64) -> Output {
-        let mut output = Output::of_answers(stdout);
+    fn script_output(stdout: &str, elapsed_ms: u64) -> Output {
+        let mut output = Output::from_reported_lines(stdout);
         output.elapsed = Duration::from_millis(elapsed_ms);
         output
     }
@@ -209,7 +209,7 @@ mod tests {
             .args(["-euc", &script])
             .output()
             .unwrap();
-        let output = Output::of_answers(&String::from_utf8(ran.stdout).unwrap());
+        let output = Output::from_reported_lines(&String::from_utf8(ran.stdout).unwrap());
         let all = interface_addresses(&output);
         let passing = addresses(&output, "passing");
         let stays: Vec<String> = all
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_debian() {
         let facts = parse(
-            &answer(
+            &script_output(
                 "date_first=1700000005.000000000\nos_id=debian\nos_version=12\nos_name=Debian GNU/Linux 12 (bookworm)\nmachine=x86_64\nkernel=6.1.0\nhostname=a1\ninit=systemd\nsystemd=252\naddress[]=127.0.0.1\naddress[]=10.0.0.11\naddress[]=100.64.77.1\npassing[]=127.0.0.1\npassing[]=100.64.77.1\naddress[]=::1\naddress[]=fe80::1\ncloud_init=running\ndate_last=1700000005.020000000\n",
                 120,
             ),
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn a_busybox_without_much() {
         let facts = parse(
-            &answer(
+            &script_output(
                 "date_first=1700000000.%N\nmachine=aarch64\ninit=init\ndate_last=1700000000.%N\n",
                 10,
             ),
@@ -270,7 +270,10 @@ mod tests {
                 .arg(script().render(crate::host::init::Init::Systemd))
                 .output()
                 .expect("the shell runs");
-            let facts = parse(&answer(&String::from_utf8_lossy(&ran.stdout), 0), SystemTime::now());
+            let facts = parse(
+                &script_output(&String::from_utf8_lossy(&ran.stdout), 0),
+                SystemTime::now(),
+            );
             assert!(
                 !facts.kernel.is_empty() && !facts.arch.is_empty(),
                 "{shell:?}: {facts:?}"

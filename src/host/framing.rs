@@ -245,7 +245,7 @@ mod tests {
         (output.stdout, output.stderr)
     }
 
-    fn answer(frame: &Frame, stdout: &[u8], stderr: &[u8]) -> Option<Output> {
+    fn parse_frame_output(frame: &Frame, stdout: &[u8], stderr: &[u8]) -> Option<Output> {
         let [mut out, mut err] = [frame.stream(1 << 20), frame.stream(1 << 20)];
         out.take(stdout).expect("not too much");
         err.take(stderr).expect("not too much");
@@ -267,7 +267,7 @@ mod tests {
                 ]
                 .concat(),
             );
-            let output = answer(&frame, &out, &err).unwrap_or_else(|| {
+            let output = parse_frame_output(&frame, &out, &err).unwrap_or_else(|| {
                 panic!(
                     "{shell:?}: {} {}",
                     String::from_utf8_lossy(&out),
@@ -294,7 +294,7 @@ mod tests {
         assert_eq!(frame.pack("echo short"), None);
         for shell in [vec!["dash"], vec!["bash"], vec!["busybox", "sh"]] {
             let (out, err) = converse(&shell, &[b"\n", packed.as_slice()].concat());
-            let output = answer(&frame, &out, &err).expect("answered");
+            let output = parse_frame_output(&frame, &out, &err).expect("answered");
             assert_eq!(output.stdout.trim(), "2000", "{shell:?}");
             assert!(!Frame::is_not_unpacked(&output));
         }
@@ -303,7 +303,9 @@ mod tests {
         let middle = other.len() / 2;
         other[middle] ^= 0xff;
         let (out, err) = converse(&["dash"], &[b"\n", other.as_slice()].concat());
-        assert!(Frame::is_not_unpacked(&answer(&frame, &out, &err).expect("answered")));
+        assert!(Frame::is_not_unpacked(
+            &parse_frame_output(&frame, &out, &err).expect("answered")
+        ));
     }
 
     /// The shell must not take the rest of a script for the next one's header.
@@ -325,8 +327,13 @@ mod tests {
         // The `head` of busybox reads on, so nothing may follow a frame there before it is answered.
         for shell in [["dash"], ["bash"]] {
             let (out, err) = converse(&shell, &[b"\n", packed.as_slice(), &next_bytes].concat());
-            assert!(Frame::is_not_unpacked(&answer(&long, &out, &err).expect("answered")));
-            assert_eq!(answer(&next, &out, &err).expect("answered").stdout.trim(), "next");
+            assert!(Frame::is_not_unpacked(
+                &parse_frame_output(&long, &out, &err).expect("answered")
+            ));
+            assert_eq!(
+                parse_frame_output(&next, &out, &err).expect("answered").stdout.trim(),
+                "next"
+            );
         }
     }
 
@@ -339,7 +346,10 @@ mod tests {
         let mut input = [b"secret\n".to_vec(), frame.encode("cat | wc -c", Input::Follows)].concat();
         input.extend(vec![0xff; 200_000]);
         let (out, err) = converse(&["sh"], &input);
-        assert_eq!(answer(&frame, &out, &err).expect("answered").stdout.trim(), "200000");
+        assert_eq!(
+            parse_frame_output(&frame, &out, &err).expect("answered").stdout.trim(),
+            "200000"
+        );
         assert!(!String::from_utf8_lossy(&out).contains("secret"));
     }
 
@@ -358,7 +368,7 @@ mod tests {
         for cut in [packed.len() - 1, packed.len() - 9, packed.len() / 2] {
             let (out, err) = converse(&["sh"], &[b"\n", &packed[..cut]].concat());
             assert!(!String::from_utf8_lossy(&out).contains("ran"), "cut at {cut}");
-            assert!(answer(&frame, &out, &err).is_none_or(|output| Frame::is_not_unpacked(&output)));
+            assert!(parse_frame_output(&frame, &out, &err).is_none_or(|output| Frame::is_not_unpacked(&output)));
         }
     }
 

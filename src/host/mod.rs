@@ -16,7 +16,6 @@
 //! * `connecting`: from a target to an authenticated connection, through bastions, with patience.
 //! * [`hosts`]: the pool, and what a caller does with a host.
 
-mod answers;
 mod authentication;
 mod backoff;
 mod carried;
@@ -44,6 +43,7 @@ mod privilege;
 mod proxy;
 #[cfg(feature = "acceptance")]
 mod recorded;
+mod reported_values;
 mod root_shell;
 pub mod said;
 pub mod script;
@@ -54,7 +54,6 @@ mod target;
 pub mod tmpfiles;
 mod upload;
 
-pub use answers::{AnswerFault, FUNCTIONS as ANSWERS};
 pub use clock::ClockOffset;
 pub use errors::{ConnectError, RootError, RunError, TunnelError, UploadError};
 pub use facts::{CloudInit, Facts, interface_addresses};
@@ -69,6 +68,7 @@ pub use known_hosts::HostKey;
 pub use mounts::MOUNTS;
 pub use output::Output;
 pub use privilege::PRIVILEGE;
+pub use reported_values::{FUNCTIONS as ANSWERS, ReportParseError};
 pub use script::Script;
 pub use secret::Secret;
 #[cfg(test)]

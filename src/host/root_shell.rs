@@ -125,7 +125,7 @@ async fn serve(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken, mut queu
             let packed = if packs { frame.pack(&text) } else { None };
             let is_packed = packed.is_some();
             let bytes = packed.unwrap_or_else(|| frame.encode(&text, Input::Nothing));
-            let mut answer = Answer::of(&frame);
+            let mut answer = PartialOutput::of(&frame);
             let result = match timeout(job.script.allowed_time(), shell.converse(&mut answer, &bytes)).await {
                 Ok(result) => result.map_err(|ended| shell.explain(ended, &answer, &ssh)),
                 Err(_) => Err(ShellError::TimedOut {
@@ -144,7 +144,7 @@ async fn serve(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken, mut queu
         };
         if let Ok(output) = &mut result {
             output.elapsed = started.elapsed();
-            shell.answered = true;
+            shell.has_completed_script = true;
             open = Some(shell);
         }
         tracing::debug!(
@@ -168,17 +168,17 @@ pub(super) struct Open {
     command: RemoteCommand,
     /// sudo's password, until it has been sent.
     first_line: Option<String>,
-    answered: bool,
+    has_completed_script: bool,
 }
 
 /// The part of a script's answer that has arrived.
-pub(super) struct Answer {
+pub(super) struct PartialOutput {
     mark: String,
     stdout: Marked,
     stderr: Marked,
 }
 
-impl Answer {
+impl PartialOutput {
     pub(super) fn of(frame: &Frame) -> Self {
         Self {
             mark: frame.mark().to_owned(),
@@ -210,7 +210,7 @@ impl Open {
         Ok(Self {
             command,
             first_line: Some(password_line(sudo)),
-            answered: false,
+            has_completed_script: false,
         })
     }
 
@@ -220,7 +220,7 @@ impl Open {
     }
 
     /// Sends a frame and reads until both streams have its end mark. Nothing is waited for in between: password and script travel together.
-    async fn converse(&mut self, answer: &mut Answer, bytes: &[u8]) -> Result<Output, Ended> {
+    async fn converse(&mut self, answer: &mut PartialOutput, bytes: &[u8]) -> Result<Output, Ended> {
         let first = self.first_line.take().unwrap_or_default();
         let (mut from_shell, mut to_shell) = split(&mut self.command.stdio);
         let mut sent = false;
@@ -265,7 +265,7 @@ impl Open {
     }
 
     /// Puts a name to the end of a shell: no root, no connection, or too much. After the last of these nothing that the server says is believed.
-    fn explain(&mut self, ended: Ended, answer: &Answer, ssh: &Ssh) -> ShellError {
+    fn explain(&mut self, ended: Ended, answer: &PartialOutput, ssh: &Ssh) -> ShellError {
         let (sent, error) = match ended {
             Ended::TooMuch(excess) => {
                 ssh.end(format!("the server sent {excess}"));
@@ -279,7 +279,7 @@ impl Open {
                 detail: format!("no command could be started: {refused}"),
             };
         }
-        let ran = self.answered || answer.stdout.has_begun();
+        let ran = self.has_completed_script || answer.stdout.has_begun();
         let said = text(answer.stderr.so_far());
         match (ssh.fate().reason(), error) {
             (Some(reason), _) => ShellError::Lost {
@@ -318,7 +318,7 @@ impl Open {
 
     /// The output of the script that [`Self::feed`] sent, once its input was shut down.
     pub(super) async fn finish(mut self, frame: &Frame, ssh: &Ssh) -> Result<Output, ShellError> {
-        let mut answer = Answer::of(frame);
+        let mut answer = PartialOutput::of(frame);
         let result = self.converse(&mut answer, &[]).await;
         result.map_err(|ended| self.explain(ended, &answer, ssh))
     }

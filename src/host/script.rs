@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use super::answers;
 use super::clock::TELL_CLOCK;
 use super::files::{FUNCTIONS, FileSpec, put};
 use super::fragment::Fragment;
 use super::init::Init;
+use super::reported_values;
 use super::shell::{is_variable_name, quote, without_comments};
 
 /// A script without a limit of its own may take this long, or until its call of Terraform ends if that is later.
@@ -128,7 +128,8 @@ impl Script {
 
     /// The whole text. It may hold secrets.
     pub(super) fn render(&self, init: Init) -> String {
-        static COMMON: LazyLock<String> = LazyLock::new(|| without_comments(&[answers::FUNCTIONS, FUNCTIONS].concat()));
+        static COMMON: LazyLock<String> =
+            LazyLock::new(|| without_comments(&[reported_values::FUNCTIONS, FUNCTIONS].concat()));
         static TIME: LazyLock<String> = LazyLock::new(|| without_comments(include_str!("time_is_up.sh")));
         let seconds = self.timeout.as_secs();
         let clock = if self.tells_time { TELL_CLOCK } else { "" };

@@ -12,7 +12,7 @@ use super::hosts::Host;
 use super::root_shell::{Open, rand_nonce};
 use super::script::Script;
 use super::shell::quote;
-use super::{DISK, answers, packing};
+use super::{DISK, packing, reported_values};
 use crate::host::ssh::Ssh;
 
 /// Bytes that are read and sent at once.
@@ -183,7 +183,7 @@ tell sha256 "$sum"
 chmod {mode:o} "$temporary"
 replace_file "$temporary" "$path"
 trap - EXIT"#,
-        answers = answers::FUNCTIONS,
+        answers = reported_values::FUNCTIONS,
         read = if is_packed { "gzip -dc" } else { "cat" },
         path = quote(&upload.to),
         expected = quote(&upload.sha256.to_ascii_lowercase()),

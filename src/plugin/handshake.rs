@@ -23,7 +23,7 @@ pub struct Handshake {
     /// The client certificate (PEM) that alone may connect; `None` means a plain connection.
     pub client_certificate: Option<String>,
     /// Whether the client understands a seventh field in the answer.
-    asks_for_multiplexing: bool,
+    requests_multiplexing: bool,
     /// Whether the client offered protocol 6, as far as it said.
     pub offers_our_protocol: bool,
 }
@@ -105,7 +105,7 @@ impl Handshake {
         Ok(Self {
             listen,
             client_certificate: given("PLUGIN_CLIENT_CERT"),
-            asks_for_multiplexing: given("PLUGIN_MULTIPLEX_GRPC").is_some(),
+            requests_multiplexing: given("PLUGIN_MULTIPLEX_GRPC").is_some(),
             offers_our_protocol: given("PLUGIN_PROTOCOL_VERSIONS").is_none_or(|versions| {
                 versions
                     .split(',')
@@ -119,9 +119,9 @@ impl Handshake {
     /// `certificate` is the server certificate in DER. A client that asks for multiplexing is told that there is
     /// none: it then says so itself, where a missing answer would leave it guessing.
     #[must_use]
-    pub fn answer(&self, address: &Address, certificate: Option<&[u8]>) -> String {
+    pub fn response_line(&self, address: &Address, certificate: Option<&[u8]>) -> String {
         let certificate = certificate.map(|der| STANDARD_NO_PAD.encode(der)).unwrap_or_default();
-        let multiplexing = if self.asks_for_multiplexing { "|false" } else { "" };
+        let multiplexing = if self.requests_multiplexing { "|false" } else { "" };
         format!(
             "{CORE_PROTOCOL_VERSION}|{PROTOCOL_VERSION}|{}|{}|grpc|{certificate}{multiplexing}",
             address.network, address.address
@@ -214,19 +214,22 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_is_one_line_of_fields() {
+    fn the_response_is_one_line_of_fields() {
         let address = Address {
             network: "unix",
             address: "/tmp/plugin1".into(),
         };
         let plain = read(&[]).unwrap();
-        assert_eq!(plain.answer(&address, None), "1|6|unix|/tmp/plugin1|grpc|");
+        assert_eq!(plain.response_line(&address, None), "1|6|unix|/tmp/plugin1|grpc|");
         assert_eq!(
-            plain.answer(&address, Some(&[1, 2, 3, 4])),
+            plain.response_line(&address, Some(&[1, 2, 3, 4])),
             "1|6|unix|/tmp/plugin1|grpc|AQIDBA"
         );
         let asking = read(&[("PLUGIN_MULTIPLEX_GRPC", "true")]).unwrap();
-        assert_eq!(asking.answer(&address, None), "1|6|unix|/tmp/plugin1|grpc||false");
+        assert_eq!(
+            asking.response_line(&address, None),
+            "1|6|unix|/tmp/plugin1|grpc||false"
+        );
     }
 
     #[test]

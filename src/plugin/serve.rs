@@ -103,7 +103,7 @@ async fn for_terraform(handshake: &Handshake, service: Service, ending: Cancella
         .as_deref()
         .map(ServerTls::new)
         .transpose()?;
-    let answer = handshake.answer(listener.address(), tls.as_ref().map(|tls| tls.certificate.as_slice()));
+    let answer = handshake.response_line(listener.address(), tls.as_ref().map(|tls| tls.certificate.as_slice()));
     say(&answer)?;
     tokio::spawn(ignore_interrupts());
     tokio::spawn(end_with(parent, ending.clone()));

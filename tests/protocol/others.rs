@@ -147,7 +147,7 @@ async fn a_resource_that_is_gone_reads_as_null() {
 }
 
 #[tokio::test]
-async fn functions_answer_or_name_the_argument() {
+async fn a_function_returns_its_result_or_names_the_wrong_argument() {
     let mut client = client().await;
     let mut call = async |number: i64| {
         let argument = encode(&number.into(), &Type::Number).unwrap();

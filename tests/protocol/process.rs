@@ -121,7 +121,7 @@ async fn connect(started: &Started, client: &Client) -> Result<Channel, tonic::t
 }
 
 #[tokio::test]
-async fn terraform_is_answered_over_mutual_tls_and_can_end_the_process() {
+async fn terraform_connects_over_mutual_tls_and_can_end_the_process() {
     let client = Client::new();
     let begun = Instant::now();
     let mut started = start(&client).await;

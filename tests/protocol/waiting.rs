@@ -132,7 +132,7 @@ async fn calls_to_servers_wait_for_the_providers_configuration() {
 }
 
 #[tokio::test]
-async fn a_terraform_that_can_not_wait_is_answered_at_once() {
+async fn a_terraform_without_deferrals_gets_a_response_at_once() {
     let mut client = configured(Value::Unknown).await;
     let answer = status(&mut client, None).await;
     assert_eq!(answer.deferred, None);

@@ -160,7 +160,7 @@ async fn when_up(host: &Host, target: &ApiTarget) -> Api {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_answers_through_the_tunnel() {
+async fn a_member_responds_through_the_tunnel() {
     let binaries = binaries();
     if !etcd_lab::needs::has("etcd", !binaries.is_empty()) {
         return;

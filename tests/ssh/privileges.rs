@@ -7,7 +7,7 @@ use terraform_provider_etcd::host::Sudo;
 use terraform_provider_etcd::host::framing::{Frame, Input, root_command};
 
 /// The root shell's answer under these rules for doas, in a mount namespace that hides sudo.
-fn answer(rules: &str) -> Output {
+fn root_shell_output(rules: &str) -> Output {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("doas.conf");
     std::fs::write(&file, rules).expect("written");
@@ -32,11 +32,11 @@ fn answer(rules: &str) -> Output {
 
 #[test]
 fn doas_makes_root_where_there_is_no_sudo() {
-    let allowed = answer("permit nopass nobody as root\n");
+    let allowed = root_shell_output("permit nopass nobody as root\n");
     let said = String::from_utf8_lossy(&allowed.stdout);
     assert!(said.lines().any(|line| line == "0"), "{allowed:?}");
     for rules in ["permit nobody as root\n", "deny nobody\n"] {
-        let refused = answer(rules);
+        let refused = root_shell_output(rules);
         let said = String::from_utf8_lossy(&refused.stderr);
         assert!(said.contains("doas: ") && refused.stdout.is_empty(), "{refused:?}");
     }

@@ -26,7 +26,7 @@ fn device() -> (Ed25519KeyPair, Vec<u8>) {
     (pair, public)
 }
 
-fn answer(mut client: UnixStream) -> std::io::Result<()> {
+fn serve_agent_client(mut client: UnixStream) -> std::io::Result<()> {
     let (pair, public) = device();
     loop {
         let mut length = [0; 4];
@@ -57,7 +57,7 @@ async fn a_security_key_in_an_agent_logs_in() {
     let agent = UnixListener::bind(server.path("agent")).expect("a socket");
     std::thread::spawn(move || {
         for client in agent.incoming().flatten() {
-            std::thread::spawn(|| answer(client));
+            std::thread::spawn(|| serve_agent_client(client));
         }
     });
     let mut target = server.target();

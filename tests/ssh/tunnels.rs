@@ -136,7 +136,7 @@ async fn many_commands_start_at_once() {
 
 /// Data for one tunnel may arrive while another is served. It must be delivered without waiting for more traffic.
 #[tokio::test]
-async fn no_answer_is_left_lying() {
+async fn received_tunnel_data_is_delivered_without_delay() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
     let port = serve(echo).await;

@@ -21,7 +21,7 @@ use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled;
-use crate::fleet::members::agreement::{Answer, agreed, has_voice};
+use crate::fleet::members::agreement::{VoterResponse, agreed, has_voice};
 use crate::fleet::members::certificates;
 use crate::fleet::members::comparison;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError, Lent, names_of};
@@ -35,7 +35,7 @@ use crate::host::{ClockOffset, Fragment, Output, Script, ServiceState, hosts_fil
 /// How far back rejected connections are counted.
 const REJECTED_WITHIN: Duration = Duration::from_secs(600);
 /// How long a question that needs a quorum may take.
-const QUESTION: Duration = Duration::from_secs(5);
+const QUORUM_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const OBSERVE_SCRIPT: Fragment = Fragment::steps(
     include_str!("status/look.sh"),
     &[CONFIG_VALUE, certificates::SCRIPT, LEND, ports::SCRIPT],
@@ -61,7 +61,7 @@ pub(crate) struct StatusObservation {
     /// Whether reads through it pass, and writes do not.
     pub writes_stall: bool,
     /// Its API, if it answered.
-    pub api: Option<Answering>,
+    pub api: Option<ResponsiveApi>,
     /// The finding that the members hold different data. One look has it for all.
     pub differs: Option<String>,
     /// The member list as it has it.
@@ -74,9 +74,9 @@ pub(crate) struct StatusObservation {
 }
 
 /// The API of a member that has answered.
-pub(crate) struct Answering(crate::etcd::api::Api);
+pub(crate) struct ResponsiveApi(crate::etcd::api::Api);
 
-impl std::fmt::Debug for Answering {
+impl std::fmt::Debug for ResponsiveApi {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Answering")
     }
@@ -87,7 +87,7 @@ pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, Stat
     let asked = |(name, look): (&ServerName, &StatusObservation)| {
         Some((name.to_string(), look.api.as_ref()?.0.clone(), look.status.clone()?))
     };
-    let answers: Vec<comparison::Asked> = looks.iter().filter_map(asked).collect();
+    let answers: Vec<comparison::RespondingMember> = looks.iter().filter_map(asked).collect();
     let found = comparison::of_statuses(&answers, cluster, Kind::Etcd, looks.len()).await;
     if let Some(look) = looks.values_mut().next() {
         look.differs = found.map(|found| found.finding());
@@ -117,9 +117,9 @@ pub(crate) fn agreement<'a>(
         let status = look.status.as_ref().filter(|_| look.confirmed)?;
         let (leader, members) = (status.leader, look.members.clone()?);
         let copy = copied(name.as_str(), status.member_id, &names_of(topology, &members)).is_some();
-        Some((at, Answer { leader, members, copy }))
+        Some((at, VoterResponse { leader, members, copy }))
     });
-    let answers: BTreeMap<usize, Answer> = answers.collect();
+    let answers: BTreeMap<usize, VoterResponse> = answers.collect();
     agreed(&answers, voters.len()).map(|at| voters[at].1)
 }
 
@@ -198,7 +198,7 @@ pub(crate) async fn observe_status(
         return look;
     };
     let dialling = dial_peers(connections, cluster, topology, name, look.server.addresses.clone());
-    let asking = ask(&etcd_client, name.as_str(), deadline, &mut look);
+    let asking = query_member(&etcd_client, name.as_str(), deadline, &mut look);
     let (dialled, ()) = tokio::join!(tokio::time::timeout_at(deadline, dialling), asking);
     look.dialled = dialled.unwrap_or_default();
     if let Some(before) = &look.metrics {
@@ -235,17 +235,17 @@ async fn dial_peers(
 }
 
 /// All questions at once: one that etcd does not answer takes nothing from the others.
-async fn ask(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: &mut StatusObservation) {
+async fn query_member(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: &mut StatusObservation) {
     let left = || deadline.saturating_duration_since(Instant::now());
     let api = async {
-        let (api, status) = etcd_client.ask_until(name, deadline).await?;
+        let (api, status) = etcd_client.query_status_until(name, deadline).await?;
         // Without a quorum the last two are never answered.
-        let within = left().min(QUESTION);
+        let within = left().min(QUORUM_QUERY_TIMEOUT);
         // etcd fails the reads that wait while the leader changes.
         let confirm = async {
             match api.confirm_quorum(within).await {
                 outcome @ (Ok(()) | Err(ApiError::Timeout { .. })) => outcome,
-                Err(_) => api.confirm_quorum(left().min(QUESTION)).await,
+                Err(_) => api.confirm_quorum(left().min(QUORUM_QUERY_TIMEOUT)).await,
             }
         };
         let asked = tokio::join!(api.members(within), probe(&api, within), confirm);
@@ -255,7 +255,7 @@ async fn ask(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: 
     look.metrics = metrics.ok();
     match answered {
         Ok((api, status, (members, written, confirmed))) => {
-            look.api = Some(Answering(api));
+            look.api = Some(ResponsiveApi(api));
             look.members = members.ok();
             look.confirmed = confirmed.is_ok();
             let mut failed_read = confirmed.err();
@@ -400,13 +400,13 @@ mod tests {
     }
 
     #[test]
-    fn a_servers_answers_are_read() {
+    fn the_values_that_a_server_reports_are_parsed() {
         let stdout = "date_first=1700000000.000000000\nunit.ActiveState=active\nmachine=x86_64\n\
             hosts[]=10.0.0.11 a1.main.etcd.internal\nhosts[]=203.0.113.21 b1.main.etcd.internal\n\
             out[]=0B00000A:D431 157100CB:094C\nin[]=0B00000A:094C 157100CB:A000\n\
             heard[]=203.0.113.21:2380\nrtt[]=203.0.113.21:2380 25.5/0.7 25.1\npackets[]=203.0.113.21 1200 31\nelection-timeout=1000\nport[]=2380 nc (process 7)\n\
             rejected[]=14 203.0.113.29 tls: \\\"203.0.113.29\\\" does not match\ndate_last=1700000000.100000000\n";
-        let mut output = Output::of_answers(stdout);
+        let mut output = Output::from_reported_lines(stdout);
         output.elapsed = Duration::from_millis(120);
         let look = read(&output, &topology(), 2380, SystemTime::now());
         assert_eq!(look.addresses["b1"], "203.0.113.21");

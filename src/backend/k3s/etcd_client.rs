@@ -23,7 +23,7 @@ use crate::host::{Host, Script, Secret};
 const METRICS: u16 = 2381;
 /// Where it listens for its peers.
 pub(super) const PEERS: u16 = ETCD_PORTS[1];
-const QUESTION: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The certificate with which k3s on this server talks to etcd. `None` where it has none.
 pub async fn certificate(host: &Host) -> Option<TlsMaterial> {
@@ -51,7 +51,7 @@ pub async fn borrowed(connections: &Connections, cluster: &K3sClusterModel, pref
     let mut servers: Vec<(&String, &ServerModel)> = cluster.servers.iter().collect();
     servers.sort_by_key(|(name, _)| *name != prefer);
     let asked = servers.into_iter().map(|(_, server)| async move {
-        let host = connections.connect(server, QUESTION * 3, false).await.ok()?;
+        let host = connections.connect(server, QUERY_TIMEOUT * 3, false).await.ok()?;
         let now = clock::now();
         lent(&host).await.filter(|(tls, _)| !have_ended(&tls.cert_pem, now))
     });
@@ -67,7 +67,7 @@ pub async fn metrics_of(
 ) -> BTreeMap<String, Metrics> {
     let asked = servers.iter().map(|name| async move {
         let host = connections
-            .connect(cluster.servers.get(name)?, QUESTION, false)
+            .connect(cluster.servers.get(name)?, QUERY_TIMEOUT, false)
             .await
             .ok()?;
         let target = ApiTarget {
@@ -79,7 +79,7 @@ pub async fn metrics_of(
             other_addresses: Vec::new(),
         };
         let pages = Pages::new(&host, &target).ok()?;
-        let metrics = Metrics::parse(&pages.get("/metrics", QUESTION).await.ok()?);
+        let metrics = Metrics::parse(&pages.get("/metrics", QUERY_TIMEOUT).await.ok()?);
         Some((name.clone(), metrics))
     });
     join_all(asked).await.into_iter().flatten().collect()

@@ -10,7 +10,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
 use crate::host::{Fragment, Output, PRIVILEGE, Script, said};
 
-const QUESTION: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 const PEERS: Fragment = Fragment::steps(include_str!("peers.sh"), &[PROGRAM]);
 const DELETE: Fragment = Fragment::steps(include_str!("delete.sh"), &[PRIVILEGE]);
 
@@ -20,9 +20,13 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
         .set("cluster", &cluster.name)
         .set("id", cluster.id())
         .include(PEERS);
-    let asked = on_each(connections, &cluster.servers, QUESTION, false, |_, host| async move {
-        host.run_checked(script).await
-    });
+    let asked = on_each(
+        connections,
+        &cluster.servers,
+        QUERY_TIMEOUT,
+        false,
+        |_, host| async move { host.run_checked(script).await },
+    );
     let peer = |output: Output| Peer {
         version: output.value("version").map(said::one_line),
         given: output.text("given").map(Fingerprint::of),
@@ -68,11 +72,11 @@ pub async fn delete_object(
         .set("node", node)
         .set("object", object)
         .set("address", address)
-        .timeout(QUESTION * 3)
+        .timeout(QUERY_TIMEOUT * 3)
         .include(DELETE);
     let mut outcome = Ok(());
     for server in on.iter().filter_map(|name| cluster.servers.get(*name)) {
-        outcome = match connections.connect(server, QUESTION / 3, false).await {
+        outcome = match connections.connect(server, QUERY_TIMEOUT / 3, false).await {
             Ok(host) => host
                 .run_checked(&script)
                 .await

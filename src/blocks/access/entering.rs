@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 
-use super::{AccessError, Cluster, QUESTION, READ};
+use super::{AccessError, Cluster, QUERY_TIMEOUT, READ};
 use crate::etcd::api::Api;
 use crate::etcd::certificates::{ROOT, parse};
 use crate::fleet::members::borrowing::{borrow, lent};
@@ -140,7 +140,7 @@ impl Cluster<'_> {
             .filter(|(_, server)| !self.connections.is_unreached(server));
         let asked = reached.map(|(name, _)| async move {
             let lent = parse(
-                &lent(self.connections, &self.model, name, QUESTION)
+                &lent(self.connections, &self.model, name, QUERY_TIMEOUT)
                     .await
                     .ok()?
                     .certificate,
@@ -170,7 +170,7 @@ impl Cluster<'_> {
         // Without the lock, so that the blocks don't wait for each other's round trips.
         let last = shared.attempt.lock().await.clone();
         if let Some((at, Ok(api))) = last
-            && (at >= asked || api.confirm_quorum(QUESTION).await.is_ok())
+            && (at >= asked || api.confirm_quorum(QUERY_TIMEOUT).await.is_ok())
         {
             return Ok(api);
         }
@@ -185,15 +185,15 @@ impl Cluster<'_> {
 
     async fn connect(&self) -> Result<Api, String> {
         let mut why = "the cluster has no server".to_owned();
-        let etcd_client = borrow(self.connections, &self.model, &self.topology, QUESTION * 3).await?;
+        let etcd_client = borrow(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await?;
         let etcd_client = &etcd_client;
         let asked = self.model.servers.keys().map(|name| async move {
             let api = etcd_client
-                .to(name, QUESTION)
+                .to(name, QUERY_TIMEOUT)
                 .await
                 .map_err(|error| error.to_string())?;
             // A learner refuses this.
-            let quorum = api.confirm_quorum(QUESTION).await;
+            let quorum = api.confirm_quorum(QUERY_TIMEOUT).await;
             quorum.map(|()| api).map_err(|error| error.to_string())
         });
         let mut asked: FuturesUnordered<_> = asked.collect();

@@ -34,7 +34,7 @@ pub use responses::{deleted, failure, looked, unread};
 pub const READ: Duration = Duration::from_secs(20);
 /// How long a cluster that is only just being founded is waited for.
 pub const CHANGE: Duration = Duration::from_secs(60);
-const QUESTION: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why there is no way in, or a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -121,14 +121,14 @@ impl<'a> Cluster<'a> {
     /// [`AccessRefusal::MixedVersions`].
     pub async fn check_passwords(&self, api: &Api, calls: &[Call]) -> Result<(), AccessError> {
         let has_password = |call: &Call| matches!(call, Call::AddUser { password: true, .. } | Call::ChangePassword(_));
-        if !calls.iter().any(has_password) || api.is_past_3_4(QUESTION).await? {
+        if !calls.iter().any(has_password) || api.is_past_3_4(QUERY_TIMEOUT).await? {
             return Ok(());
         }
-        let etcd_client = borrow(self.connections, &self.model, &self.topology, QUESTION * 3).await;
+        let etcd_client = borrow(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await;
         let servers: Vec<String> = self.model.servers.keys().cloned().collect();
         let answers = etcd_client
             .map_err(AccessError::NoQuorum)?
-            .ask_all(&servers, QUESTION)
+            .query_statuses(&servers, QUERY_TIMEOUT)
             .await;
         let is_old = |version: &str| Version::parse(version).is_ok_and(|version| version.minor() == Minor::V3_4);
         let old = answers.iter().filter(|(.., status)| is_old(&status.version)).count();
@@ -142,7 +142,9 @@ impl<'a> Cluster<'a> {
     /// The servers whose certificate to lend is not root's. The provider could not observe their members with it.
     pub async fn without_root(&self) -> Vec<String> {
         let asked = self.model.servers.keys().map(|name| async move {
-            let lent = lent(self.connections, &self.model, name, QUESTION * 3).await.ok()?;
+            let lent = lent(self.connections, &self.model, name, QUERY_TIMEOUT * 3)
+                .await
+                .ok()?;
             let root = parse(&lent.certificate).is_ok_and(|certificate| certificate.common_name == ROOT);
             (!root).then(|| name.clone())
         });
@@ -156,7 +158,7 @@ impl<'a> Cluster<'a> {
 /// [`AccessError`].
 pub async fn perform(api: &Api, calls: Vec<Call>, password: Option<&Secret>) -> Result<(), AccessError> {
     for call in calls {
-        api.perform(&call, password, QUESTION).await?;
+        api.perform(&call, password, QUERY_TIMEOUT).await?;
     }
     Ok(())
 }
@@ -166,7 +168,7 @@ pub async fn perform(api: &Api, calls: Vec<Call>, password: Option<&Secret>) -> 
 /// # Errors
 /// [`AccessError`].
 pub async fn is_enabled(api: &Api) -> Result<bool, AccessError> {
-    Ok(api.auth_enabled(QUESTION).await?)
+    Ok(api.auth_enabled(QUERY_TIMEOUT).await?)
 }
 
 /// The first check of a delete: whether another Terraform object owns the thing now.

@@ -16,7 +16,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-use super::QUESTION;
+use super::QUERY_TIMEOUT;
 use crate::config::schema::access::{AUTH, USER, name_of};
 use crate::plugin::field::Field;
 
@@ -125,7 +125,7 @@ impl Thing {
     /// # Errors
     /// If etcd does not answer.
     pub async fn note(&self, api: &Api) -> Result<Option<OwnerNote>, ApiError> {
-        Ok(api.entry(&self.key, QUESTION).await?.map(|entry| OwnerNote {
+        Ok(api.entry(&self.key, QUERY_TIMEOUT).await?.map(|entry| OwnerNote {
             object: Incarnation::parse(&String::from_utf8_lossy(&entry.value.unwrap_or_default())),
             revision: entry.revision,
             is_from_snapshot: self.restored.is_some_and(|restored| entry.revision <= restored),
@@ -187,7 +187,7 @@ impl Thing {
     /// # Errors
     /// If etcd does not write.
     pub async fn leave_to_successor(&self, api: &Api) -> Result<(), ApiError> {
-        api.put(&self.key, LEFT.as_bytes(), QUESTION).await
+        api.put(&self.key, LEFT.as_bytes(), QUERY_TIMEOUT).await
     }
 
     /// Removes the claim on a thing that is gone.
@@ -196,7 +196,7 @@ impl Thing {
     /// If etcd does not answer.
     pub async fn forget(&self, api: &Api) -> Result<(), ApiError> {
         match self.belongs_to(api).await? {
-            Some(_) => api.delete(&self.key, QUESTION).await,
+            Some(_) => api.delete(&self.key, QUERY_TIMEOUT).await,
             None => Ok(()),
         }
     }
@@ -303,7 +303,7 @@ impl<'a> Claim<'a> {
         };
         if write {
             let object = self.object.to_string();
-            api.put(&self.thing.key, object.as_bytes(), QUESTION).await?;
+            api.put(&self.thing.key, object.as_bytes(), QUERY_TIMEOUT).await?;
             self.known = true;
             self.before = Some(before);
         }
@@ -352,8 +352,11 @@ impl<'a> Claim<'a> {
             creating.keep();
         } else if let (Some(api), Some(before)) = (api, &self.before) {
             let given = match before.as_ref().and_then(|note| note.object.as_ref()) {
-                Some(before) => api.put(&self.thing.key, before.to_string().as_bytes(), QUESTION).await,
-                None => api.delete(&self.thing.key, QUESTION).await,
+                Some(before) => {
+                    api.put(&self.thing.key, before.to_string().as_bytes(), QUERY_TIMEOUT)
+                        .await
+                }
+                None => api.delete(&self.thing.key, QUERY_TIMEOUT).await,
             };
             if let Err(error) = given {
                 tracing::debug!(%error, "{} was not given back", self.thing.key);

@@ -1,7 +1,7 @@
 //! What Terraform is told about a refresh, a change or a delete of a user, a role, a key or access control.
 
 use super::warnings::Warning;
-use super::{AccessError, QUESTION, by_hand};
+use super::{AccessError, QUERY_TIMEOUT, by_hand};
 use crate::blocks::ownership::cluster_fate;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::{Note, PrivateState};
@@ -66,7 +66,7 @@ fn says_first(connections: &Connections, block: &Value, message: &str) -> bool {
 /// An error, if no server of this block's cluster is reached.
 async fn refuse_blind(connections: &Connections, block: &Value) -> Option<Diagnostic> {
     let cluster: ClusterModel = from_value(block.get(AUTH.cluster())).ok()?;
-    blind::refuse_alone(connections, &cluster.name, &cluster.servers, QUESTION * 3).await
+    blind::refuse_alone(connections, &cluster.name, &cluster.servers, QUERY_TIMEOUT * 3).await
 }
 
 /// Builds the response to a change. `state` is the current state.

@@ -8,7 +8,7 @@ use super::invocation::{self, Invocation, Members};
 use crate::config::refusals::Code;
 use crate::core::membership::upkeep::{History, compaction};
 use crate::core::reconcile::upkeep::take_turn;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
@@ -54,7 +54,7 @@ impl Compact {
 
 async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physical: bool) -> Result<(), Diagnostic> {
     let (invocation, progress) = (backend.invocation, backend.progress);
-    let current = seen.api.revision(QUESTION).await;
+    let current = seen.api.revision(QUERY_TIMEOUT).await;
     let current = current.map_err(|error| invocation.trouble("can't be queried", format!("{error}.")))?;
     let refused = |why: String| {
         Diagnostic::error("Nothing was compacted", format!("{why}."))

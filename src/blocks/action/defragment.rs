@@ -11,7 +11,7 @@ use crate::core::membership::upkeep::{Member, room_to_defragment};
 use crate::core::reconcile::upkeep::defragment::{Backend, defragment};
 use crate::etcd::api::Status;
 use crate::fleet::members::room;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -64,7 +64,7 @@ impl Backend for Members<'_> {
 
     async fn space(&self, survey: &Survey, id: u64) -> Option<(String, u64, u64)> {
         let name = name_of(survey, id);
-        let host = self.etcd_client.host(&name, QUESTION).await.ok()?;
+        let host = self.etcd_client.host(&name, QUERY_TIMEOUT).await.ok()?;
         let free = room::free(&host, &survey.servers.cluster).await?;
         let mut in_use = survey.healthy.get(&id)?.db_size_in_use?;
         if free < room_to_defragment(in_use) {
@@ -81,10 +81,13 @@ impl Backend for Members<'_> {
             false => invocation.trouble("was not defragmented", format!("The member on {name}: {why}.")),
         };
         let api = etcd_client
-            .to(&name, QUESTION)
+            .to(&name, QUERY_TIMEOUT)
             .await
             .map_err(|error| failed(error.to_string()))?;
-        let before = api.status(QUESTION).await.map_err(|error| failed(error.to_string()))?;
+        let before = api
+            .status(QUERY_TIMEOUT)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
         progress.say(format!(
             "{name}: the database has {}, of which {} are in use",
             size(before.db_size.unwrap_or(0)),
@@ -103,11 +106,11 @@ impl Backend for Members<'_> {
 
 /// etcd counts the pages that a compaction has freed only two commits later, and a full database takes no writes that would cause them.
 async fn in_use_now(members: &Members<'_>, name: &str) -> Option<u64> {
-    let api = members.etcd_client.to(name, QUESTION).await.ok()?;
+    let api = members.etcd_client.to(name, QUERY_TIMEOUT).await.ok()?;
     for _ in 0..2 {
         api.commit(members.invocation.remaining()).await.ok()?;
     }
-    api.status(QUESTION).await.ok()?.db_size_in_use
+    api.status(QUERY_TIMEOUT).await.ok()?.db_size_in_use
 }
 
 /// Waits until the member takes part in its quorum again, and has applied what was committed before.
@@ -117,10 +120,10 @@ async fn serves_again(
     before: &Status,
 ) -> Result<Status, String> {
     loop {
-        let (status, quorum) = tokio::join!(api.status(QUESTION), async {
+        let (status, quorum) = tokio::join!(api.status(QUERY_TIMEOUT), async {
             match before.is_learner {
                 true => Ok(()),
-                false => api.confirm_quorum(QUESTION).await,
+                false => api.confirm_quorum(QUERY_TIMEOUT).await,
             }
         });
         let last = match (status, quorum) {

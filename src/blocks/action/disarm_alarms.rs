@@ -11,7 +11,7 @@ use crate::core::membership::upkeep::{UNKNOWN_MEMBER, has_room};
 use crate::core::reconcile::upkeep::take_turn;
 use crate::etcd::api::Alarm;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
@@ -60,7 +60,7 @@ impl DisarmAlarms {
 }
 
 async fn raised(invocation: &Invocation<'_>, seen: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
-    let alarms = seen.api.alarms(QUESTION).await;
+    let alarms = seen.api.alarms(QUERY_TIMEOUT).await;
     alarms.map_err(|error| invocation.trouble("can't be queried", format!("{error}.")))
 }
 
@@ -105,7 +105,7 @@ async fn disarm(
                 refused.push(error.coded(Some(Code::ActionAlarmStays.into())));
             }
             Ok(()) => {
-                let disarmed = seen.api.disarm(*id, *alarm, QUESTION).await;
+                let disarmed = seen.api.disarm(*id, *alarm, QUERY_TIMEOUT).await;
                 disarmed.map_err(|error| invocation.trouble("still has the alarm", format!("{error}.")))?;
                 progress.say(format!("{name}: {alarm} is disarmed"));
             }
@@ -124,7 +124,7 @@ fn whose(id: u64) -> String {
 }
 
 async fn room(etcd_client: &EtcdClient<'_>, name: &str) -> Result<(), String> {
-    let metrics = etcd_client.metrics(name, QUESTION).await;
+    let metrics = etcd_client.metrics(name, QUERY_TIMEOUT).await;
     let metrics =
         metrics.map_err(|error| format!("the member on {name} does not report the size of its database: {error}"))?;
     match (metrics.db_size, metrics.quota) {

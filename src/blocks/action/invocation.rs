@@ -16,7 +16,7 @@ use crate::core::reconcile::upkeep::Obstacle;
 use crate::core::topology::Topology;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::survey::{QUESTION, Survey, survey_as};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_as};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::Progress;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -69,7 +69,7 @@ impl<'a> Invocation<'a> {
     /// # Errors
     /// If none was reached.
     pub(super) async fn etcd_client(&self) -> Result<EtcdClient<'_>, Diagnostic> {
-        let within = QUESTION * 3;
+        let within = QUERY_TIMEOUT * 3;
         borrow(self.connections, &self.model, &self.topology, within)
             .await
             .map_err(|why| {

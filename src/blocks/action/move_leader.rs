@@ -9,7 +9,7 @@ use crate::config::refusals::Code;
 use crate::core::membership::upkeep::{avoid_lost, successor};
 use crate::core::reconcile::upkeep::take_turn;
 use crate::etcd::metrics::lost_peers;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
@@ -63,8 +63,8 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
     let mut members = members(seen);
     if wanted.is_none() {
         // A follower can keep up through the leader's connections, while others can't connect to it.
-        let names: Vec<String> = seen.list.answering().into_iter().collect();
-        let metrics = backend.etcd_client.metrics_of(&names, QUESTION).await;
+        let names: Vec<String> = seen.list.healthy_servers().into_iter().collect();
+        let metrics = backend.etcd_client.metrics_of(&names, QUERY_TIMEOUT).await;
         avoid_lost(
             &mut members,
             seen.leader,

@@ -26,7 +26,7 @@ use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
 use crate::fleet::members::closed::{self, Closed};
 use crate::fleet::members::observe_service;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::members::{comparison, stale_connections};
 use crate::fleet::servers::connections::Connections;
 use crate::host::RunError;
@@ -106,7 +106,7 @@ struct Restarting<'a> {
 impl Restarting<'_> {
     /// The closed peer ports between this member and those that answered `before`.
     async fn closed(&self, name: &str, before: &Survey) -> Vec<Closed> {
-        closed::around(&self.members.etcd_client, name, &before.list.answering()).await
+        closed::around(&self.members.etcd_client, name, &before.list.healthy_servers()).await
     }
 }
 
@@ -165,7 +165,7 @@ impl Backend for Restarting<'_> {
             .model
             .server(name)
             .map_err(|error| failed(invocation, name, &error))?;
-        let host = invocation.connections.connect(server, QUESTION * 3, false).await;
+        let host = invocation.connections.connect(server, QUERY_TIMEOUT * 3, false).await;
         let host = host.map_err(|error| failed(invocation, name, &error))?;
         let seen = observe_service::observe_member_service(
             &host,
@@ -183,7 +183,7 @@ impl Backend for Restarting<'_> {
         }
         if let Some(reboots) = &self.reboots {
             self.members.progress.say(format!("{name} is being rebooted"));
-            return reboots.reboot(name, &survey.list.answering()).await;
+            return reboots.reboot(name, &survey.list.healthy_servers()).await;
         }
         self.members.progress.say(format!("{name} is being restarted"));
         let ran = restart::restart(&host, &invocation.model, invocation.remaining()).await;
@@ -198,7 +198,7 @@ impl Backend for Restarting<'_> {
     async fn is_back(&self, name: &str, before: &Survey) -> Result<(), String> {
         let etcd_client = &self.members.etcd_client;
         let (api, status) = etcd_client
-            .ask(name, QUESTION)
+            .query_status(name, QUERY_TIMEOUT)
             .await
             .map_err(|error| error.to_string())?;
         let committed = before.healthy.values().map(|status| status.raft_index).max();
@@ -206,13 +206,18 @@ impl Backend for Restarting<'_> {
             return Err("the member has not caught up with the raft log".to_owned());
         }
         if !status.is_learner {
-            api.confirm_quorum(QUESTION).await.map_err(|error| error.to_string())?;
+            api.confirm_quorum(QUERY_TIMEOUT)
+                .await
+                .map_err(|error| error.to_string())?;
         }
-        let members = api.members(QUESTION).await.map_err(|error| error.to_string())?;
+        let members = api.members(QUERY_TIMEOUT).await.map_err(|error| error.to_string())?;
         let names = etcd_client.names_of(&members);
-        let others = before.list.answering().into_iter().filter(|other| other != name);
+        let others = before.list.healthy_servers().into_iter().filter(|other| other != name);
         let all: Vec<String> = others.chain([name.to_owned()]).collect();
-        let reached = pairs::by_name(&active_peers(&etcd_client.metrics_of(&all, QUESTION).await), &names);
+        let reached = pairs::by_name(
+            &active_peers(&etcd_client.metrics_of(&all, QUERY_TIMEOUT).await),
+            &names,
+        );
         if let Some((from, to)) = pairs::missing(&all, &reached).first() {
             return Err(format!("{from} is not connected to {to}"));
         }
@@ -221,8 +226,10 @@ impl Backend for Restarting<'_> {
     }
 
     async fn check_ports(&self, name: &str, before: &Survey) -> Result<(), Diagnostic> {
-        let (mut closed, answer) =
-            tokio::join!(self.closed(name, before), self.members.etcd_client.ask(name, QUESTION));
+        let (mut closed, answer) = tokio::join!(
+            self.closed(name, before),
+            self.members.etcd_client.query_status(name, QUERY_TIMEOUT)
+        );
         // A member that is still starting may not listen yet.
         closed.retain(|one| answer.is_ok() || one.outcome != Dialled::Refused);
         if closed.is_empty() {

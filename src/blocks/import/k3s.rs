@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use crate::backend::k3s::server::model::AGENT_TOKEN;
 use crate::backend::k3s::{PROBES, unit};
 use crate::blocks::import::given::Given;
-use crate::blocks::import::{ask_all, hindered, refused, with_keys};
+use crate::blocks::import::{hindered, query_all_servers, refused, with_keys};
 use crate::config::model::k3s::POOL;
 use crate::config::refusals::Code;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
@@ -76,7 +76,7 @@ pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Imp
             remove the import and its resources from the configuration, and keep managing k3s with that tool.";
         return Err(refused(name, problem));
     }
-    let servers = ask_all(connections, name, &given.servers, |host| async move {
+    let servers = query_all_servers(connections, name, &given.servers, |host| async move {
         let script = Script::new("reading back what the server knows of the k3s cluster")
             .set("cluster", name)
             .include(K3S);

@@ -114,7 +114,7 @@ pub(crate) async fn find(connections: &Connections, given: &given::Given) -> Res
 ///
 /// # Errors
 /// If a server does not answer.
-pub(crate) async fn ask_all<T, F>(
+pub(crate) async fn query_all_servers<T, F>(
     connections: &Connections,
     name: &str,
     servers: &Value,
@@ -187,7 +187,7 @@ fn snapshots(schedule: Option<&str>, keep: Option<&str>, directory: Option<&str>
 
 /// Asks all servers of a cluster of this provider's.
 async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Result<ImportedCluster, Diagnostics> {
-    let members = ask_all(connections, name, servers, |host| async move {
+    let members = query_all_servers(connections, name, servers, |host| async move {
         let script = Script::new("reading back what the server knows of the cluster")
             .set("cluster", name)
             .include(READ_BACK);

@@ -23,7 +23,7 @@ fn servers(names: &[&str]) -> Value {
 }
 
 #[test]
-fn the_servers_answers_make_the_cluster() {
+fn the_cluster_is_built_from_what_its_servers_report() {
     let mut a1 = member(Some("t"), "https://a1.corp.example:2380");
     a1.ca_pems = BTreeMap::from([("peer-ca", "PEER".to_owned()), ("client-ca", "CLIENT".to_owned())]);
     // b1 joined later: it has no founding configuration.

@@ -21,7 +21,7 @@ use crate::plugin::value::{Number, Value, from_value};
 use warnings::Warning;
 
 /// How long a server may take to answer.
-const QUESTION: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 attributes! {
     /// The `config` of the list.
@@ -47,10 +47,12 @@ impl Clusters {
         let model: ServerModel = from_value(value).map_err(|error| error.to_string())?;
         let host = self
             .connections
-            .connect(&model, QUESTION, false)
+            .connect(&model, QUERY_TIMEOUT, false)
             .await
             .map_err(|error| error.to_string())?;
-        clusters_on(&host, QUESTION).await.map_err(|error| error.to_string())
+        clusters_on(&host, QUERY_TIMEOUT)
+            .await
+            .map_err(|error| error.to_string())
     }
 }
 

@@ -23,7 +23,7 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
     };
     let code: Option<&'static str> = match error {
         TakeError::Refused(refusal) => Some(refusal.into()),
-        TakeError::Unreached(_) => Some(SnapshotRefusal::NoMemberAnswers.into()),
+        TakeError::Unreached(_) => Some(SnapshotRefusal::NoMemberResponds.into()),
         TakeError::NoRoom { .. } => Some(Code::SnapshotNoRoom.into()),
         _ => None,
     };

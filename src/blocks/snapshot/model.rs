@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_one_is_taken_when_something_asks_for_it() {
+    fn only_certain_changes_take_a_new_snapshot() {
         let block = |trigger: &str, servers: &str| {
             let cluster = Value::object([
                 ("name", "main".into()),

@@ -25,7 +25,7 @@ use crate::store::join;
 use crate::store::place::Place;
 
 /// How long a server or a member may take to answer.
-const QUESTION: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member may take for one piece. The first one comes when it has opened its database.
 const PIECE: Duration = Duration::from_secs(60);
 const BUFFER: usize = 1024 * 1024;
@@ -124,13 +124,15 @@ impl Taking<'_> {
     }
 
     async fn of_the_best(&self) -> Result<Taken, TakeError> {
-        let etcd_client = borrow(self.connections, self.cluster, self.topology, QUESTION).await;
+        let etcd_client = borrow(self.connections, self.cluster, self.topology, QUERY_TIMEOUT).await;
         let etcd_client = etcd_client.map_err(TakeError::Unreached)?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
-        let answers = etcd_client.ask_all(&servers, QUESTION).await;
+        let answers = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
         let found = match self.member {
             Some(_) => None,
-            None => comparison::of_answers(&answers, &self.cluster.name, Kind::Etcd, servers.len()).await,
+            None => {
+                comparison::compare_responding_voters(&answers, &self.cluster.name, Kind::Etcd, servers.len()).await
+            }
         };
         // An earlier step of this apply may have seen more members. A member that was replaced since has another ID.
         let earlier = self
@@ -150,7 +152,7 @@ impl Taking<'_> {
             .collect();
         let chosen = choose(&candidates, self.member).map_err(TakeError::Refused)?;
         let found = answers.iter().find(|(name, _, _)| *name == chosen.name);
-        let (member, api, status) = found.ok_or(TakeError::Refused(SnapshotRefusal::NoMemberAnswers))?;
+        let (member, api, status) = found.ok_or(TakeError::Refused(SnapshotRefusal::NoMemberResponds))?;
         (self.progress)(Progress::From(member));
         let taken_at = clock::now();
         let unwritable = |path: &str, source| TakeError::File {

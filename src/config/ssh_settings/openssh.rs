@@ -53,7 +53,7 @@ pub(super) struct Jump {
 
 /// A machine, as ssh is asked for it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Asked {
+pub(super) struct HostQuery {
     pub(super) host: String,
     pub(super) user: Option<String>,
     pub(super) port: Option<u16>,
@@ -61,27 +61,27 @@ pub(super) struct Asked {
 
 /// The answers of ssh, cached: each costs a process.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Answers(Arc<Mutex<HashMap<Asked, HostSettings>>>);
+pub(super) struct HostSettingsCache(Arc<Mutex<HashMap<HostQuery, HostSettings>>>);
 
-impl Answers {
+impl HostSettingsCache {
     /// A machine's settings in the configuration `file`.
     ///
     /// # Errors
     /// [`ConfigError::OpenSsh`] if there is no ssh here, or it refuses the file or the name.
-    pub(super) fn about(&self, file: &str, asked: &Asked) -> Result<HostSettings, ConfigError> {
+    pub(super) fn about(&self, file: &str, asked: &HostQuery) -> Result<HostSettings, ConfigError> {
         let answers = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = answers().get(asked) {
             return Ok(known.clone());
         }
-        let answer = ask(file, asked, None)?;
+        let answer = dump_ssh_config(file, asked, None)?;
         let mut settings = HostSettings::read(&answer, asked);
-        settings.find_keys_as_ssh_does(&answer, |option| ask(file, asked, Some(option)).ok());
+        settings.find_keys_as_ssh_does(&answer, |option| dump_ssh_config(file, asked, Some(option)).ok());
         answers().insert(asked.clone(), settings.clone());
         Ok(settings)
     }
 }
 
-fn ask(file: &str, asked: &Asked, option: Option<&str>) -> Result<String, ConfigError> {
+fn dump_ssh_config(file: &str, asked: &HostQuery, option: Option<&str>) -> Result<String, ConfigError> {
     let mut ssh = Command::new("ssh");
     ssh.arg("-G");
     if file != USUAL {
@@ -111,7 +111,7 @@ fn ask(file: &str, asked: &Asked, option: Option<&str>) -> Result<String, Config
 
 impl HostSettings {
     /// Reads what `ssh -G` prints: a keyword in small letters and its value on each line.
-    fn read(text: &str, asked: &Asked) -> Self {
+    fn read(text: &str, asked: &HostQuery) -> Self {
         let mut read = Self {
             host: asked.host.clone(),
             ..Self::default()
@@ -267,8 +267,8 @@ impl Jump {
 mod tests {
     use super::*;
 
-    fn asked(host: &str) -> Asked {
-        Asked {
+    fn query_for(host: &str) -> HostQuery {
+        HostQuery {
             host: host.to_owned(),
             user: None,
             port: None,
@@ -276,11 +276,11 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_of_ssh_is_read() {
+    fn output_of_ssh_is_parsed() {
         let text = "host inner\nuser admin\nhostname 10.0.0.5\nport 2222\nidentitiesonly yes\nidentityagent none\nhostkeyalias known\n\
                     identityfile /keys/with space/key\nidentityfile none\ncertificatefile /keys/c-cert.pub\n\
                     userknownhostsfile /k/one /k/two\nrevokedhostkeys /k/lost\nproxyjump me@b1:2200,[fd00::1]:22,ssh://b3,fd00::2\n";
-        let read = HostSettings::read(text, &asked("inner"));
+        let read = HostSettings::read(text, &query_for("inner"));
         let jump = |host: &str, user: Option<&str>, port| Jump {
             host: host.to_owned(),
             user: user.map(str::to_owned),
@@ -312,13 +312,13 @@ mod tests {
     fn paths_get_their_variables() {
         let path = std::env::var("PATH").unwrap();
         let text = "hostkeyalias known\nidentityfile ${PATH}/%k\ncertificatefile ${NOT_SET}/c\nidentityagent $PATH\nproxycommand x ${PATH}";
-        let read = HostSettings::read(text, &asked("inner"));
+        let read = HostSettings::read(text, &query_for("inner"));
         assert_eq!(read.identity_files, [PathBuf::from(format!("{path}/known"))]);
         assert_eq!(read.certificate_files, [PathBuf::from("${NOT_SET}/c")]);
         assert_eq!(read.agent, Agent::At(path.into()));
         assert_eq!(read.proxy_command.as_deref(), Some("x ${PATH}"));
         assert_eq!(
-            HostSettings::read("identityagent $NOT_SET", &asked("a")).agent,
+            HostSettings::read("identityagent $NOT_SET", &query_for("a")).agent,
             Agent::None
         );
     }
@@ -326,13 +326,13 @@ mod tests {
     #[test]
     fn a_proxy_command_gets_its_tokens() {
         let text = "user admin\nhostname 10.0.0.5\nport 2222\nproxycommand nc -x p%% %h %p %r %n %C\n";
-        let read = HostSettings::read(text, &asked("inner"));
+        let read = HostSettings::read(text, &query_for("inner"));
         assert_eq!(
             read.proxy_command.as_deref(),
             Some("nc -x p% 10.0.0.5 2222 admin inner %C")
         );
         assert_eq!(
-            HostSettings::read("proxycommand none\nproxyjump none", &asked("a")),
+            HostSettings::read("proxycommand none\nproxyjump none", &query_for("a")),
             HostSettings {
                 host: "a".to_owned(),
                 ..HostSettings::default()

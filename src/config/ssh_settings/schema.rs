@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use super::openssh::Answers;
+use super::openssh::HostSettingsCache;
 use crate::config::schema::checks;
 use crate::plugin::declare::attributes;
 use crate::plugin::schema::Attribute;
@@ -54,7 +54,7 @@ attributes! {
         pub(super) bastion: Option<Box<SshConfig>>,
     } + {
         #[serde(skip)]
-        pub(super) openssh: Answers,
+        pub(super) openssh: HostSettingsCache,
     }
 
     /// The attribute `sudo`.

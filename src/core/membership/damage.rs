@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_doubled_by_who_answers_with_its_id() {
+    fn a_server_that_reports_a_members_id_runs_its_copy() {
         let copies = BTreeMap::from([("b1".to_owned(), 1)]);
         let at = "b1".to_owned();
         assert_eq!(doubled("a1", Some(1), &copies), Some(Damage::Doubled { at }));

@@ -33,7 +33,7 @@ pub enum Existence {
 
 /// What the command and the configuration ask for.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Asked {
+pub struct RequestedOperations {
     pub destroy: bool,
     /// A recovery that the state does not have yet.
     pub recovery: bool,
@@ -44,7 +44,7 @@ pub struct Asked {
 
 impl Intent {
     #[must_use]
-    pub fn of(asked: Asked, cluster: Existence) -> Self {
+    pub fn of(asked: RequestedOperations, cluster: Existence) -> Self {
         match cluster {
             _ if asked.destroy => Self::Destroy,
             _ if asked.rollback => Self::RollBack,
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn a_snapshot_is_restored_only_if_the_cluster_does_not_exist() {
         let intents = |destroy, recovery, snapshot| {
-            let asked = Asked {
+            let asked = RequestedOperations {
                 destroy,
                 recovery,
                 rollback: false,

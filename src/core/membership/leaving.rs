@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_without_data_leaves_even_if_others_can_not_be_asked() {
+    fn a_member_without_data_leaves_even_if_others_cannot_be_queried() {
         // s2 has joined since, and the state of s0 does not know its server.
         let members = peers(&[false, true, false]);
         let no_servers = BTreeSet::new();

@@ -116,7 +116,7 @@ impl Observed {
 
 /// A member's own role, reported once it knows a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ReportedRole {
     Voter,
     /// It receives the log, and does not vote yet.
     Learner,
@@ -291,17 +291,17 @@ fn step_towards(observed: &Observed, memory: &Memory, desired: &Desired) -> Step
         return Step::Done;
     }
     // A member that was added has a quorum to ask; one that founds may be the first of many.
-    if desired.is_initial_member && !memory.has_cluster && memory.answers.is_none() {
+    if desired.is_initial_member && !memory.has_cluster && memory.reported_role.is_none() {
         match memory.initial_members_started {
             None => return Step::Perform(Operation::CountStartedInitialMembers),
             Some(started) if started < quorum(desired.initial_member_count) => return Step::Leave,
             Some(_) => {}
         }
     }
-    match memory.answers {
+    match memory.reported_role {
         None => Step::AwaitHealth,
-        Some(Answer::Learner) => Step::Promote,
-        Some(Answer::Voter) => match memory.initial_members_started {
+        Some(ReportedRole::Learner) => Step::Promote,
+        Some(ReportedRole::Voter) => match memory.initial_members_started {
             Some(started) if started < desired.initial_member_count => Step::Done,
             _ => Step::Verify,
         },

@@ -81,7 +81,7 @@ impl MemberList {
         self.given_up().or_else(|| self.other_learner())
     }
 
-    pub fn answering(&self) -> BTreeSet<String> {
+    pub fn healthy_servers(&self) -> BTreeSet<String> {
         let healthy = self.entries.iter().filter(|one| one.healthy && one.known);
         healthy.filter_map(|one| one.server.clone()).collect()
     }

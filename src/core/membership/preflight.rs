@@ -51,14 +51,14 @@ pub struct Probe {
     /// The function of the script that the server calls.
     pub function: &'static str,
     /// Reads the script's answers. There are none if it did not run.
-    pub parse: fn(&dyn Answers, &mut Server),
+    pub parse: fn(&dyn ProbeOutput, &mut Server),
 }
 
 /// The shell function `is_free`. Probes and the listener run only on a server that has nothing of a member.
 pub const IS_FREE: &str = include_str!("preflight/is_free.sh");
 
 /// The facts that the probes of the checks found on a server.
-pub fn checked(answers: &dyn Answers) -> Server {
+pub fn checked(answers: &dyn ProbeOutput) -> Server {
     let mut server = Server::default();
     for probe in CHECKS.iter().filter_map(|check| check.probe.as_ref()) {
         (probe.parse)(answers, &mut server);
@@ -67,7 +67,7 @@ pub fn checked(answers: &dyn Answers) -> Server {
 }
 
 /// The output of a script. It also lends the rules of other rooms, which this one may not use.
-pub trait Answers {
+pub trait ProbeOutput {
     /// The value of a `tell`.
     fn one(&self, key: &str) -> Option<&str>;
     /// The values of a `tell_each` or `tell_lines`.

@@ -68,7 +68,7 @@ pub enum Recovery {
 pub enum RecoveryRefusal {
     /// It is named in `lost`, but answers.
     #[strum(serialize = "lost-server-answers")]
-    Answers,
+    LostServerResponds,
     /// It is not said to be lost, and does not answer.
     #[strum(serialize = "unreached")]
     Unreached(String),
@@ -76,7 +76,7 @@ pub enum RecoveryRefusal {
     #[strum(serialize = "unknown-server")]
     UnknownServer,
     #[strum(serialize = "unknown-voter-answers")]
-    UnknownVoterAnswers,
+    UnknownVoterResponds,
     AdoptionUnfinished,
     /// Its member knows a leader.
     #[strum(serialize = "leader-exists")]
@@ -100,7 +100,7 @@ pub enum RecoveryRefusal {
     DiskInData(String),
     /// The server has new addresses, and its member is still at the old ones. This and the following are for rollbacks.
     #[strum(serialize = "old-machine-answers")]
-    OldMachineAnswers,
+    OldMachineResponds,
     /// It has data of the new cluster, from the snapshot with this checksum.
     #[strum(serialize = "other-snapshot")]
     OtherSnapshot(Option<String>),
@@ -122,7 +122,7 @@ pub enum RecoveryRefusal {
 impl fmt::Display for RecoveryRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RecoveryRefusal::Answers => f.write_str(
+            RecoveryRefusal::LostServerResponds => f.write_str(
                 "is named in `lost`, but the server responds. If the lost servers are back, remove `recovery` and put them back into `servers`. \
                  If only this server's data is gone, remove it from `lost` and keep it in `servers`: its member then joins again",
             ),
@@ -132,7 +132,7 @@ impl fmt::Display for RecoveryRefusal {
                  server back, or name it in `lost` if it is permanently lost. Then apply again. The error was: {why}"
             ),
             RecoveryRefusal::UnknownServer => f.write_str("was not a server of the cluster. Correct the name in `lost`"),
-            RecoveryRefusal::UnknownVoterAnswers => f.write_str(
+            RecoveryRefusal::UnknownVoterResponds => f.write_str(
                 "is not in the state, but its member votes and accepts connections on its peer port. Remove `recovery`, and import the cluster into an \
                  empty state together with this server. To give the server up instead, shut it down and name it in `lost`",
             ),
@@ -150,7 +150,7 @@ impl fmt::Display for RecoveryRefusal {
             ),
             RecoveryRefusal::OtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}"),
             RecoveryRefusal::DiskInData(point) => write!(f, "can't have its data renamed: {}", disk_inside::advice(point)),
-            RecoveryRefusal::OldMachineAnswers => f.write_str(
+            RecoveryRefusal::OldMachineResponds => f.write_str(
                 "has new addresses, but a machine at its old ones still has data of the cluster, and could keep it running. Shut that machine down, or \
                  put the old addresses back. Then apply again",
             ),
@@ -209,8 +209,8 @@ pub(super) fn admit<'a>(
     let holding = match seen {
         ObservedServer::Unreached(_) if is_lost => return Ok(None),
         ObservedServer::Unreached(why) => return Err(RecoveryRefusal::Unreached(why.clone())),
-        ObservedServer::Stranger => return Err(RecoveryRefusal::UnknownVoterAnswers),
-        ObservedServer::Reached(_) if is_lost => return Err(RecoveryRefusal::Answers),
+        ObservedServer::Stranger => return Err(RecoveryRefusal::UnknownVoterResponds),
+        ObservedServer::Reached(_) if is_lost => return Err(RecoveryRefusal::LostServerResponds),
         ObservedServer::Reached(holding) if holding.is_unadopted => return Err(RecoveryRefusal::AdoptionUnfinished),
         ObservedServer::Reached(holding) => holding,
     };
@@ -418,11 +418,11 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_answers_is_not_lost() {
+    fn a_responding_server_cannot_be_declared_lost() {
         let seen = [("a", holds()), ("b", holds()), ("c", gone())];
         assert_eq!(
             refusals(&recovery_request(&["b", "c"]), &seen, "b"),
-            [RecoveryRefusal::Answers]
+            [RecoveryRefusal::LostServerResponds]
         );
         let two = RecoveryRefusal::Quorum {
             with_data: 2,

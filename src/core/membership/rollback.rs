@@ -72,7 +72,7 @@ pub struct ServerFacts {
     pub revision: Option<i64>,
     pub record: Option<Record>,
     /// The server has new addresses, and a machine at the old ones has data of the old cluster.
-    pub old_machine_answers: bool,
+    pub old_machine_has_data: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -143,7 +143,7 @@ pub fn decide(rollback: &Rollback, observed: &Observed) -> Result<Steps, Refusal
     for (name, seen) in &observed.servers {
         let facts = observed.facts.get(name).unwrap_or(&none);
         match admit(seen, rollback.lost.contains(name), [&rollback.before, &rollback.after]) {
-            Ok(_) if facts.old_machine_answers => refuse(name, RecoveryRefusal::OldMachineAnswers),
+            Ok(_) if facts.old_machine_has_data => refuse(name, RecoveryRefusal::OldMachineResponds),
             Ok(holding) => reached.extend(holding.map(|holding| Reached { name, holding, facts })),
             Err(refusal) => refuse(name, refusal),
         }

@@ -22,7 +22,7 @@ pub struct Candidate {
 #[strum(serialize_all = "kebab-case", prefix = "snapshot-")]
 pub enum SnapshotRefusal {
     #[strum(serialize = "no-member-answers")]
-    NoMemberAnswers,
+    NoMemberResponds,
     /// No member that answers knows a leader, so their data may be stale.
     NoQuorum(Vec<String>),
     /// All that answer have corrupt data.
@@ -36,7 +36,7 @@ pub enum SnapshotRefusal {
 impl fmt::Display for SnapshotRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SnapshotRefusal::NoMemberAnswers => {
+            SnapshotRefusal::NoMemberResponds => {
                 f.write_str("none of the cluster's members responds. Start them, and try again: a member that has just started responds only once a \
                     quorum is running. If most members are permanently lost, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"")
             }
@@ -71,7 +71,7 @@ pub fn choose<'c>(candidates: &'c [Candidate], wanted: Option<&str>) -> Result<&
     }
     let names = || candidates.iter().map(|one| one.name.clone()).collect();
     if candidates.is_empty() {
-        return Err(SnapshotRefusal::NoMemberAnswers);
+        return Err(SnapshotRefusal::NoMemberResponds);
     }
     if candidates.iter().all(|one| one.corrupt) {
         return Err(SnapshotRefusal::Corrupt(names()));
@@ -136,7 +136,7 @@ mod tests {
             "a",
             "one that lags is worse than the leader"
         );
-        assert_eq!(chosen(&[]), Err(SnapshotRefusal::NoMemberAnswers));
+        assert_eq!(chosen(&[]), Err(SnapshotRefusal::NoMemberResponds));
         let mut alone = candidate("a", false, 5);
         alone.has_leader = false;
         assert_eq!(

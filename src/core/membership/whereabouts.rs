@@ -45,7 +45,7 @@ pub enum Misplaced {
     /// The machine does not have the public address, and the machine of another server does.
     PublicOf(IpAddr, String),
     /// The member of another server answers at the public address.
-    AnsweredBy(IpAddr, String),
+    OtherMemberResponds(IpAddr, String),
 }
 
 impl Misplaced {
@@ -58,7 +58,7 @@ impl Misplaced {
             Self::SameMachine(_) => "same-machine",
             Self::PrivateOf(..) => "private-address-of-another",
             Self::PublicOf(..) => "public-address-of-another",
-            Self::AnsweredBy(..) => "answered-by-another",
+            Self::OtherMemberResponds(..) => "answered-by-another",
         }
     }
 }
@@ -84,7 +84,7 @@ impl fmt::Display for Misplaced {
                 f,
                 "has the public_address {address}, which is on an interface of {other} and not on its own machine"
             ),
-            Self::AnsweredBy(address, other) => write!(
+            Self::OtherMemberResponds(address, other) => write!(
                 f,
                 "has the public_address {address}, at which the member of {other} answers"
             ),

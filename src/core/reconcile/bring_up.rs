@@ -294,7 +294,7 @@ impl<B: Backend> Run<'_, B> {
                 Step::Promote => {
                     self.take_turn_and_survey().await?;
                     self.change_list(step).await?;
-                    self.memory.answers = None;
+                    self.memory.reported_role = None;
                 }
             }
         }
@@ -352,7 +352,7 @@ impl<B: Backend> Run<'_, B> {
         // The state records the verification of an earlier start, perhaps on another machine.
         memory.to_be_verified |= start != Start::No;
         memory.has_cluster |= matches!(start, Start::Restart | Start::Snapshot | Start::Join);
-        (memory.cluster, memory.answers) = (None, None);
+        (memory.cluster, memory.reported_role) = (None, None);
         Ok(())
     }
 

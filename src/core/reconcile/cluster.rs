@@ -37,7 +37,11 @@ pub trait Backend: Clear + Admin<Error = String> {
     /// Extracts the facts that the decisions need.
     fn fleet(&self, look: &Self::Observations) -> ObservedFleet;
     /// Asks whether the member of another server answers at the new public address of one that moved.
-    async fn answered_by_others(&self, look: &Self::Observations, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
+    async fn find_misdirected_addresses(
+        &self,
+        look: &Self::Observations,
+        staying: &Each,
+    ) -> BTreeMap<String, Vec<Misplaced>>;
     /// Observes these servers at the addresses that the state has of them. It leaves out one whose new machine turns out to have the data too.
     async fn observe_old_machines(&self, servers: &BTreeSet<String>) -> Each;
     /// Dials the pairs whose addresses change, and returns those whose old path works. The preflight has the pairs of the servers in `empty`.

@@ -35,7 +35,7 @@ impl Api {
         if !self.is_past_3_4(timeout).await? {
             return self.is_login_checked(timeout).await;
         }
-        let mut client = tonic::client::Grpc::new(bounds::bounded(self.channel.clone(), bounds::LARGEST_ANSWER));
+        let mut client = tonic::client::Grpc::new(bounds::bounded(self.channel.clone(), bounds::MAX_RESPONSE_BYTES));
         let asked = async {
             let unready = |error: tower::BoxError| tonic::Status::unavailable(error.to_string());
             client.ready().await.map_err(unready)?;

@@ -24,7 +24,7 @@ pub(super) async fn until_current<F>(
 where
     F: Future<Output = Result<Response<Body>, BoxError>>,
 {
-    if !has_one_answer(request.uri().path()) {
+    if !is_unary_call(request.uri().path()) {
         return ask(request).await;
     }
     let (question, body) = request.into_parts();
@@ -45,7 +45,7 @@ fn is_refused(headers: &HeaderMap) -> bool {
 }
 
 /// Leases are kept alive, and snapshots fetched, over streams.
-fn has_one_answer(path: &str) -> bool {
+fn is_unary_call(path: &str) -> bool {
     ["/etcdserverpb.KV/", "/etcdserverpb.Auth/", "/etcdserverpb.Cluster/"]
         .iter()
         .any(|service| path.starts_with(service))

@@ -11,7 +11,7 @@ use tower::{BoxError, Service as _, ServiceExt as _};
 use super::auth_revision::until_current;
 
 /// The most bytes of an answer of the API's. A list of nine members is some 2 kB.
-pub(super) const LARGEST_ANSWER: usize = 64 << 10;
+pub(super) const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// The most bytes of one about access: a role has 60 kB with 1,000 permissions.
 const LARGEST_ABOUT_ACCESS: usize = 256 << 10;
 /// The most bytes of a page, packed or not. Metrics are some 100 kB, and 500 kB where etcd is told to measure everything.
@@ -24,12 +24,14 @@ const STREAM: &str = "/etcdserverpb.Maintenance/Snapshot";
 pub(super) fn bounded(channel: tonic::transport::Channel, largest: usize) -> Channel {
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let channel = channel.clone();
-        until_current(request, move |request| answer(channel.clone(), request, largest))
+        until_current(request, move |request| {
+            call_with_size_limit(channel.clone(), request, largest)
+        })
     });
     Channel::Custom(BoxCloneSyncService::new(service))
 }
 
-async fn answer(
+async fn call_with_size_limit(
     mut channel: tonic::transport::Channel,
     request: http::Request<Body>,
     largest: usize,

@@ -62,12 +62,12 @@ impl Pages {
     pub async fn get(&self, path: &str, timeout: Duration) -> Result<String, ApiError> {
         let call = format!("GET {path}");
         let late = |_| self.late(&call, timeout);
-        tokio::time::timeout(timeout, self.ask(path, &call).boxed())
+        tokio::time::timeout(timeout, self.get_reusing_connection(path, &call).boxed())
             .await
             .map_err(late)?
     }
 
-    async fn ask(&self, path: &str, call: &str) -> Result<String, ApiError> {
+    async fn get_reusing_connection(&self, path: &str, call: &str) -> Result<String, ApiError> {
         let mut open = self.open.lock().await;
         // A caller that gave up in the middle of an answer leaves nothing behind that the next answer could be taken for.
         if let Some(mut cached) = open.take()

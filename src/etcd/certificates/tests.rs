@@ -95,7 +95,7 @@ fn openssl_verifies_what_is_issued() {
 }
 
 #[test]
-fn a_certificate_says_what_was_asked_for() {
+fn an_issued_certificate_matches_its_request() {
     let now = datetime!(2026-03-01 12:00 UTC);
     let ca = Ca::generate(&cluster(), CaPurpose::Clients, now).unwrap();
     assert_eq!(ca.info.subject, "CN=etcd main client CA");

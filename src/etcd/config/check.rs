@@ -14,7 +14,7 @@ pub const SCRIPT: Fragment = Fragment::functions(include_str!("check.sh"), &[PRI
 
 /// The configuration with which etcd ends before it touches anything.
 #[must_use]
-pub fn asked(configuration: &str) -> String {
+pub fn to_dry_run_configuration(configuration: &str) -> String {
     let line = |line: &str| match line.split_once(':') {
         Some(("data-dir", _)) => format!("data-dir: \"{NOWHERE}\"\n"),
         Some((key, value)) if key.starts_with("listen-") => {
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn only_the_data_and_the_ports_are_others() {
-        let asked = asked(PLAIN);
+        let asked = to_dry_run_configuration(PLAIN);
         assert!(asked.contains("data-dir: \"/proc/etcd-is-only-asked\"\n"));
         assert!(asked.contains("listen-client-urls: \"http://127.0.0.1:0\"\n"));
         assert!(asked.contains("initial-cluster: \"a1=http://10.0.0.11:2380\"\n"));
@@ -89,7 +89,7 @@ mod tests {
             ] {
                 let folder = tempfile::tempdir().expect("a folder");
                 let file = folder.path().join("check.yaml");
-                std::fs::write(&file, asked(&format!("{PLAIN}{option}"))).expect("written");
+                std::fs::write(&file, to_dry_run_configuration(&format!("{PLAIN}{option}"))).expect("written");
                 // Runs as the test's own user, since only root can switch users.
                 let script = format!(
                     "set -eu\ntell() {{ printf '%s=%s\\n' \"$1\" \"$2\"; }}\n{PRIVILEGE}\nas_user() {{ shift 2; \"$@\"; }}\n{SCRIPT}\n\

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::{OUTLIVES, QUESTION};
+use super::{OUTLIVES, REQUEST_TIMEOUT};
 use crate::ambient::random;
 use crate::host::{Fragment, Host, PRIVILEGE, Script};
 
@@ -43,7 +43,7 @@ impl Holder {
 impl Servers {
     /// Takes or renews the lock. `Err`: too few servers granted it; names the other lock holder, if there is one.
     pub(super) async fn hold(&self, holder: &Holder) -> Result<(), Option<String>> {
-        let answers = self.ask(holder, OUTLIVES).await;
+        let answers = self.request_lock_files(holder, OUTLIVES).await;
         let held = answers.iter().filter(|answer| answer.is_ok()).count();
         if held > self.voters / 2 {
             return Ok(());
@@ -52,11 +52,11 @@ impl Servers {
     }
 
     pub(super) async fn give_back(&self, holder: &Holder) {
-        self.ask(holder, Duration::ZERO).await;
+        self.request_lock_files(holder, Duration::ZERO).await;
     }
 
     /// The answers that arrive in time. Other servers may be busy with the change that the lock protects.
-    async fn ask(&self, holder: &Holder, hold: Duration) -> Vec<Result<(), String>> {
+    async fn request_lock_files(&self, holder: &Holder, hold: Duration) -> Vec<Result<(), String>> {
         let script = Script::new("holding the cluster's lock")
             .set("cluster", &self.cluster)
             .set("holder", &holder.token)
@@ -66,7 +66,7 @@ impl Servers {
         let asked = self.hosts.iter().map(|host| {
             let script = script.clone();
             async move {
-                let output = timeout(QUESTION, host.run_checked(&script)).await.ok()?.ok()?;
+                let output = timeout(REQUEST_TIMEOUT, host.run_checked(&script)).await.ok()?.ok()?;
                 match (output.value("held"), output.value("held_by")) {
                     (Some(_), _) => Some(Ok(())),
                     (None, Some(who)) => Some(Err(who.to_owned())),

@@ -50,7 +50,7 @@ fn a_stream_that_hears_nothing_is_silent() {
 }
 
 #[test]
-fn a_connection_is_silent_after_two_retransmissions_without_any_answer() {
+fn a_connection_is_silent_after_two_unacknowledged_retransmissions() {
     let transfer = format!("bytes_acked:9000000 {QUIET}");
     assert!(is_silent("0 80000", "timer:(on,3.2sec,2)", &transfer));
     assert!(is_silent("0 80000", "timer:(on,1min2sec,10)", &transfer));
@@ -80,7 +80,7 @@ fn a_service_that_cannot_work_has_a_fault_and_no_drift() {
     let judged = |state: &str, more: &str| {
         let answers =
             format!("reconnect-sum={sum}  -\nreconnect.ActiveState={state}\nreconnect.UnitFileState=enabled\n{more}");
-        let observed = ObservedReconnect::read(&Output::of_answers(&answers));
+        let observed = ObservedReconnect::read(&Output::from_reported_lines(&answers));
         (service().drift(&observed), service().fault(&observed))
     };
     let failed = (None, Some(ReconnectFault::Failed));

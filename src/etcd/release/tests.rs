@@ -69,7 +69,7 @@ fn the_carried_sums_are_a_list_of_known_releases() {
 }
 
 /// A response of the test's file server.
-enum Answer {
+enum FakeResponse {
     Body(Vec<u8>),
     Redirect(String),
     /// It does not end before so much was sent.
@@ -81,7 +81,7 @@ struct Files {
     address: SocketAddr,
     /// Its certificate, where it has TLS.
     certificate: Option<String>,
-    files: Arc<Mutex<BTreeMap<String, Answer>>>,
+    files: Arc<Mutex<BTreeMap<String, FakeResponse>>>,
     requests: Arc<AtomicUsize>,
 }
 
@@ -109,7 +109,7 @@ impl Files {
     fn serve(tls: Option<Arc<rustls::ServerConfig>>, certificate: Option<String>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let files: Arc<Mutex<BTreeMap<String, Answer>>> = Arc::default();
+        let files: Arc<Mutex<BTreeMap<String, FakeResponse>>> = Arc::default();
         let requests: Arc<AtomicUsize> = Arc::default();
         let (served, counted) = (files.clone(), requests.clone());
         std::thread::spawn(move || {
@@ -132,7 +132,7 @@ impl Files {
                 counted.fetch_add(1, Ordering::SeqCst);
                 let request = String::from_utf8_lossy(&request).into_owned();
                 let path = request.split(' ').nth(1).unwrap_or_default().to_owned();
-                let _ = Self::answer(&mut *stream, served.lock().unwrap().get(&path));
+                let _ = Self::write_response(&mut *stream, served.lock().unwrap().get(&path));
             }
         });
         Self {
@@ -143,17 +143,17 @@ impl Files {
         }
     }
 
-    fn answer(stream: &mut dyn ReadWrite, answer: Option<&Answer>) -> std::io::Result<()> {
+    fn write_response(stream: &mut dyn ReadWrite, answer: Option<&FakeResponse>) -> std::io::Result<()> {
         let (status, header, body) = match answer {
-            Some(Answer::Body(body)) => ("200 OK", format!("Content-Length: {}", body.len()), &body[..]),
-            Some(Answer::Redirect(to)) => ("302 Found", format!("Content-Length: 0\r\nLocation: {to}"), &[][..]),
-            Some(Answer::Long(_)) => ("200 OK", "X-Length: none".to_owned(), &[][..]),
+            Some(FakeResponse::Body(body)) => ("200 OK", format!("Content-Length: {}", body.len()), &body[..]),
+            Some(FakeResponse::Redirect(to)) => ("302 Found", format!("Content-Length: 0\r\nLocation: {to}"), &[][..]),
+            Some(FakeResponse::Long(_)) => ("200 OK", "X-Length: none".to_owned(), &[][..]),
             None => ("404 Not Found", "Content-Length: 0".to_owned(), &[][..]),
         };
         let head = format!("HTTP/1.1 {status}\r\n{header}\r\nConnection: close\r\n\r\n");
         stream.write_all(head.as_bytes())?;
         stream.write_all(body)?;
-        if let Some(Answer::Long(length)) = answer {
+        if let Some(FakeResponse::Long(length)) = answer {
             for _ in 0..length >> 20 {
                 stream.write_all(&[b'x'; 1 << 20])?;
             }
@@ -161,12 +161,12 @@ impl Files {
         stream.flush()
     }
 
-    fn answers(&self, path: &str, answer: Answer) {
+    fn set_response(&self, path: &str, answer: FakeResponse) {
         self.files.lock().unwrap().insert(path.to_owned(), answer);
     }
 
     fn put(&self, path: &str, body: &[u8]) {
-        self.answers(path, Answer::Body(body.to_vec()));
+        self.set_response(path, FakeResponse::Body(body.to_vec()));
     }
 
     fn url(&self, path: &str) -> String {
@@ -373,12 +373,18 @@ fn a_download_over_tls_never_continues_without_it() {
         files.put("/v/etcd.tar.gz", &good);
         files.put("/v/SHA256SUMS", sums.as_bytes());
     }
-    secure.answers("/down/etcd.tar.gz", Answer::Redirect(plain.url("/v/etcd.tar.gz")));
-    secure.answers("/sums/etcd.tar.gz", Answer::Redirect(secure.url("/v/etcd.tar.gz")));
-    secure.answers("/sums/SHA256SUMS", Answer::Redirect(plain.url("/v/SHA256SUMS")));
-    secure.answers("/moved/etcd.tar.gz", Answer::Redirect(secure.url("/v/etcd.tar.gz")));
+    secure.set_response("/down/etcd.tar.gz", FakeResponse::Redirect(plain.url("/v/etcd.tar.gz")));
+    secure.set_response(
+        "/sums/etcd.tar.gz",
+        FakeResponse::Redirect(secure.url("/v/etcd.tar.gz")),
+    );
+    secure.set_response("/sums/SHA256SUMS", FakeResponse::Redirect(plain.url("/v/SHA256SUMS")));
+    secure.set_response(
+        "/moved/etcd.tar.gz",
+        FakeResponse::Redirect(secure.url("/v/etcd.tar.gz")),
+    );
     secure.put("/moved/SHA256SUMS", sums.as_bytes());
-    plain.answers("/up/etcd.tar.gz", Answer::Redirect(secure.url("/v/etcd.tar.gz")));
+    plain.set_response("/up/etcd.tar.gz", FakeResponse::Redirect(secure.url("/v/etcd.tar.gz")));
     let dir = tempfile::tempdir().unwrap();
     for bin in fetchers(dir.path()) {
         let folder = bin.join("3.6.14");
@@ -413,9 +419,9 @@ fn a_download_over_tls_never_continues_without_it() {
 fn no_more_is_read_than_a_release_has() {
     let files = Files::with_tls();
     let trust = files.trust();
-    files.answers("/long/etcd.tar.gz", Answer::Long(300 << 20));
+    files.set_response("/long/etcd.tar.gz", FakeResponse::Long(300 << 20));
     files.put("/v/etcd.tar.gz", &archive(THREE));
-    files.answers("/v/SHA256SUMS", Answer::Long(4 << 20));
+    files.set_response("/v/SHA256SUMS", FakeResponse::Long(4 << 20));
     let dir = tempfile::tempdir().unwrap();
     for bin in fetchers(dir.path()) {
         let folder = bin.join("3.6.14");

@@ -11,14 +11,14 @@ pub fn has_voice(status: &Status) -> bool {
 
 /// The answer of a voter through which a quorum has confirmed a read.
 #[derive(Debug)]
-pub struct Answer {
+pub struct VoterResponse {
     pub leader: u64,
     pub members: Vec<Member>,
     /// It has another member's data, and so no voice.
     pub copy: bool,
 }
 
-impl Answer {
+impl VoterResponse {
     /// Whether both have the same leader and list. The list has no order.
     fn agrees(&self, other: &Self) -> bool {
         let sorted = |answer: &Self| {
@@ -35,10 +35,10 @@ impl Answer {
 }
 
 /// The first voter with whom more than half of those that were `asked` agree. Copies don't count, on either side.
-pub fn agreed(answers: &BTreeMap<usize, Answer>, asked: usize) -> Option<usize> {
+pub fn agreed(answers: &BTreeMap<usize, VoterResponse>, asked: usize) -> Option<usize> {
     let own = || answers.iter().filter(|(_, answer)| !answer.copy);
     let counted = asked.saturating_sub(answers.len() - own().count());
-    let agree = |answer: &Answer| own().filter(|(_, other)| answer.agrees(other)).count();
+    let agree = |answer: &VoterResponse| own().filter(|(_, other)| answer.agrees(other)).count();
     own().find(|(_, answer)| agree(answer) * 2 > counted).map(|(at, _)| *at)
 }
 
@@ -46,7 +46,7 @@ pub fn agreed(answers: &BTreeMap<usize, Answer>, asked: usize) -> Option<usize> 
 mod tests {
     use super::*;
 
-    fn answer(leader: u64, ids: &[u64]) -> Answer {
+    fn voter_response(leader: u64, ids: &[u64]) -> VoterResponse {
         let member = |id: &u64| Member {
             id: *id,
             name: String::new(),
@@ -54,7 +54,7 @@ mod tests {
             client_urls: Vec::new(),
             is_learner: false,
         };
-        Answer {
+        VoterResponse {
             leader,
             members: ids.iter().map(member).collect(),
             copy: false,
@@ -63,11 +63,12 @@ mod tests {
 
     #[test]
     fn one_member_does_not_speak_for_the_others() {
-        let (honest, alone) = (|| answer(2, &[1, 2, 3]), || answer(2, &[2]));
-        let said = |all: Vec<Answer>| -> BTreeMap<usize, Answer> { all.into_iter().enumerate().collect() };
+        let (honest, alone) = (|| voter_response(2, &[1, 2, 3]), || voter_response(2, &[2]));
+        let said =
+            |all: Vec<VoterResponse>| -> BTreeMap<usize, VoterResponse> { all.into_iter().enumerate().collect() };
         assert_eq!(agreed(&said(vec![honest()]), 3), None, "one of three");
         assert_eq!(agreed(&said(vec![honest(), honest()]), 3), Some(0));
-        for lie in [alone(), answer(2, &[1, 2, 9]), answer(1, &[1, 2, 3])] {
+        for lie in [alone(), voter_response(2, &[1, 2, 9]), voter_response(1, &[1, 2, 3])] {
             assert_eq!(agreed(&said(vec![lie, honest(), honest()]), 3), Some(1));
         }
         let mut elsewhere = honest();
@@ -83,8 +84,8 @@ mod tests {
 
     #[test]
     fn a_copy_has_no_voice() {
-        let own = || answer(2, &[1, 2, 3]);
-        let copy = || Answer { copy: true, ..own() };
+        let own = || voter_response(2, &[1, 2, 3]);
+        let copy = || VoterResponse { copy: true, ..own() };
         assert_eq!(agreed(&BTreeMap::from([(0, copy()), (1, own())]), 2), Some(1));
         assert_eq!(agreed(&BTreeMap::from([(0, copy()), (1, own())]), 3), None);
         assert_eq!(agreed(&BTreeMap::from([(0, copy())]), 1), None);

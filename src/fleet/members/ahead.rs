@@ -21,7 +21,7 @@ const HANDSHAKE: Duration = Duration::from_secs(5);
 pub struct Opening(AbortOnDropHandle<Option<Tunnel>>);
 
 /// A member's first answers.
-pub struct Answer {
+pub struct InitialResponses {
     pub api: Api,
     pub status: Status,
     /// Its own view. Empty if it gives none, as a learner.
@@ -39,7 +39,7 @@ impl Opening {
         Some(Self(AbortOnDropHandle::new(opening)))
     }
 
-    /// Goes on with the handshake in the background, and leaves the connection for [`ask`].
+    /// Goes on with the handshake in the background, and leaves the connection for [`query_preconnected`].
     pub async fn connect(
         self,
         connections: &Connections,
@@ -68,7 +68,7 @@ impl Opening {
     }
 }
 
-impl Answer {
+impl InitialResponses {
     /// Asks all questions at once. `None` if the member gives no status within the time.
     pub async fn of(session: &Session, api: Api, within: Duration) -> Option<Self> {
         let probing = Probing::begin(session, &api);
@@ -83,26 +83,33 @@ impl Answer {
     }
 }
 
-/// The outcome of [`ask`].
-pub enum Asked {
+/// The outcome of [`query_preconnected`].
+pub enum PreconnectedQuery {
     /// No connection was made ahead.
     Not,
     InVain,
-    Answered(Box<Answer>),
+    Responded(Box<InitialResponses>),
 }
 
 /// Asks the member on this server over the connection that was made ahead. Connecting and asking may each take `within`.
-pub async fn ask(connections: &Connections, cluster: &ClusterModel, server: &str, within: Duration) -> Asked {
+pub async fn query_preconnected(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    server: &str,
+    within: Duration,
+) -> PreconnectedQuery {
     let model = cluster.server(server).ok();
     let Some(connecting) = model.and_then(|model| connections.take_ahead(model, cluster.token())) else {
-        return Asked::Not;
+        return PreconnectedQuery::Not;
     };
     match timeout(within, connecting).await {
-        Ok(Ok(Some(api))) => Answer::of(&connections.session(cluster.token()), api, within)
+        Ok(Ok(Some(api))) => InitialResponses::of(&connections.session(cluster.token()), api, within)
             .await
-            .map_or(Asked::InVain, |answer| Asked::Answered(Box::new(answer))),
+            .map_or(PreconnectedQuery::InVain, |answer| {
+                PreconnectedQuery::Responded(Box::new(answer))
+            }),
         // A member may listen at its previous port, where only the usual way finds it.
-        Ok(_) => Asked::Not,
-        Err(_) => Asked::InVain,
+        Ok(_) => PreconnectedQuery::Not,
+        Err(_) => PreconnectedQuery::InVain,
     }
 }

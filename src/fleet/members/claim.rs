@@ -10,7 +10,7 @@ use crate::config::model::server::ServerModel;
 use crate::config::warnings::Warning;
 use crate::core::membership::incarnation::{Incarnation, is_superseded};
 use crate::etcd::api::{Api, ApiError};
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::root_file;
 use crate::host::{FileSpec, Host, RunError, Script};
@@ -132,7 +132,10 @@ impl InCluster<'_> {
     pub async fn tell(&self, api: &Api, id: u64, object: &Incarnation) {
         // An election may be under way.
         for _ in 0..3 {
-            match api.put(&self.key(id), object.to_string().as_bytes(), QUESTION).await {
+            match api
+                .put(&self.key(id), object.to_string().as_bytes(), QUERY_TIMEOUT)
+                .await
+            {
                 Ok(()) => return,
                 Err(error) => tracing::debug!(%error, "the cluster does not know which object the member belongs to"),
             }
@@ -142,7 +145,7 @@ impl InCluster<'_> {
 
     /// Deletes the key of a member that is removed.
     pub async fn forget(&self, api: &Api, id: u64) {
-        if let Err(error) = api.delete(&self.key(id), QUESTION).await {
+        if let Err(error) = api.delete(&self.key(id), QUERY_TIMEOUT).await {
             tracing::debug!(%error, "the cluster still knows which object the member belonged to");
         }
     }
@@ -165,7 +168,7 @@ impl InCluster<'_> {
         let Some((survey, id)) = survey.and_then(|survey| Some((survey, survey.list.own?))) else {
             return Ok(false);
         };
-        let now = survey.api.get(&self.key(id), QUESTION).await?;
+        let now = survey.api.get(&self.key(id), QUERY_TIMEOUT).await?;
         let now = now.and_then(|now| Incarnation::parse(&String::from_utf8_lossy(&now)));
         Ok(is_superseded(own, now.as_ref()))
     }

@@ -7,7 +7,7 @@ use futures::future::join_all;
 
 use super::agreement::has_voice;
 use super::etcd_client::EtcdClient;
-use super::survey::{QUESTION, Survey};
+use super::survey::{QUERY_TIMEOUT, Survey};
 use crate::config::kind::Kind;
 use crate::core::membership::consistency::{Disagreement, Hash, Position, Reading, Subject, TRUSTED_MEMBER, compare};
 use crate::etcd::api::{Api, Status};
@@ -16,7 +16,7 @@ use crate::etcd::api::{Api, Status};
 const HASHING: Duration = Duration::from_secs(45);
 
 /// A server, with its member's API and status.
-pub type Asked = (String, Api, Status);
+pub type RespondingMember = (String, Api, Status);
 
 pub fn position(status: &Status) -> Position {
     Position {
@@ -37,9 +37,9 @@ fn subject(cluster: &str, kind: Kind, voters: usize) -> Subject {
 }
 
 /// A linearizable read shows every write that any member had applied before it. Also returns each voter's revision.
-async fn revisions(voters: &[&Asked]) -> (Vec<Reading>, BTreeSet<i64>) {
+async fn revisions(voters: &[&RespondingMember]) -> (Vec<Reading>, BTreeSet<i64>) {
     let reported = voters.iter().map(|(.., status)| status.revision).max().unwrap_or(0);
-    let read = join_all(voters.iter().map(|(_, api, _)| api.revision(QUESTION))).await;
+    let read = join_all(voters.iter().map(|(_, api, _)| api.revision(QUERY_TIMEOUT))).await;
     let pairs = || {
         voters
             .iter()
@@ -56,7 +56,7 @@ async fn revisions(voters: &[&Asked]) -> (Vec<Reading>, BTreeSet<i64>) {
     (readings.collect(), current.collect())
 }
 
-async fn by_hashes(subject: &Subject, voters: &[&Asked]) -> Option<Disagreement> {
+async fn by_hashes(subject: &Subject, voters: &[&RespondingMember]) -> Option<Disagreement> {
     let hash_all = |revision| join_all(voters.iter().map(move |(_, api, _)| api.hash(revision, HASHING)));
     let lowest = |all: &BTreeSet<i64>| all.first().copied().unwrap_or(0);
     let (mut readings, read) = revisions(voters).await;
@@ -80,7 +80,7 @@ async fn by_hashes(subject: &Subject, voters: &[&Asked]) -> Option<Disagreement>
 }
 
 /// Compares revisions and hashes. A difference counts if a second reading shows one too, since a compaction may run during the first.
-async fn confirmed_by_hashes(subject: &Subject, voters: &[&Asked]) -> Option<Disagreement> {
+async fn confirmed_by_hashes(subject: &Subject, voters: &[&RespondingMember]) -> Option<Disagreement> {
     if voters.len() < 2 {
         return None;
     }
@@ -94,25 +94,39 @@ async fn confirmed_by_hashes(subject: &Subject, voters: &[&Asked]) -> Option<Dis
 
 /// Compares the revisions and hashes of a survey's voters.
 pub async fn of_survey(survey: &Survey, kind: Kind) -> Option<Disagreement> {
-    let voters: Vec<&Asked> = survey.answers.iter().filter(|(.., status)| has_voice(status)).collect();
+    let voters: Vec<&RespondingMember> = survey
+        .healthy_members
+        .iter()
+        .filter(|(.., status)| has_voice(status))
+        .collect();
     confirmed_by_hashes(&subject(&survey.servers.cluster, kind, survey.servers.voters), &voters).await
 }
 
 /// The same for the voters among these answers. `servers` is the size of the cluster.
-pub async fn of_answers(answers: &[Asked], cluster: &str, kind: Kind, servers: usize) -> Option<Disagreement> {
+pub async fn compare_responding_voters(
+    answers: &[RespondingMember],
+    cluster: &str,
+    kind: Kind,
+    servers: usize,
+) -> Option<Disagreement> {
     confirmed_by_hashes(&subject(cluster, kind, servers), &under_one_leader(answers)).await
 }
 
 /// The parts of a split cluster have different leaders, and a warning of their own.
-fn under_one_leader(answers: &[Asked]) -> Vec<&Asked> {
-    let mut voters: Vec<&Asked> = answers.iter().filter(|(.., status)| has_voice(status)).collect();
+fn under_one_leader(answers: &[RespondingMember]) -> Vec<&RespondingMember> {
+    let mut voters: Vec<&RespondingMember> = answers.iter().filter(|(.., status)| has_voice(status)).collect();
     let leader = voters.first().map(|(.., status)| status.leader);
     voters.retain(|(.., status)| Some(status.leader) == leader);
     voters
 }
 
 /// Compares revisions alone, and asks for nothing if these statuses have the same revision. `servers` is the size of the cluster.
-pub async fn of_statuses(answers: &[Asked], cluster: &str, kind: Kind, servers: usize) -> Option<Disagreement> {
+pub async fn of_statuses(
+    answers: &[RespondingMember],
+    cluster: &str,
+    kind: Kind,
+    servers: usize,
+) -> Option<Disagreement> {
     let voters = under_one_leader(answers);
     let reported: BTreeSet<i64> = voters.iter().map(|(.., status)| status.revision).collect();
     if reported.len() < 2 {
@@ -128,6 +142,6 @@ pub async fn confirm(
     cluster: &str,
     kind: Kind,
 ) -> Option<Disagreement> {
-    let answers = etcd_client.ask_all(servers, QUESTION).await;
+    let answers = etcd_client.query_statuses(servers, QUERY_TIMEOUT).await;
     of_statuses(&answers, cluster, kind, servers.len()).await
 }

@@ -29,7 +29,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-const QUESTION: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct ClusterComplaints<'a> {
     pub connections: &'a Connections,
@@ -138,8 +138,8 @@ impl ClusterComplaints<'_> {
         let leader = self.etcd_client.names_of(members).remove(&status.leader);
         if !matches!(failure, Failure::Stalled) && !status.is_leader() {
             // A follower that is behind can't tell.
-            let api = self.etcd_client.to(leader.as_ref()?, QUESTION).await.ok()?;
-            failure = probe(&api, QUESTION).await.err()?;
+            let api = self.etcd_client.to(leader.as_ref()?, QUERY_TIMEOUT).await.ok()?;
+            failure = probe(&api, QUERY_TIMEOUT).await.err()?;
         }
         if !matches!(failure, Failure::Stalled) {
             return None;
@@ -234,12 +234,12 @@ impl ClusterComplaints<'_> {
         let listed: BTreeSet<String> = self.etcd_client.names_of(members).into_values().collect();
         let unlisted = self.cluster.servers.keys().filter(|name| !listed.contains(*name));
         let asked = unlisted.map(|name| async move {
-            let answer = self.etcd_client.ask(name, QUESTION).await.ok();
+            let answer = self.etcd_client.query_status(name, QUERY_TIMEOUT).await.ok();
             let (other, status) = answer.filter(|(_, status)| status.has_leader())?;
-            other.confirm_quorum(QUESTION).await.ok()?;
+            other.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
             // Asked again: the other one may have joined a moment ago.
-            api.confirm_quorum(QUESTION).await.ok()?;
-            let members = api.members(QUESTION).await.ok()?;
+            api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
+            let members = api.members(QUERY_TIMEOUT).await.ok()?;
             members
                 .iter()
                 .all(|one| one.id != status.leader)
@@ -263,7 +263,7 @@ impl ClusterComplaints<'_> {
 
     /// A warning for the alarms that are raised. Once for a cluster and run.
     async fn alarms(&self, api: &Api) -> Option<Diagnostic> {
-        let (alarms, members) = tokio::join!(api.alarms(QUESTION), api.members(QUESTION));
+        let (alarms, members) = tokio::join!(api.alarms(QUERY_TIMEOUT), api.members(QUERY_TIMEOUT));
         let alarms = alarms.ok().filter(|alarms| !alarms.is_empty())?;
         if !self.claim_message("alarms") {
             return None;

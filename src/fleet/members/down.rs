@@ -22,7 +22,7 @@ use crate::fleet::servers::clock::FarOff;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::by_hand;
 
-const QUESTION: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const LONGEST_ELECTION: Duration = Duration::from_secs(15);
 
 /// A member that takes no part.
@@ -31,7 +31,7 @@ pub struct Down {
     pub server: String,
     pub standing: Standing,
     /// Whether its etcd answers, without a leader.
-    pub answers: bool,
+    pub responds_without_leader: bool,
     /// What was seen, for messages.
     description: String,
     /// Its data directory, if its server has said it.
@@ -43,7 +43,7 @@ impl Down {
         Self {
             server: server.to_owned(),
             standing,
-            answers: false,
+            responds_without_leader: false,
             description: seen.to_string(),
             folder: None,
         }
@@ -56,7 +56,7 @@ impl Down {
 
     fn leaderless(server: &str) -> Self {
         Self {
-            answers: true,
+            responds_without_leader: true,
             ..Self::new(server, Standing::NoQuorum, "its etcd is running, but has no leader")
         }
     }
@@ -130,7 +130,7 @@ impl Standings {
     /// Whether they have a quorum, if what was reached tells.
     pub fn has_quorum(&self) -> Option<bool> {
         let (all, well) = self.voters();
-        let leaderless = self.down.iter().any(|one| one.answers);
+        let leaderless = self.down.iter().any(|one| one.responds_without_leader);
         let voters = ObservedVoters {
             all,
             well,
@@ -152,7 +152,7 @@ impl Standings {
         let answering = self
             .down
             .iter()
-            .filter(|one| one.answers && self.voters.contains(&Some(one.server.clone())));
+            .filter(|one| one.responds_without_leader && self.voters.contains(&Some(one.server.clone())));
         !self.led && answering.count() >= quorum(self.voters.len())
     }
 
@@ -246,7 +246,7 @@ impl Standings {
 
 /// Whether a member takes part.
 enum Part {
-    Answers(String, Box<(Api, Status)>),
+    Responds(String, Box<(Api, Status)>),
     /// It runs, and could not be asked.
     Runs,
     No(Down),
@@ -261,11 +261,11 @@ async fn part_of(
 ) -> Part {
     let of_clock = |far_off: FarOff| Part::No(Down::new(name, Standing::CannotStart(Cause::Clock), far_off));
     let answered = match etcd_client {
-        Some(etcd_client) => Some(etcd_client.ask(name, QUESTION).await),
+        Some(etcd_client) => Some(etcd_client.query_status(name, QUERY_TIMEOUT).await),
         None => None,
     };
     let status_error = match answered {
-        Some(Ok(answer)) => return Part::Answers(name.to_owned(), Box::new(answer)),
+        Some(Ok(answer)) => return Part::Responds(name.to_owned(), Box::new(answer)),
         Some(Err(EtcdClientError::Connections(error @ ConnectionError::Connect(_)))) => {
             return Part::No(Down::unreached(name, error));
         }
@@ -273,7 +273,7 @@ async fn part_of(
         Some(Err(error)) => Some(error),
         None => None,
     };
-    let host = match connections.connect(server, QUESTION, false).await {
+    let host = match connections.connect(server, QUERY_TIMEOUT, false).await {
         Ok(host) => host,
         Err(error) => return Part::No(Down::unreached(name, error)),
     };
@@ -338,7 +338,7 @@ async fn observe_member_states_once(
     let (mut answers, mut down) = (Vec::new(), Vec::new());
     for part in join_all(asked).await {
         match part {
-            Part::Answers(name, answer) => answers.push((name, answer.0, answer.1)),
+            Part::Responds(name, answer) => answers.push((name, answer.0, answer.1)),
             Part::No(one) => down.push(one),
             Part::Runs => {}
         }
@@ -351,7 +351,9 @@ async fn observe_member_states_once(
         let asked = running.map(|one| async move {
             Some((
                 one.server.clone(),
-                own_list::ask(etcd_client?, &one.server, answers).await?.says,
+                own_list::query_local_member_list(etcd_client?, &one.server, answers)
+                    .await?
+                    .says,
             ))
         });
         let said = join_all(asked).await.into_iter().flatten().collect();
@@ -359,10 +361,10 @@ async fn observe_member_states_once(
     };
     // A learner gives no list.
     let voter = answers.iter().find(|(.., status)| !status.is_learner);
-    let members = voter.map_or(api, |(_, api, _)| api).members(QUESTION).await.ok();
+    let members = voter.map_or(api, |(_, api, _)| api).members(QUERY_TIMEOUT).await.ok();
     let names = etcd_client.names_of(members.as_deref().unwrap_or_default());
     let alarms = match answers.iter().find(|(_, _, status)| !status.errors.is_empty()) {
-        Some((_, api, _)) => api.alarms(QUESTION).await.unwrap_or_default(),
+        Some((_, api, _)) => api.alarms(QUERY_TIMEOUT).await.unwrap_or_default(),
         None => BTreeSet::new(),
     };
     let corrupt = alarms.iter().find(|(_, alarm)| *alarm == Alarm::Corrupt);

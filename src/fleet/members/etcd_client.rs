@@ -197,7 +197,7 @@ impl<'a> EtcdClient<'a> {
     /// # Errors
     /// If it does not answer within the time.
     pub async fn to(&self, name: &str, within: Duration) -> Result<Api, EtcdClientError> {
-        self.open_apis(name).elsewhere.ask_from_now();
+        self.open_apis(name).elsewhere.enable();
         self.connect(name, within).boxed().await
     }
 
@@ -205,28 +205,28 @@ impl<'a> EtcdClient<'a> {
     ///
     /// # Errors
     /// If it does not answer within the time.
-    pub async fn ask(&self, name: &str, within: Duration) -> Result<(Api, Status), EtcdClientError> {
-        self.ask_with(name, Patience::EachStep(within)).await
+    pub async fn query_status(&self, name: &str, within: Duration) -> Result<(Api, Status), EtcdClientError> {
+        self.query_status_with_limit(name, Patience::EachStep(within)).await
     }
 
-    /// As [`Self::ask`], with one deadline for both steps.
+    /// As [`Self::query_status`], with one deadline for both steps.
     ///
     /// # Errors
     /// If it does not answer by then.
-    pub async fn ask_until(&self, name: &str, deadline: Instant) -> Result<(Api, Status), EtcdClientError> {
-        self.ask_with(name, Patience::Until(deadline)).await
+    pub async fn query_status_until(&self, name: &str, deadline: Instant) -> Result<(Api, Status), EtcdClientError> {
+        self.query_status_with_limit(name, Patience::Until(deadline)).await
     }
 
     /// Asks the members on these servers at once, and leaves out those that don't answer.
-    pub async fn ask_all(&self, servers: &[String], within: Duration) -> Vec<(String, Api, Status)> {
+    pub async fn query_statuses(&self, servers: &[String], within: Duration) -> Vec<(String, Api, Status)> {
         let asked = servers.iter().map(|name| async move {
-            let (api, status) = self.ask(name, within).await.ok()?;
+            let (api, status) = self.query_status(name, within).await.ok()?;
             Some((name.clone(), api, status))
         });
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    async fn ask_with(&self, name: &str, patience: Patience) -> Result<(Api, Status), EtcdClientError> {
+    async fn query_status_with_limit(&self, name: &str, patience: Patience) -> Result<(Api, Status), EtcdClientError> {
         let asked = async {
             let api = self.to(name, patience.left()).await?;
             let status = api.status(patience.left()).await?;
@@ -357,7 +357,7 @@ impl<'a> EtcdClient<'a> {
     pub async fn metrics(&self, name: &str, within: Duration) -> Result<Metrics, EtcdClientError> {
         let began = Instant::now();
         let open_apis = self.open_apis(name);
-        open_apis.elsewhere.ask_from_now();
+        open_apis.elsewhere.enable();
         let pages = self.pages(&open_apis, name, within).await?;
         let left = within.saturating_sub(began.elapsed());
         Ok(Metrics::parse(&pages.get("/metrics", left).await?))

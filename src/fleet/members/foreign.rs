@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_servers_answers_give_a_member_or_a_reason() {
+    fn an_observation_gives_a_member_or_a_reason_against_adoption() {
         let (foreign_member, version) = adoptable_observation().member("etcd.service", &server()).unwrap();
         assert!(!foreign_member.tls && version.to_string() == "3.5.30");
         let none = ObservedForeignService::default();

@@ -6,7 +6,7 @@ use super::etcd_client::{EtcdClient, EtcdClientError};
 use super::survey::Survey;
 use crate::core::membership::leadership::Candidate;
 
-const QUESTION: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Moves the leadership from this member, if it leads, to the best of the healthy voters.
 ///
@@ -34,6 +34,6 @@ pub async fn hand_over(etcd_client: &EtcdClient<'_>, survey: &Survey) -> Result<
     let Some(name) = survey.names.get(&survey.leader) else {
         return Ok(());
     };
-    let api = etcd_client.to(name, QUESTION).await?;
-    Ok(api.move_leader(successor, QUESTION).await?)
+    let api = etcd_client.to(name, REQUEST_TIMEOUT).await?;
+    Ok(api.move_leader(successor, REQUEST_TIMEOUT).await?)
 }

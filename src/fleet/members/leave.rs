@@ -12,7 +12,7 @@ use super::down::{not_well, who_is_down};
 use super::etcd_client::EtcdClient;
 use super::leaving::{Departed, StepError, code, explain, failed, left_to_successor, still_runs, try_to_hand_over};
 use super::list_changes::until_listed;
-use super::survey::{QUESTION, Survey, survey_as};
+use super::survey::{QUERY_TIMEOUT, Survey, survey_as};
 use super::turn::take_lock;
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
@@ -192,7 +192,7 @@ impl RemoveMember for Performer<'_> {
             self.steps.before_removal(host).await;
         }
         let gone = |members: &[Member]| members.iter().all(|member| member.id != id);
-        let remove = || survey.api.member_remove(id, QUESTION);
+        let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
         let close_stale = || self.close_stale_connections(Some(survey));
         let (connections, in_cluster) = (self.leaver.connections, self.in_cluster());
         let deadline = self.limits.deadline;
@@ -221,7 +221,7 @@ impl Fleet for Performer<'_> {
             .iter()
             .filter(|(name, _)| servers.contains(*name));
         let asked = asked.map(|(name, server)| async move {
-            let host = leaver.connections.connect(server, QUESTION, false).await.ok()?;
+            let host = leaver.connections.connect(server, QUERY_TIMEOUT, false).await.ok()?;
             let occupant = self.steps.occupant(&host).await.ok()?;
             (!occupant.needed).then(|| (name.clone(), occupant.resting))
         });
@@ -300,17 +300,17 @@ impl<'a> Performer<'a> {
     /// Dead servers don't block a destroy. But if the cluster has a quorum that needs them, they are not dead.
     async fn refuse_unreached_quorum(&self) -> Option<Diagnostic> {
         let leaver = &self.leaver;
-        let unreached = blind::unreached(leaver.connections, &leaver.cluster.servers, QUESTION).await;
+        let unreached = blind::unreached(leaver.connections, &leaver.cluster.servers, QUERY_TIMEOUT).await;
         let mut servers: Vec<&str> = unreached.into_keys().collect();
         if servers.len() < 2 {
             return None;
         }
         let etcd_client = self.etcd_client().await?;
         let all: Vec<String> = leaver.cluster.servers.keys().cloned().collect();
-        let answers = etcd_client.ask_all(&all, QUESTION).await;
+        let answers = etcd_client.query_statuses(&all, QUERY_TIMEOUT).await;
         let (_, api, _) = answers.iter().find(|(.., status)| status.has_leader())?;
-        api.confirm_quorum(QUESTION).await.ok()?;
-        let mut voters = api.members(QUESTION).await.ok()?;
+        api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
+        let mut voters = api.members(QUERY_TIMEOUT).await.ok()?;
         voters.retain(|one| !one.is_learner);
         let (cluster, names) = (leaver.name, etcd_client.names_of(&voters));
         servers.retain(|server| names.values().any(|name| name == server));

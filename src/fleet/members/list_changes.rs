@@ -1,6 +1,6 @@
 //! Repeats a change of the member list until a quorum confirms it.
 
-use super::survey::QUESTION;
+use super::survey::QUERY_TIMEOUT;
 use crate::core::reconcile::limits::Stopped;
 use crate::core::reconcile::list_change::{Unconfirmed, until_confirmed};
 use crate::etcd::api::{Api, ApiError, Member};
@@ -28,8 +28,8 @@ impl Unlisted {
 /// Whether most of these voters have such a member list. A compromised one could claim it alone.
 async fn is_listed(voters: &[Api], done: &impl Fn(&[Member]) -> bool) -> Result<bool, ApiError> {
     let answers = voters.iter().map(|api| async {
-        api.confirm_quorum(QUESTION).await?;
-        api.members(QUESTION).await
+        api.confirm_quorum(QUERY_TIMEOUT).await?;
+        api.members(QUERY_TIMEOUT).await
     });
     let mut answers: FuturesUnordered<_> = answers.collect();
     let (mut with, mut without, mut last) = (0, 0, None);

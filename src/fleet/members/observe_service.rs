@@ -184,7 +184,7 @@ mod tests {
                 let ran = command.args(&shell[1..]).args(["-euc", &script]).envs(given);
                 let ran = ran.output().unwrap();
                 assert!(ran.status.success(), "{shell:?}: {ran:?}");
-                let output = Output::of_answers(&String::from_utf8_lossy(&ran.stdout));
+                let output = Output::from_reported_lines(&String::from_utf8_lossy(&ran.stdout));
                 assert_eq!(read(&output).member.failure, failure, "{shell:?}: {state} {log:?}");
             }
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::etcd_client::EtcdClient;
-use super::survey::QUESTION;
+use super::survey::QUERY_TIMEOUT;
 use crate::core::membership::voters::Says;
 use crate::etcd::api::{Api, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
@@ -20,7 +20,11 @@ pub(crate) struct Told {
 }
 
 /// `answers` are those of the members that serve clients.
-pub(crate) async fn ask(etcd_client: &EtcdClient<'_>, server: &str, answers: &[(String, Api, Status)]) -> Option<Told> {
+pub(crate) async fn query_local_member_list(
+    etcd_client: &EtcdClient<'_>,
+    server: &str,
+    answers: &[(String, Api, Status)],
+) -> Option<Told> {
     let without_list = |says| {
         Some(Told {
             says,
@@ -29,7 +33,7 @@ pub(crate) async fn ask(etcd_client: &EtcdClient<'_>, server: &str, answers: &[(
     };
     let members = match answers.iter().find(|(name, ..)| name == server) {
         Some((.., status)) if status.is_learner => return without_list(Says::Learner),
-        Some((_, api, _)) => api.members(QUESTION).await.ok()?,
+        Some((_, api, _)) => api.members(QUERY_TIMEOUT).await.ok()?,
         None => at_peer_port(etcd_client, server).await?,
     };
     // Client URLs come through the log. Until then, the list is the member's `initial-cluster`, which shows no learner.
@@ -67,10 +71,10 @@ async fn at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) -> Option<Vec<
         client_urls: Vec<String>,
         is_learner: bool,
     }
-    let script = Script::new("asking the member for its own member list").timeout(QUESTION * 2);
+    let script = Script::new("asking the member for its own member list").timeout(QUERY_TIMEOUT * 2);
     let script = script.set("cluster", &etcd_client.cluster.name).include(AT_PEER_PORT);
     let output = etcd_client
-        .host(server, QUESTION)
+        .host(server, QUERY_TIMEOUT)
         .await
         .ok()?
         .run_checked(&script)

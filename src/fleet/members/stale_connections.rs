@@ -24,7 +24,7 @@ use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
 use crate::host::{Fragment, Host, RunError, Script};
 
 /// How long a server may take to answer.
-const QUESTION: Duration = Duration::from_secs(5);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a member may take to say whom it has lost; others wait for that.
 const METRICS: Duration = Duration::from_secs(3);
 const STALE_CONNECTIONS: Fragment =
@@ -51,7 +51,7 @@ impl StaleConnections<'_> {
     pub async fn end(&self, lost: impl Future<Output = Lost>) {
         tokio::select! {
             () = async { self.close_stale_connections(&lost.await).await } => {}
-            _ = self.connections.pause(QUESTION * 3) => {}
+            _ = self.connections.pause(SERVER_TIMEOUT * 3) => {}
         }
     }
 
@@ -59,7 +59,7 @@ impl StaleConnections<'_> {
         let closed = on_each(
             self.connections,
             self.servers,
-            QUESTION,
+            SERVER_TIMEOUT,
             false,
             |server, host| async move {
                 let lost = lost.get(server).map(Vec::as_slice).unwrap_or_default();
@@ -91,7 +91,7 @@ impl StaleConnections<'_> {
             .set("dead", dead.map(|dead| dead.to_string()).unwrap_or_default())
             .set("lost", words(lost.iter().map(Endpoint::to_string).collect()))
             .include(STALE_CONNECTIONS);
-        match timeout(QUESTION, host.run_checked(&script)).await {
+        match timeout(SERVER_TIMEOUT, host.run_checked(&script)).await {
             Ok(output) => Ok(output?.values("closed").map(str::to_owned).collect()),
             Err(_) => Ok(Vec::new()),
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use super::agreement::{Answer, agreed, has_voice};
+use super::agreement::{VoterResponse, agreed, has_voice};
 use super::etcd_client::EtcdClient;
 use crate::core::membership::damage::{Damage, by_list, copied};
 use crate::core::membership::member_list::{Entry, MemberList};
@@ -20,7 +20,7 @@ use crate::etcd::metrics::active_peers;
 use crate::etcd::version::Version;
 
 /// How long a member or its server may take to answer.
-pub const QUESTION: Duration = Duration::from_secs(5);
+pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Survey {
     /// One that answers, not this member's own if another one does.
@@ -36,7 +36,7 @@ pub struct Survey {
     /// The members that answer and follow the leader, by their IDs.
     pub healthy: BTreeMap<u64, Status>,
     /// The same with their servers and APIs.
-    pub answers: Vec<(String, Api, Status)>,
+    pub healthy_members: Vec<(String, Api, Status)>,
     /// The voters among them, this member's own as the last.
     pub voters: Vec<Api>,
     /// Whether this member's own is among them.
@@ -111,7 +111,7 @@ async fn connected(
         return unknown;
     }
     let asked: Vec<String> = healthy.keys().filter_map(|id| names.get(id).cloned()).collect();
-    let active = active_peers(&etcd_client.metrics_of(&asked, QUESTION).await);
+    let active = active_peers(&etcd_client.metrics_of(&asked, QUERY_TIMEOUT).await);
     unknown.retain(|id| !active.is_empty() && active.values().all(|peers| peers.contains(id)));
     unknown
 }
@@ -125,7 +125,7 @@ pub async fn survey_as(
     topology: &Topology,
 ) -> Option<Survey> {
     let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-    let mut answers = etcd_client.ask_all(&servers, QUESTION).await;
+    let mut answers = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
     answers.retain(|(_, _, status)| status.has_leader());
     // A member's own list may be old; one that a quorum confirms is not.
     let mut voters: Vec<_> = answers
@@ -172,7 +172,7 @@ pub async fn survey_as(
         .or_else(|| members.iter().map(|one| one.id).find(|one| Some(*one) == id));
     let listed = members.iter().filter(|one| !one.is_learner);
     let hosts = listed.clone().filter_map(|one| names.get(&one.id));
-    let hosts = join_all(hosts.map(|name| etcd_client.host(name, QUESTION))).await;
+    let hosts = join_all(hosts.map(|name| etcd_client.host(name, QUERY_TIMEOUT))).await;
     let servers = Servers {
         hosts: hosts.into_iter().filter_map(Result::ok).collect(),
         voters: listed.count(),
@@ -192,7 +192,7 @@ pub async fn survey_as(
         leader,
         leading,
         healthy,
-        answers: following,
+        healthy_members: following,
         voters,
         own_votes,
         copies,
@@ -211,17 +211,17 @@ async fn confirmed_list(
             tokio::time::sleep(AGAIN).await;
         }
         let asked = voters.iter().enumerate().map(|(at, (name, api, status))| async move {
-            api.confirm_quorum(QUESTION).await.ok()?;
+            api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
             let leader = match again {
                 0 => status.leader,
-                _ => api.status(QUESTION).await.ok()?.leader,
+                _ => api.status(QUERY_TIMEOUT).await.ok()?.leader,
             };
-            let members = api.members(QUESTION).await.ok()?;
+            let members = api.members(QUERY_TIMEOUT).await.ok()?;
             let copy = copied(name, status.member_id, &etcd_client.names_of(&members)).is_some();
-            Some((at, Answer { leader, members, copy }))
+            Some((at, VoterResponse { leader, members, copy }))
         });
         let mut asked: FuturesUnordered<_> = asked.collect();
-        let mut answers: BTreeMap<usize, Answer> = BTreeMap::new();
+        let mut answers: BTreeMap<usize, VoterResponse> = BTreeMap::new();
         while let Some(answer) = asked.next().await {
             answers.extend(answer);
             if let Some(at) = agreed(&answers, voters.len()) {

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::survey::{QUESTION, Survey};
+use super::survey::{QUERY_TIMEOUT, Survey};
 use crate::config::kind::Kind;
 use crate::core::membership::upkeep::{UNKNOWN_MEMBER, differing};
 use crate::core::reconcile::session::Session;
@@ -107,7 +107,7 @@ pub async fn take_lock(survey: &Survey, deadline: Instant, kind: Kind) -> Result
 
 /// After a corruption alarm, it is unknown which data is right. So members without the alarm are not touched.
 async fn may_disturb(survey: &Survey, kind: Kind) -> Result<(), TurnError> {
-    let alarms = survey.api.alarms(QUESTION).await.map_err(LockError::from)?;
+    let alarms = survey.api.alarms(QUERY_TIMEOUT).await.map_err(LockError::from)?;
     let corrupt = alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);
     let corrupt: Vec<u64> = corrupt.map(|(id, _)| *id).collect();
     let listed: Vec<u64> = survey.members.iter().map(|one| one.id).collect();

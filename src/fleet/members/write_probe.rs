@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::survey::QUESTION;
+use super::survey::QUERY_TIMEOUT;
 use crate::core::reconcile::session::Session;
 use crate::etcd::api::{Alarm, Api, ApiError};
 
@@ -72,7 +72,7 @@ impl Probing {
     pub fn begin(session: &Session, api: &Api) -> Option<Self> {
         session.once.claim_message("write probe").then(|| {
             let api = api.clone();
-            let probing = tokio::spawn(async move { probe(&api, QUESTION).await.err() });
+            let probing = tokio::spawn(async move { probe(&api, QUERY_TIMEOUT).await.err() });
             Self(AbortOnDropHandle::new(probing))
         })
     }
@@ -92,7 +92,7 @@ mod tests {
     const WITHIN: Duration = Duration::from_secs(5);
     const NEVER: u64 = 60_000;
 
-    async fn answer_after(ms: u64, waited: Duration) -> Result<(), ApiError> {
+    async fn respond_after(ms: u64, waited: Duration) -> Result<(), ApiError> {
         let answer = tokio::time::timeout(waited, sleep(Duration::from_millis(ms))).await;
         answer.map_err(|_| ApiError::Timeout {
             member: "a1".to_owned(),
@@ -104,8 +104,8 @@ mod tests {
     /// The outcome and its time, if the two writes and the read take so many ms.
     async fn outcome(writes: [u64; 2], read: u64) -> (Result<(), Failure>, u128) {
         let (began, sent) = (Instant::now(), Cell::new(0));
-        let write = |left| answer_after(writes[sent.replace(sent.get() + 1)], left);
-        let outcome = write_twice(write, |left| answer_after(read, left), WITHIN).await;
+        let write = |left| respond_after(writes[sent.replace(sent.get() + 1)], left);
+        let outcome = write_twice(write, |left| respond_after(read, left), WITHIN).await;
         (outcome, began.elapsed().as_millis())
     }
 
@@ -128,7 +128,7 @@ mod tests {
         let began = Instant::now();
         let member = || "a1".to_owned();
         let refuse = |_| std::future::ready(Err::<(), _>(ApiError::NoLeader { member: member() }));
-        let outcome = write_twice(refuse, |left| answer_after(10, left), WITHIN).await;
+        let outcome = write_twice(refuse, |left| respond_after(10, left), WITHIN).await;
         assert!(matches!(outcome, Err(Failure::Refused)));
         assert_eq!(began.elapsed(), Duration::ZERO);
     }

@@ -139,7 +139,7 @@ impl Connections {
     }
 
     /// Whether this process has logged in to the server, or has found its SSH port open and was not refused.
-    pub fn has_answered(&self, server: &ServerModel) -> bool {
+    pub fn is_known_reachable(&self, server: &ServerModel) -> bool {
         self.contact(server, |contact| {
             contact.host.is_some() || contact.is_open && contact.denied.is_none()
         }) == Some(true)

@@ -130,7 +130,7 @@ mod tests {
             .arg(text)
             .output()
             .expect("the shell runs");
-        let output = Output::of_answers(&String::from_utf8_lossy(&ran.stdout));
+        let output = Output::from_reported_lines(&String::from_utf8_lossy(&ran.stdout));
         assert!(ran.status.success(), "{ran:?}");
         outcomes(&output, 2)
     }

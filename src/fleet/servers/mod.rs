@@ -1,6 +1,6 @@
 //! The SSH connections of this process, and questions to servers that etcd and k3s have in common.
 
-pub mod answering;
+pub mod address_check;
 pub mod blind;
 pub mod cleared;
 pub mod clock;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::answering::Answering;
+use super::address_check::MemberIdentifier;
 use super::connections::Connections;
 use super::dialling::{self, Target};
 use super::each::on_each;
@@ -35,7 +35,7 @@ pub struct NewPaths<'a> {
     /// The addresses on the interfaces of each server that was reached.
     pub interfaces: BTreeMap<String, BTreeSet<IpAddr>>,
     /// Identifies members by their certificates. `None` without TLS.
-    pub answering: Option<Answering<'a>>,
+    pub member_identifier: Option<MemberIdentifier<'a>>,
     pub within: Duration,
 }
 
@@ -74,7 +74,12 @@ impl NewPaths<'_> {
 
     /// Two networks may use the same private addresses, so an open port may be another machine's.
     async fn identify(&self, route: &Route) -> NewPath {
-        let member_at = async |place: &Endpoint| self.answering.as_ref()?.server_at(&route.from, place.socket()?).await;
+        let member_at = async |place: &Endpoint| {
+            self.member_identifier
+                .as_ref()?
+                .server_at(&route.from, place.socket()?)
+                .await
+        };
         let is_peer = |found: &Option<String>| found.as_ref() == Some(&route.to);
         let mut outcome = Outcome::Open(Trip::default());
         // Only the old path shows that this test can succeed here.

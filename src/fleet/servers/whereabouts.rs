@@ -88,7 +88,7 @@ pub fn refusal(
                 Misplaced::PrivateOf(address, other) => {
                     right.insert(other.clone(), format!("private_address = \"{address}\""));
                 }
-                Misplaced::PublicOf(address, other) | Misplaced::AnsweredBy(address, other) => {
+                Misplaced::PublicOf(address, other) | Misplaced::OtherMemberResponds(address, other) => {
                     right.insert(other.clone(), format!("public_address = \"{address}\""));
                 }
                 Misplaced::OtherMember(_)

@@ -83,7 +83,7 @@ impl Host {
         }
         match output.fault() {
             None => Ok(output),
-            Some(fault) => Err(RunError::Answer {
+            Some(fault) => Err(RunError::InvalidReport {
                 server: self.target.to_string(),
                 title: script.title().to_owned(),
                 fault: fault.clone(),

@@ -9,76 +9,76 @@ use crate::plugin::proto::tfplugin6::provider_server::Provider;
 use crate::plugin::proto::tfplugin6::{self as pb, *};
 use crate::plugin::wire;
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Both ways of a check are diagnostics.
 fn said(result: Result<Diagnostics, Diagnostics>) -> Vec<pb::Diagnostic> {
     wire::diagnostics(result.unwrap_or_else(|failed| failed))
 }
 
-fn answer<T>(response: T) -> Answer<T> {
+fn respond<T>(response: T) -> RpcResult<T> {
     Ok(Response::new(response))
 }
 
 #[tonic::async_trait]
 impl Provider for Service {
-    async fn get_metadata(&self, _: Request<get_metadata::Request>) -> Answer<get_metadata::Response> {
-        answer(self.metadata())
+    async fn get_metadata(&self, _: Request<get_metadata::Request>) -> RpcResult<get_metadata::Response> {
+        respond(self.metadata())
     }
 
     async fn get_provider_schema(
         &self,
         _: Request<get_provider_schema::Request>,
-    ) -> Answer<get_provider_schema::Response> {
-        answer(self.schemas())
+    ) -> RpcResult<get_provider_schema::Response> {
+        respond(self.schemas())
     }
 
     async fn get_resource_identity_schemas(
         &self,
         _: Request<get_resource_identity_schemas::Request>,
-    ) -> Answer<get_resource_identity_schemas::Response> {
-        answer(self.identity_schemas())
+    ) -> RpcResult<get_resource_identity_schemas::Response> {
+        respond(self.identity_schemas())
     }
 
-    async fn get_functions(&self, _: Request<get_functions::Request>) -> Answer<get_functions::Response> {
-        answer(self.functions())
+    async fn get_functions(&self, _: Request<get_functions::Request>) -> RpcResult<get_functions::Response> {
+        respond(self.functions())
     }
 
     async fn validate_provider_config(
         &self,
         request: Request<validate_provider_config::Request>,
-    ) -> Answer<validate_provider_config::Response> {
+    ) -> RpcResult<validate_provider_config::Response> {
         let diagnostics = said(self.validate_own(request.into_inner()).await);
-        answer(validate_provider_config::Response { diagnostics })
+        respond(validate_provider_config::Response { diagnostics })
     }
 
     async fn configure_provider(
         &self,
         request: Request<configure_provider::Request>,
-    ) -> Answer<configure_provider::Response> {
+    ) -> RpcResult<configure_provider::Response> {
         let diagnostics = said(self.configure(request.into_inner()).await);
-        answer(configure_provider::Response { diagnostics })
+        respond(configure_provider::Response { diagnostics })
     }
 
-    async fn stop_provider(&self, _: Request<stop_provider::Request>) -> Answer<stop_provider::Response> {
+    async fn stop_provider(&self, _: Request<stop_provider::Request>) -> RpcResult<stop_provider::Response> {
         tracing::info!("Terraform asked to stop");
         self.stop.cancel();
-        answer(stop_provider::Response::default())
+        respond(stop_provider::Response::default())
     }
 
     async fn validate_resource_config(
         &self,
         request: Request<validate_resource_config::Request>,
-    ) -> Answer<validate_resource_config::Response> {
+    ) -> RpcResult<validate_resource_config::Response> {
         let diagnostics = said(self.validate_resource(request.into_inner()).await);
-        answer(validate_resource_config::Response { diagnostics })
+        respond(validate_resource_config::Response { diagnostics })
     }
 
     async fn upgrade_resource_state(
         &self,
         request: Request<upgrade_resource_state::Request>,
-    ) -> Answer<upgrade_resource_state::Response> {
-        answer(match self.upgrade(request.into_inner()) {
+    ) -> RpcResult<upgrade_resource_state::Response> {
+        respond(match self.upgrade(request.into_inner()) {
             Ok(state) => upgrade_resource_state::Response {
                 upgraded_state: Some(state),
                 ..Default::default()
@@ -93,8 +93,8 @@ impl Provider for Service {
     async fn upgrade_resource_identity(
         &self,
         request: Request<upgrade_resource_identity::Request>,
-    ) -> Answer<upgrade_resource_identity::Response> {
-        answer(match self.upgrade_identity(request.into_inner()) {
+    ) -> RpcResult<upgrade_resource_identity::Response> {
+        respond(match self.upgrade_identity(request.into_inner()) {
             Ok(data) => upgrade_resource_identity::Response {
                 upgraded_identity: Some(data),
                 ..Default::default()
@@ -106,11 +106,11 @@ impl Provider for Service {
         })
     }
 
-    async fn read_resource(&self, request: Request<read_resource::Request>) -> Answer<read_resource::Response> {
+    async fn read_resource(&self, request: Request<read_resource::Request>) -> RpcResult<read_resource::Response> {
         let request = request.into_inner();
         let (state, private) = (request.current_state.clone(), request.private.clone());
         let (identity, result) = (request.current_identity.clone(), self.read(request).await);
-        answer(result.unwrap_or_else(|failed| read_resource::Response {
+        respond(result.unwrap_or_else(|failed| read_resource::Response {
             new_state: state,
             private,
             new_identity: identity,
@@ -122,9 +122,9 @@ impl Provider for Service {
     async fn plan_resource_change(
         &self,
         request: Request<plan_resource_change::Request>,
-    ) -> Answer<plan_resource_change::Response> {
+    ) -> RpcResult<plan_resource_change::Response> {
         let result = self.plan(request.into_inner()).await;
-        answer(result.unwrap_or_else(|failed| plan_resource_change::Response {
+        respond(result.unwrap_or_else(|failed| plan_resource_change::Response {
             diagnostics: wire::diagnostics(failed),
             ..Default::default()
         }))
@@ -133,12 +133,12 @@ impl Provider for Service {
     async fn apply_resource_change(
         &self,
         request: Request<apply_resource_change::Request>,
-    ) -> Answer<apply_resource_change::Response> {
+    ) -> RpcResult<apply_resource_change::Response> {
         let request = request.into_inner();
         let (state, private) = (request.prior_state.clone(), request.planned_private.clone());
         let (identity, result) = (request.planned_identity.clone(), self.apply(request).await);
         // After any failure, Terraform must keep its prior state.
-        answer(result.unwrap_or_else(|failed| apply_resource_change::Response {
+        respond(result.unwrap_or_else(|failed| apply_resource_change::Response {
             new_state: state,
             private,
             new_identity: identity,
@@ -149,9 +149,9 @@ impl Provider for Service {
     async fn import_resource_state(
         &self,
         request: Request<import_resource_state::Request>,
-    ) -> Answer<import_resource_state::Response> {
+    ) -> RpcResult<import_resource_state::Response> {
         let result = self.import(request.into_inner()).await;
-        answer(result.unwrap_or_else(|failed| import_resource_state::Response {
+        respond(result.unwrap_or_else(|failed| import_resource_state::Response {
             diagnostics: wire::diagnostics(failed),
             ..Default::default()
         }))
@@ -160,9 +160,9 @@ impl Provider for Service {
     async fn move_resource_state(
         &self,
         request: Request<move_resource_state::Request>,
-    ) -> Answer<move_resource_state::Response> {
+    ) -> RpcResult<move_resource_state::Response> {
         let diagnostics = wire::diagnostics(self.refuse_move(&request.into_inner()));
-        answer(move_resource_state::Response {
+        respond(move_resource_state::Response {
             diagnostics,
             ..Default::default()
         })
@@ -171,8 +171,8 @@ impl Provider for Service {
     async fn generate_resource_config(
         &self,
         request: Request<generate_resource_config::Request>,
-    ) -> Answer<generate_resource_config::Response> {
-        answer(match self.generate(request.get_ref()) {
+    ) -> RpcResult<generate_resource_config::Response> {
+        respond(match self.generate(request.get_ref()) {
             Ok(config) => generate_resource_config::Response {
                 config: Some(config),
                 diagnostics: Vec::new(),
@@ -184,8 +184,8 @@ impl Provider for Service {
         })
     }
 
-    async fn call_function(&self, request: Request<call_function::Request>) -> Answer<call_function::Response> {
-        answer(match self.call(request.into_inner()).await {
+    async fn call_function(&self, request: Request<call_function::Request>) -> RpcResult<call_function::Response> {
+        respond(match self.call(request.into_inner()).await {
             Ok(result) => call_function::Response {
                 result: Some(result),
                 error: None,
@@ -200,17 +200,17 @@ impl Provider for Service {
     async fn validate_data_resource_config(
         &self,
         request: Request<validate_data_resource_config::Request>,
-    ) -> Answer<validate_data_resource_config::Response> {
+    ) -> RpcResult<validate_data_resource_config::Response> {
         let diagnostics = said(self.validate_data_source(request.into_inner()).await);
-        answer(validate_data_resource_config::Response { diagnostics })
+        respond(validate_data_resource_config::Response { diagnostics })
     }
 
     async fn read_data_source(
         &self,
         request: Request<read_data_source::Request>,
-    ) -> Answer<read_data_source::Response> {
+    ) -> RpcResult<read_data_source::Response> {
         let result = self.read_data(request.into_inner()).await;
-        answer(result.unwrap_or_else(|failed| read_data_source::Response {
+        respond(result.unwrap_or_else(|failed| read_data_source::Response {
             diagnostics: wire::diagnostics(failed),
             ..Default::default()
         }))
@@ -219,17 +219,17 @@ impl Provider for Service {
     async fn validate_ephemeral_resource_config(
         &self,
         request: Request<validate_ephemeral_resource_config::Request>,
-    ) -> Answer<validate_ephemeral_resource_config::Response> {
+    ) -> RpcResult<validate_ephemeral_resource_config::Response> {
         let diagnostics = said(self.validate_ephemeral(request.into_inner()).await);
-        answer(validate_ephemeral_resource_config::Response { diagnostics })
+        respond(validate_ephemeral_resource_config::Response { diagnostics })
     }
 
     async fn open_ephemeral_resource(
         &self,
         request: Request<open_ephemeral_resource::Request>,
-    ) -> Answer<open_ephemeral_resource::Response> {
+    ) -> RpcResult<open_ephemeral_resource::Response> {
         let result = self.open(request.into_inner()).await;
-        answer(result.unwrap_or_else(|failed| open_ephemeral_resource::Response {
+        respond(result.unwrap_or_else(|failed| open_ephemeral_resource::Response {
             diagnostics: wire::diagnostics(failed),
             ..Default::default()
         }))
@@ -238,9 +238,9 @@ impl Provider for Service {
     async fn renew_ephemeral_resource(
         &self,
         request: Request<renew_ephemeral_resource::Request>,
-    ) -> Answer<renew_ephemeral_resource::Response> {
+    ) -> RpcResult<renew_ephemeral_resource::Response> {
         let result = self.renew(request.into_inner()).await;
-        answer(result.unwrap_or_else(|failed| renew_ephemeral_resource::Response {
+        respond(result.unwrap_or_else(|failed| renew_ephemeral_resource::Response {
             diagnostics: wire::diagnostics(failed),
             ..Default::default()
         }))
@@ -249,36 +249,36 @@ impl Provider for Service {
     async fn close_ephemeral_resource(
         &self,
         request: Request<close_ephemeral_resource::Request>,
-    ) -> Answer<close_ephemeral_resource::Response> {
+    ) -> RpcResult<close_ephemeral_resource::Response> {
         let diagnostics = said(self.close(request.into_inner()).await);
-        answer(close_ephemeral_resource::Response { diagnostics })
+        respond(close_ephemeral_resource::Response { diagnostics })
     }
 
     type ListResourceStream = Events<list_resource::Event>;
 
-    async fn list_resource(&self, request: Request<list_resource::Request>) -> Answer<Self::ListResourceStream> {
-        answer(self.list(request.into_inner()))
+    async fn list_resource(&self, request: Request<list_resource::Request>) -> RpcResult<Self::ListResourceStream> {
+        respond(self.list(request.into_inner()))
     }
 
     async fn validate_list_resource_config(
         &self,
         request: Request<validate_list_resource_config::Request>,
-    ) -> Answer<validate_list_resource_config::Response> {
+    ) -> RpcResult<validate_list_resource_config::Response> {
         let diagnostics = said(self.validate_list(request.into_inner()).await);
-        answer(validate_list_resource_config::Response { diagnostics })
+        respond(validate_list_resource_config::Response { diagnostics })
     }
 
     async fn validate_action_config(
         &self,
         request: Request<validate_action_config::Request>,
-    ) -> Answer<validate_action_config::Response> {
+    ) -> RpcResult<validate_action_config::Response> {
         let diagnostics = said(self.validate_action(request.into_inner()).await);
-        answer(validate_action_config::Response { diagnostics })
+        respond(validate_action_config::Response { diagnostics })
     }
 
-    async fn plan_action(&self, request: Request<plan_action::Request>) -> Answer<plan_action::Response> {
+    async fn plan_action(&self, request: Request<plan_action::Request>) -> RpcResult<plan_action::Response> {
         let result = self.plan_an_action(request.into_inner()).await;
-        answer(result.unwrap_or_else(|failed| plan_action::Response {
+        respond(result.unwrap_or_else(|failed| plan_action::Response {
             diagnostics: wire::diagnostics(failed),
             deferred: None,
         }))
@@ -286,7 +286,7 @@ impl Provider for Service {
 
     type InvokeActionStream = Events<invoke_action::Event>;
 
-    async fn invoke_action(&self, request: Request<invoke_action::Request>) -> Answer<Self::InvokeActionStream> {
-        answer(self.invoke(request.into_inner()))
+    async fn invoke_action(&self, request: Request<invoke_action::Request>) -> RpcResult<Self::InvokeActionStream> {
+        respond(self.invoke(request.into_inner()))
     }
 }

@@ -18,7 +18,7 @@ use super::ranges::{self, Rest};
 
 /// The time of a request grows by a second for so many bytes.
 const SLOWEST: usize = 20_000;
-const ANSWER: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Amazon may take minutes to join the parts of an upload (CompleteMultipartUpload in its API reference).
 const JOINING: Duration = Duration::from_secs(600);
 
@@ -95,8 +95,13 @@ impl Client {
     /// Answers as a store that knows ranges. The bytes before a range are passed over, so the time counts for each piece.
     async fn read_range(&self, mut rest: Rest, range: &Range<u64>) -> Result<HttpResponse, Failure> {
         let (began, mut body) = (tokio::time::Instant::now(), Vec::new());
-        let time = ANSWER + Duration::from_secs(range.end / SLOWEST as u64);
-        while let Some(piece) = timeout(ANSWER.min(time.saturating_sub(began.elapsed())), rest.next(range)).await?? {
+        let time = RESPONSE_TIMEOUT + Duration::from_secs(range.end / SLOWEST as u64);
+        while let Some(piece) = timeout(
+            RESPONSE_TIMEOUT.min(time.saturating_sub(began.elapsed())),
+            rest.next(range),
+        )
+        .await??
+        {
             body.extend_from_slice(&piece);
         }
         if body.len() as u64 != range.end - range.start {
@@ -139,13 +144,13 @@ impl Client {
         let query = head.uri.query().unwrap_or_default();
         let lists = query.contains("list-type=");
         let joins = head.method == http::Method::POST && query.contains("uploadId=");
-        let patience = if joins { JOINING } else { ANSWER };
+        let patience = if joins { JOINING } else { RESPONSE_TIMEOUT };
         let (began, sent) = (tokio::time::Instant::now(), body.content_length());
         let left =
             |bytes: usize| (patience + Duration::from_secs((bytes / SLOWEST) as u64)).saturating_sub(began.elapsed());
         let (url, range) = (
             head.uri.to_string(),
-            ranges::asked(&head.headers).filter(|range| !range.is_empty()),
+            ranges::requested_range(&head.headers).filter(|range| !range.is_empty()),
         );
         let rest = self.rest.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let (Some(rest), Some(range)) = (rest, &range)

@@ -7,7 +7,7 @@ use http::HeaderMap;
 use http::header::{CONTENT_RANGE, RANGE};
 
 /// The bytes that a request asks for.
-pub(super) fn asked(headers: &HeaderMap) -> Option<Range<u64>> {
+pub(super) fn requested_range(headers: &HeaderMap) -> Option<Range<u64>> {
     let (first, last) = headers
         .get(RANGE)?
         .to_str()
@@ -20,18 +20,18 @@ pub(super) fn asked(headers: &HeaderMap) -> Option<Range<u64>> {
 /// An answer with status 200 that is read range by range, so that a whole object is sent only once.
 #[derive(Debug)]
 pub(super) struct Rest {
-    answer: reqwest::Response,
+    response: reqwest::Response,
     /// The position of `unread` in the object.
     position: u64,
     unread: Bytes,
 }
 
 impl Rest {
-    pub(super) fn new(answer: reqwest::Response, range: &Range<u64>) -> Self {
-        let is_range =
-            answer.headers().contains_key(CONTENT_RANGE) || answer.content_length() == Some(range.end - range.start);
+    pub(super) fn new(response: reqwest::Response, range: &Range<u64>) -> Self {
+        let is_range = response.headers().contains_key(CONTENT_RANGE)
+            || response.content_length() == Some(range.end - range.start);
         Self {
-            answer,
+            response,
             position: if is_range { range.start } else { 0 },
             unread: Bytes::new(),
         }
@@ -39,10 +39,10 @@ impl Rest {
 
     /// Whether the answer goes on with this range of that object.
     pub(super) fn continues(&self, url: &str, range: &Range<u64>) -> bool {
-        let has_more = self.answer.content_length() != Some(0) || !self.unread.is_empty();
+        let has_more = self.response.content_length() != Some(0) || !self.unread.is_empty();
         has_more
-            && !self.answer.headers().contains_key(CONTENT_RANGE)
-            && self.answer.url().as_str() == url
+            && !self.response.headers().contains_key(CONTENT_RANGE)
+            && self.response.url().as_str() == url
             && self.position == range.start
     }
 
@@ -52,7 +52,7 @@ impl Rest {
             return Ok(None);
         }
         if self.unread.is_empty() {
-            match self.answer.chunk().await? {
+            match self.response.chunk().await? {
                 Some(piece) => self.unread = piece,
                 None => return Ok(None),
             }
@@ -69,7 +69,7 @@ impl Rest {
 
     /// The headers of the answer, as a store that knows ranges would send them.
     pub(super) fn headers(&self, range: &Range<u64>) -> HeaderMap {
-        let mut headers = self.answer.headers().clone();
+        let mut headers = self.response.headers().clone();
         headers.insert(http::header::CONTENT_LENGTH, (range.end - range.start).into());
         if let Ok(value) = format!("bytes {}-{}/{}", range.start, range.end - 1, range.end).parse() {
             headers.insert(CONTENT_RANGE, value);

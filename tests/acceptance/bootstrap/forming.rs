@@ -138,7 +138,7 @@ fn one_at_a_time_as_root() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_user_whose_sudo_asks_for_a_password() -> Result<()> {
+fn a_cluster_forms_if_sudo_needs_a_password() -> Result<()> {
     let lab = Builder::standard(&prefix("form-sudo")).only(&THREE).up()?;
     let configuration = Configuration::new(&lab, &THREE, CHOSEN)?
         .ssh("user", quoted("ops"))

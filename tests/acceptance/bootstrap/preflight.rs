@@ -191,7 +191,7 @@ fn what_is_wrong_with_a_server_is_named() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn another_server_that_answers_is_named() -> Result<()> {
+fn a_port_that_leads_to_another_server_is_reported() -> Result<()> {
     // Two hosts behind one address: the port that is meant for one leads to the other.
     let lab = Builder::new(&prefix("pre-other"))
         .site(Site::new("A", [10, 0, 0, 1], 24, [203, 0, 113, 10]))

@@ -29,7 +29,7 @@ fn has_storage(lab: &Lab, version: &str) -> Result<()> {
 /// It hangs from the plan on, so only its program can tell that its data is too new for the wanted version.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_member_that_does_not_answer_is_not_taken_back() -> Result<()> {
+fn an_unresponsive_member_is_not_downgraded() -> Result<()> {
     let lab = Builder::standard(&prefix("back-silent")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.converge(&mixed(&lab, &THREE, "3.7.3", "3.7.3")?.render())?;

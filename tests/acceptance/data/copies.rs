@@ -30,7 +30,7 @@ fn copy(lab: &Lab, from: &str, to: &str) -> Result<()> {
 }
 
 /// Whether etcd on this server answers.
-fn answers(lab: &Lab, host: &str) -> Result<bool> {
+fn member_responds(lab: &Lab, host: &str) -> Result<bool> {
     Ok(status(lab, host).is_ok())
 }
 
@@ -77,7 +77,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     service(&lab, "a2", "stop")?;
     copy(&lab, "a2", "b1")?;
     service(&lab, "b1", "start")?;
-    eventually("b1 answers as a2", || answers(&lab, "b1"))?;
+    eventually("b1 answers as a2", || member_responds(&lab, "b1"))?;
     ctl(&lab, "a1", "put written-through the-copy")?;
     let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
@@ -111,7 +111,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     copy(&lab, "b1", "a2")?;
     lab.exec("b1", "rm -r /var/lib/etcd/main/member")?.ok()?;
     service(&lab, "a2", "start")?;
-    eventually("a2 answers", || answers(&lab, "a2"))?;
+    eventually("a2 answers", || member_responds(&lab, "a2"))?;
     let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 0, "the advice did not help: {text}");
     terraform.nothing_to_do()?;
@@ -160,7 +160,7 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
     service(&lab, "b1", "stop")?;
     lab.exec("b1", "cp -a /var/lib/etcd/main/member /root/image")?.ok()?;
     service(&lab, "b1", "start")?;
-    eventually("b1 answers", || answers(&lab, "b1"))?;
+    eventually("b1 answers", || member_responds(&lab, "b1"))?;
     for value in 0..20 {
         ctl(&lab, "a1", &format!("put key {value}"))?;
     }
@@ -238,7 +238,7 @@ fn a_member_joins_again_if_its_data_is_of_no_use() -> Result<()> {
     service(&lab, "a2", "stop")?;
     copy(&lab, "a2", "b1")?;
     service(&lab, "a2", "start")?;
-    eventually("a2 answers", || answers(&lab, "a2"))?;
+    eventually("a2 answers", || member_responds(&lab, "a2"))?;
     let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "two processes have one ID by our doing: {text}");
     has(

@@ -23,7 +23,7 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 }
 
 /// What the supervisor answers, and to whom.
-struct Answers {
+struct SupervisorState {
     /// `None` with a datastore.
     etcd: Option<Arc<Etcd>>,
     password: String,
@@ -33,7 +33,7 @@ struct Answers {
 
 /// Serves in the background, and ends the program if that fails.
 pub(crate) fn start(options: &Options, etcd: Option<Arc<Etcd>>) -> Result<()> {
-    let answers = Arc::new(Answers {
+    let answers = Arc::new(SupervisorState {
         etcd,
         password: password(&options.token()?).to_owned(),
         agents_password: credentials::of_agents(options)?,
@@ -49,7 +49,7 @@ pub(crate) fn start(options: &Options, etcd: Option<Arc<Etcd>>) -> Result<()> {
 }
 
 /// Serves for ever. `/cacerts` has its own port without TLS, since the client has no authority yet. The token verifies the answer.
-fn listen(answers: &Arc<Answers>) -> Result<()> {
+fn listen(answers: &Arc<SupervisorState>) -> Result<()> {
     let read = |name: &str| std::fs::read_to_string(format!("{SERVER}/tls/{name}"));
     let chain: Vec<CertificateDer<'static>> =
         CertificateDer::pem_slice_iter(read("serving.crt")?.as_bytes()).collect::<Result<_, _>>()?;
@@ -63,7 +63,7 @@ fn listen(answers: &Arc<Answers>) -> Result<()> {
     for stream in listener.incoming().flatten() {
         let (configuration, answers) = (Arc::clone(&configuration), Arc::clone(answers));
         std::thread::spawn(move || {
-            if let Err(error) = answer(stream, configuration, &answers) {
+            if let Err(error) = handle_connection(stream, configuration, &answers) {
                 eprintln!("level=info at 6443: {error:#}");
             }
         });
@@ -71,7 +71,7 @@ fn listen(answers: &Arc<Answers>) -> Result<()> {
     Ok(())
 }
 
-fn answer(mut stream: TcpStream, configuration: Arc<ServerConfig>, answers: &Answers) -> Result<()> {
+fn handle_connection(mut stream: TcpStream, configuration: Arc<ServerConfig>, answers: &SupervisorState) -> Result<()> {
     stream.set_read_timeout(Some(PATIENCE))?;
     let mut first = [0u8; 1];
     stream.peek(&mut first)?;

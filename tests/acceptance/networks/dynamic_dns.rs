@@ -47,7 +47,7 @@ fn dns(lab: &Lab, address: Ipv4Addr) -> Result<Serving> {
 }
 
 /// Has the machines, and the provider, ask that server.
-fn ask_it(lab: &Lab, terraform: &Terraform, folder: &Path) -> Result<()> {
+fn use_lab_dns(lab: &Lab, terraform: &Terraform, folder: &Path) -> Result<()> {
     let text = format!(
         "nameserver {}\noptions timeout:1 attempts:2\n",
         lab.controller_address()
@@ -93,7 +93,7 @@ fn two_names_with_one_address_are_refused() -> Result<()> {
     let lab = Builder::standard(&prefix("one-address")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let folder = tempfile::tempdir()?;
-    ask_it(&lab, &terraform, folder.path())?;
+    use_lab_dns(&lab, &terraform, folder.path())?;
     let address = |host| lab.public_address(host)?.context("no address");
     let _serving = dns(&lab, address("a1")?)?;
     let mut configuration = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?;
@@ -143,7 +143,7 @@ fn changes_its_address(lab: Builder, extent: Extent) -> Result<()> {
     let second = Ipv4Addr::new(203, 0, 113, 29);
     let terraform = Terraform::new(&lab, "1.15")?;
     let folder = tempfile::tempdir()?;
-    ask_it(&lab, &terraform, folder.path())?;
+    use_lab_dns(&lab, &terraform, folder.path())?;
     let key = format!("{{ host_key = {} }}", quoted(&lab.host_key("b1")?));
     let configuration = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?
         .server("b1", "public_address", quoted(HOME))
@@ -254,7 +254,7 @@ fn the_preflight_dials_the_address_that_members_use_for_a_name() -> Result<()> {
     let lab = Builder::standard(&prefix("two-records")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let folder = tempfile::tempdir()?;
-    ask_it(&lab, &terraform, folder.path())?;
+    use_lab_dns(&lab, &terraform, folder.path())?;
     let address = lab.public_address("b1")?.context("no address")?;
     let _serving = dns(&lab, address)?;
     for host in ["a1", "a2"] {

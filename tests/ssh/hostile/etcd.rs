@@ -200,7 +200,7 @@ fn nine_hostile_members_stay_within_the_memory_limit() {
 }
 
 #[test]
-fn answers_are_bounded() {
+fn grpc_responses_are_bounded() {
     for kind in ["large", "allowed", "claims", "endless", "many"] {
         let cost = cost_of("hostile::etcd::a_call", kind);
         assert!(cost.took < TIME / 2, "{kind}: {:?}", cost.took);

@@ -33,7 +33,7 @@ pub(crate) struct Preflight<'a> {
     /// Those whose members run, and are to listen for peers at another port.
     moved: BTreeSet<String>,
     /// Those that were asked to listen.
-    asked: BTreeSet<String>,
+    listening_servers: BTreeSet<String>,
     nonce: String,
     renewing: Renewing,
 }
@@ -53,7 +53,7 @@ impl<'a> Preflight<'a> {
             cluster,
             topology,
             checks: cluster.preflight.clone().unwrap_or_default(),
-            asked: fresh.union(&moved).cloned().collect(),
+            listening_servers: fresh.union(&moved).cloned().collect(),
             fresh,
             moved,
             nonce,
@@ -93,7 +93,7 @@ impl<'a> Preflight<'a> {
                 .set("preflight_unit", unit(self.topology.cluster()))
                 .set("listen", place.to_string())
                 .set("port", place.port().to_string())
-                .set("answer", network::answer(server, place.port()))
+                .set("answer", network::responder_script(server, place.port()))
                 .set("nonce", &self.nonce)
                 .line(network::LISTEN);
         }
@@ -102,7 +102,7 @@ impl<'a> Preflight<'a> {
 
     /// Keeps the listener that [`Self::begin`] starts on this server alive, until the pairs have been dialled.
     pub(super) fn keep_listening(&self, host: &Host, server: &str) {
-        if self.asked.contains(server) && self.listens() {
+        if self.listening_servers.contains(server) && self.listens() {
             self.renewing.begin(host.clone(), &unit(self.topology.cluster()));
         }
     }
@@ -281,7 +281,7 @@ impl<'a> Preflight<'a> {
             .cluster
             .servers
             .iter()
-            .filter(|(name, _)| self.asked.contains(*name) && observed.get(*name).is_some_and(began));
+            .filter(|(name, _)| self.listening_servers.contains(*name) && observed.get(*name).is_some_and(began));
         let servers = listening.map(|(name, model)| (name.clone(), model.clone())).collect();
         let script = self.ending(Script::new("ending the preflight"));
         let script = &script;

@@ -31,7 +31,7 @@ use crate::fleet::links::{self, Down, Linking, linked};
 use crate::fleet::members::etcd_client::{EtcdClient, Lent};
 use crate::fleet::members::survey::{Survey, survey_as};
 use crate::fleet::members::turn::take_lock;
-use crate::fleet::servers::answering::Answering;
+use crate::fleet::servers::address_check::MemberIdentifier;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each, with_causes};
 use crate::fleet::servers::new_paths::NewPaths;
@@ -149,7 +149,7 @@ impl<'a> ClusterBackend<'a> {
     }
 
     /// `None` without TLS.
-    fn answering(&self, staying: &cluster::Each) -> Option<Answering<'a>> {
+    fn member_identifier(&self, staying: &cluster::Each) -> Option<MemberIdentifier<'a>> {
         let authorities = self.before()?.cluster.certificate_authorities.as_ref()?;
         let topology = self.topology;
         let names = topology.servers().keys();
@@ -157,7 +157,7 @@ impl<'a> ClusterBackend<'a> {
             let seen = seen.as_ref().ok()?;
             Some((name.clone(), seen.runs && seen.machine.member.as_ref() == Some(name)))
         });
-        Some(Answering {
+        Some(MemberIdentifier {
             connections: self.connections,
             servers: &self.cluster.servers,
             topology,
@@ -316,12 +316,12 @@ impl Backend for ClusterBackend<'_> {
         }
     }
 
-    async fn answered_by_others(
+    async fn find_misdirected_addresses(
         &self,
         _: &Self::Observations,
         staying: &cluster::Each,
     ) -> BTreeMap<String, Vec<Misplaced>> {
-        match self.answering(staying) {
+        match self.member_identifier(staying) {
             Some(answering) => answering.by_others(&self.fresh).await,
             None => BTreeMap::new(),
         }
@@ -360,7 +360,7 @@ impl Backend for ClusterBackend<'_> {
             servers: &self.cluster.servers,
             topology: self.topology,
             interfaces: cluster::interfaces(&staying),
-            answering: self.answering(&staying),
+            member_identifier: self.member_identifier(&staying),
             within: self.within,
         };
         let mut paths = new_paths.test(&routes).await;

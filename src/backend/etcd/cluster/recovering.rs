@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 
 use super::servers::{MAKE_DIRECTORY, observe};
-use super::survivor::{self, QUESTION, Recovering};
+use super::survivor::{self, QUERY_TIMEOUT, Recovering};
 use crate::core::membership::recovery::{Holding, ObservedServer, RecoveryRequest};
 use crate::core::membership::standing::Cause;
 use crate::core::membership::unmounted;
@@ -31,16 +31,22 @@ const DATA_FACTS: Fragment = Fragment::steps(include_str!("data_facts.sh"), &[CO
 
 impl Recovering<'_> {
     /// Each member's status, and what it says of the membership.
-    async fn ask(&self) -> BTreeMap<String, (Option<Status>, Option<Told>)> {
-        let Ok(etcd_client) = &borrow(self.connections, self.before, self.topology, QUESTION * 2).await else {
+    async fn query_members(&self) -> BTreeMap<String, (Option<Status>, Option<Told>)> {
+        let Ok(etcd_client) = &borrow(self.connections, self.before, self.topology, QUERY_TIMEOUT * 2).await else {
             return BTreeMap::new();
         };
         let servers: Vec<String> = self.before.servers.keys().cloned().collect();
-        let answers = &etcd_client.ask_all(&servers, QUESTION).await;
+        let answers = &etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
         let asked = servers.iter().map(|name| async move {
             let own = answers.iter().find(|(one, ..)| one == name);
             let status = own.map(|(.., status)| status.clone());
-            (name.clone(), (status, own_list::ask(etcd_client, name, answers).await))
+            (
+                name.clone(),
+                (
+                    status,
+                    own_list::query_local_member_list(etcd_client, name, answers).await,
+                ),
+            )
         });
         join_all(asked).await.into_iter().collect()
     }
@@ -123,7 +129,7 @@ impl Recovering<'_> {
                 ))
             },
         );
-        let (observed, mut answers) = tokio::join!(observed, self.ask());
+        let (observed, mut answers) = tokio::join!(observed, self.query_members());
         let ports = answers
             .values()
             .flat_map(|(_, told)| told)

@@ -69,7 +69,7 @@ fn facts(output: &Output) -> ServerFacts {
         free: free.map(|kib| kib.saturating_mul(1024)),
         revision: database_revision(output).filter(is_plausible),
         record: record(),
-        old_machine_answers: false,
+        old_machine_has_data: false,
     }
 }
 
@@ -131,7 +131,7 @@ impl Backend for RollingBack<'_> {
         for (name, outcome) in looked {
             match outcome {
                 Ok(mut seen) => {
-                    seen.old_machine_answers = old_machines.contains(&name);
+                    seen.old_machine_has_data = old_machines.contains(&name);
                     facts.insert(name, seen);
                 }
                 Err(error) => drop(servers.insert(name, ObservedServer::Unreached(error.to_string()))),

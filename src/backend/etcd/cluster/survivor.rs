@@ -29,7 +29,7 @@ const LEADS: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a member may take to answer: without a quorum it may not answer at all.
-pub(crate) const QUESTION: Duration = Duration::from_secs(5);
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const CATCH_UP: Fragment = Fragment::steps(include_str!("catch_up.sh"), &[PRIVILEGE, ports::SCRIPT]);
 const REMAKE_SCRIPT: Fragment = Fragment::steps(
     include_str!("remake.sh"),
@@ -149,7 +149,7 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
     let began = Instant::now();
     let mut heard = began;
     while !log.is_read() {
-        match pages.get("/metrics", QUESTION).await {
+        match pages.get("/metrics", QUERY_TIMEOUT).await {
             Ok(text) => {
                 log.applied = Metrics::parse(&text).applied;
                 heard = Instant::now();
@@ -184,15 +184,15 @@ pub(super) async fn has_leader(recovering: &Recovering<'_>, name: &str) -> Resul
         recovering.connections,
         recovering.before,
         recovering.topology,
-        QUESTION * 2,
+        QUERY_TIMEOUT * 2,
     )
     .await?;
     loop {
         let asked = async {
             etcd_client
-                .to(name, QUESTION)
+                .to(name, QUERY_TIMEOUT)
                 .await?
-                .status(QUESTION)
+                .status(QUERY_TIMEOUT)
                 .await
                 .map_err(Into::into)
         };

@@ -14,7 +14,7 @@ use crate::core::topology::{Address, Dialled};
 use crate::etcd::api::Member;
 use crate::etcd::foreign::Endpoint;
 use crate::fleet::members::foreign;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::scripts::START;
 use crate::fleet::servers::dialling::{self, Target};
 use crate::fleet::servers::each::{StepError, on_each, root_file};
@@ -89,7 +89,7 @@ impl BringUp<'_> {
         if hosts.is_empty() && old_data.is_none() {
             plan.files.retain(|file| !self.layout.is_of_trust(&file.path));
         }
-        script = self.asking_etcd(script, &plan, seen)?;
+        script = self.add_config_check_steps(script, &plan, seen)?;
         for file in &plan.files {
             script = file.put(script, self.layout);
         }
@@ -255,7 +255,7 @@ impl BringUp<'_> {
         let members: BTreeSet<&String> = survey.names.values().collect();
         let mut servers = self.member.cluster.servers.clone();
         servers.retain(|server, _| members.contains(server) && *server != self.member.server);
-        let looked = on_each(self.connections, &servers, QUESTION * 2, false, |server, host| {
+        let looked = on_each(self.connections, &servers, QUERY_TIMEOUT * 2, false, |server, host| {
             let place = self.topology.dials(server, &self.member.server).ok();
             let stable = &stable;
             async move {
@@ -314,7 +314,7 @@ impl BringUp<'_> {
         servers.retain(|server, _| members.contains(server) && *server != self.member.server);
         let mut before = own.peer_urls.iter().filter_map(|url| Endpoint::parse(url));
         let before = before.find_map(|url| Some((url.address()?, url.port)));
-        on_each(self.connections, &servers, QUESTION, false, |server, host| {
+        on_each(self.connections, &servers, QUERY_TIMEOUT, false, |server, host| {
             let place = self.topology.dials(server, &self.member.server).ok();
             let before = before.map(|(address, port)| (Address::from(address), port));
             let places = place.map(|place| (place.address, place.port)).into_iter().chain(before);

@@ -10,7 +10,7 @@ use super::model::MemberModel;
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
 use crate::fleet::members::stale_connections::StaleConnections;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 
 /// Closes connections that are dead on the servers of all members that answer, if the one that is to be removed does not.
@@ -24,7 +24,7 @@ pub(super) async fn close_stale_connections(
     if survey.list.own.is_none_or(|own| survey.healthy.contains_key(&own)) {
         return;
     }
-    let answering = survey.list.answering();
+    let answering = survey.list.healthy_servers();
     let servers = member
         .cluster
         .servers
@@ -39,7 +39,7 @@ pub(super) async fn close_stale_connections(
     };
     let each = servers.map(|(name, server)| async move {
         let dead = topology.dials(name, &member.server).ok();
-        let outcome = match connections.connect(server, QUESTION, false).await {
+        let outcome = match connections.connect(server, QUERY_TIMEOUT, false).await {
             Ok(host) => stale
                 .close_on(&host, dead, &[])
                 .await

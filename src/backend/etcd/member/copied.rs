@@ -14,7 +14,7 @@ use crate::fleet::members::survey::Survey;
 
 impl BringUp<'_> {
     /// Of a member that answers. The others are asked only if the state has it by another ID.
-    pub(super) async fn answers_as_another(&self, status: &Status) -> Option<Damage> {
+    pub(super) async fn detect_wrong_identity(&self, status: &Status) -> Option<Damage> {
         let known = self.member.member_id.as_deref().filter(|_| !self.suspect);
         if known.and_then(|id| u64::from_str_radix(id, 16).ok()) == Some(status.member_id) {
             return None;

@@ -17,7 +17,7 @@ use crate::core::topology::timing;
 use crate::etcd::config::check;
 use crate::etcd::restoring::{self, Order, RESTORE_DATA, snapshot_folder};
 use crate::etcd::wal::HAS_LOG;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::scripts::{BINARIES, START};
 use crate::fleet::servers::each::root_file;
 use crate::host::hosts_file::watcher;
@@ -78,7 +78,12 @@ impl BringUp<'_> {
 
     /// The version that the running member reports.
     pub(super) async fn running_version(&self) -> Option<String> {
-        let (_, status) = self.etcd_client().ok()?.ask(&self.member.server, QUESTION).await.ok()?;
+        let (_, status) = self
+            .etcd_client()
+            .ok()?
+            .query_status(&self.member.server, QUERY_TIMEOUT)
+            .await
+            .ok()?;
         Some(status.version)
     }
 
@@ -266,7 +271,7 @@ impl BringUp<'_> {
                 script = script.write_file(&pending);
             }
             if asks {
-                script = self.asking_etcd(script, plan, seen)?;
+                script = self.add_config_check_steps(script, plan, seen)?;
             }
         }
         if let Some(file) = self.claim.file(self.layout.etc_dir().as_str()) {
@@ -362,7 +367,7 @@ impl BringUp<'_> {
 
     /// Has etcd say whether it accepts the wanted configuration, before any file is another but those with certificates: it reads those, and the member
     /// that runs takes them as they are. If it does not accept it, the script ends.
-    pub(super) fn asking_etcd(
+    pub(super) fn add_config_check_steps(
         &self,
         mut script: Script,
         plan: &Plan,
@@ -373,9 +378,9 @@ impl BringUp<'_> {
             script = file.put(script, self.layout);
         }
         let file = DesiredFile {
-            path: self.layout.asked_file().to_string(),
+            path: self.layout.dry_run_config_file().to_string(),
             mode: 0o640,
-            contents: check::asked(&plan.configuration).into(),
+            contents: check::to_dry_run_configuration(&plan.configuration).into(),
         };
         let arch = binary::arch(&self.member.server, seen)?;
         let script = script

@@ -3,7 +3,7 @@
 use crate::core::membership::joining::JoinFacts;
 use crate::etcd::api::{Api, Status};
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::survey::QUESTION;
+use crate::fleet::members::survey::QUERY_TIMEOUT;
 
 /// For a member with this quota, if it is known. The others are asked for theirs only if the data does not fit.
 pub(crate) async fn room(
@@ -19,7 +19,7 @@ pub(crate) async fn room(
     };
     if let Some((_, size)) = quota.zip(database).filter(|(quota, size)| quota <= size) {
         let names: Vec<String> = others.iter().map(|(name, ..)| name.clone()).collect();
-        let metrics = etcd_client.metrics_of(&names, QUESTION).await;
+        let metrics = etcd_client.metrics_of(&names, QUERY_TIMEOUT).await;
         let smallest = metrics.values().filter_map(|metrics| metrics.quota).min();
         // Members without an alarm have room, also if they don't say how much.
         let has_room = others.iter().all(|(_, _, status)| status.errors.is_empty());

@@ -19,7 +19,7 @@ use crate::fleet::members::etcd_client::{EtcdClient, Lent};
 use crate::fleet::members::leave::{Leaver, Occupant, Steps};
 use crate::fleet::members::leaving::{Departed, StepError};
 use crate::fleet::members::stale_connections;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::scripts::TOKEN;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{root_file, stamp};
@@ -160,7 +160,7 @@ impl Leave<'_> {
             .filter(|(name, _)| **name != self.member.server);
         let mut asked: FuturesUnordered<_> = others
             .map(|(_, server)| async move {
-                let host = self.connections.connect(server, QUESTION * 3, false).await.ok()?;
+                let host = self.connections.connect(server, QUERY_TIMEOUT * 3, false).await.ok()?;
                 self.observe(&host, true).await.ok()?.lent
             })
             .collect();

@@ -9,12 +9,12 @@ use crate::fleet::servers::dialling::{Target, dial_peers};
 
 impl BringUp<'_> {
     pub(super) async fn closed_peers(&self, survey: &Survey) -> Vec<String> {
-        self.refusing(survey, &self.member.server, survey.list.answering())
+        self.refusing(survey, &self.member.server, survey.list.healthy_servers())
             .await
     }
 
     pub(super) async fn is_closed_to_others(&self, survey: &Survey) -> bool {
-        let answering = survey.list.answering();
+        let answering = survey.list.healthy_servers();
         let others = self
             .member
             .cluster

@@ -3,7 +3,7 @@
 use super::bring_up::BringUp;
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::wal::HAS_LOG;
-use crate::fleet::members::survey::QUESTION;
+use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::fleet::servers::each::on_each;
 use crate::host::{Script, missing_mount};
 
@@ -22,7 +22,7 @@ impl BringUp<'_> {
             .include(missing_mount::SCRIPT)
             .line(FIND_MEMBER_DATA_SCRIPT);
         let servers = &self.member.cluster.servers;
-        let seen = on_each(self.connections, servers, QUESTION, false, |_, host| async move {
+        let seen = on_each(self.connections, servers, QUERY_TIMEOUT, false, |_, host| async move {
             host.run_checked(script).await
         });
         let seen = seen.await;

@@ -22,7 +22,7 @@ use crate::fleet::servers::each::{on_each, stamp};
 use crate::host::hosts_file::{HOSTS_AGE, RESOLVER, hosts_age};
 use crate::host::{Host, RunError, Script};
 
-const QUESTION: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl BringUp<'_> {
     /// Which peer URLs the member list has of this member.
@@ -63,7 +63,7 @@ impl BringUp<'_> {
             let own = members.iter().find(|one| one.id == id);
             own.is_some_and(|one| one.peer_urls.iter().collect::<BTreeSet<_>>() == wanted)
         };
-        let update = || survey.api.member_update(id, urls, QUESTION);
+        let update = || survey.api.member_update(id, urls, QUERY_TIMEOUT);
         self.until_listed(what, &survey.voters, changed, update).await
     }
 
@@ -101,14 +101,14 @@ impl BringUp<'_> {
         };
         tracing::debug!(id, what);
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
-        let remove = || survey.api.member_remove(id, QUESTION);
+        let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
         self.until_listed(what, &survey.voters, gone, remove).await
     }
 
     /// Adds the member as a learner, and waits until the others can resolve its name.
     pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
         let quota = Some(self.member.quota());
-        let facts = join_facts::room(self.etcd_client()?, quota, &survey.answers).await;
+        let facts = join_facts::room(self.etcd_client()?, quota, &survey.healthy_members).await;
         if let Some(refusal) = joining::obstacle(&facts) {
             let server = self.member.server.clone();
             return Err(BringUpError::Join { server, refusal });
@@ -118,7 +118,7 @@ impl BringUp<'_> {
             "adding the member to the cluster as a learner",
             &survey.voters,
             |members| members.iter().any(|one| one.peer_urls == urls),
-            || async { survey.api.member_add_learner(&urls, QUESTION).await.map(drop) },
+            || async { survey.api.member_add_learner(&urls, QUERY_TIMEOUT).await.map(drop) },
         )
         .await?;
         self.until_resolved()
@@ -130,9 +130,9 @@ impl BringUp<'_> {
     async fn until_resolved(&self) -> Result<(), ConnectionError> {
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| *name != self.member.server);
-        let ages = on_each(self.connections, &others, QUESTION, false, |_, host| async move {
+        let ages = on_each(self.connections, &others, QUERY_TIMEOUT, false, |_, host| async move {
             let script = Script::new("checking the age of the hosts file").line(HOSTS_AGE);
-            match timeout(QUESTION, host.run_checked(&script)).await {
+            match timeout(QUERY_TIMEOUT, host.run_checked(&script)).await {
                 Ok(output) => Ok(hosts_age(&output?)),
                 Err(_) => Ok(Duration::ZERO),
             }
@@ -147,8 +147,8 @@ impl BringUp<'_> {
         let ids = |members: &[Member]| -> BTreeSet<u64> { members.iter().map(|one| one.id).collect() };
         let others = survey.names.values().filter(|name| **name != self.member.server);
         let asked = others.map(|name| async move {
-            let api = self.etcd_client().ok()?.to(name, QUESTION).await.ok()?;
-            Some(ids(&api.members(QUESTION).await.ok()?))
+            let api = self.etcd_client().ok()?.to(name, QUERY_TIMEOUT).await.ok()?;
+            Some(ids(&api.members(QUERY_TIMEOUT).await.ok()?))
         });
         let lists = join_all(asked).await;
         lists.into_iter().flatten().any(|list| list != ids(&survey.members))
@@ -166,7 +166,7 @@ impl BringUp<'_> {
             what,
             &survey.voters,
             |members| members.iter().any(|one| one.id == id && !one.is_learner),
-            || leader.member_promote(id, QUESTION),
+            || leader.member_promote(id, QUERY_TIMEOUT),
         )
         .await
     }

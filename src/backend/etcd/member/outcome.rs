@@ -12,7 +12,7 @@ use crate::etcd::api::Status;
 use crate::etcd::reconnect::ObservedReconnect;
 use crate::etcd::release::Arch;
 use crate::fleet::members::claim::InCluster;
-use crate::fleet::members::survey::QUESTION;
+use crate::fleet::members::survey::QUERY_TIMEOUT;
 
 pub(crate) struct Up {
     /// Its ID, as far as it can be known.
@@ -20,7 +20,7 @@ pub(crate) struct Up {
     /// The ID of its cluster, as far as it can be known.
     pub cluster_id: Option<ClusterId>,
     /// Whether it has answered as one of a quorum.
-    pub answered: bool,
+    pub responded_with_quorum: bool,
     /// That answer.
     pub status: Option<Status>,
     pub configuration: String,
@@ -80,7 +80,7 @@ impl BringUp<'_> {
             cluster: &self.member.cluster.name,
             server: &self.member.server,
         };
-        if let (Some(id), Ok(api)) = (id, etcd_client.to(&self.member.server, QUESTION).await) {
+        if let (Some(id), Ok(api)) = (id, etcd_client.to(&self.member.server, QUERY_TIMEOUT).await) {
             in_cluster.tell(&api, id, self.claim.object()).await;
         }
     }

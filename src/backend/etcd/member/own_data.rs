@@ -11,7 +11,7 @@ use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
 use crate::core::membership::member::{Data, Ids, Inquiry, Service};
 use crate::etcd::metrics::active_peers;
 use crate::etcd::restoring;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::each::root_file;
 use crate::host::{Host, MOUNTS, Script};
 
@@ -55,7 +55,7 @@ impl BringUp<'_> {
         };
         let others = survey.healthy.keys().filter_map(|id| survey.names.get(id).cloned());
         let others: Vec<String> = others.collect();
-        let connected = active_peers(&self.etcd_client()?.metrics_of(&others, QUESTION).await);
+        let connected = active_peers(&self.etcd_client()?.metrics_of(&others, QUERY_TIMEOUT).await);
         Ok(Inquiry {
             cluster_id: survey.healthy.values().next().map(|status| status.cluster_id),
             runs_elsewhere: runs_elsewhere

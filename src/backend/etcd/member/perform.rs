@@ -22,7 +22,9 @@ use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::identity::{ClusterId, MemberId};
 use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::member::{Adoption, Answer, Inquiry, MemberRefusal, Observed, PeerUrl, Start, Versions};
+use crate::core::membership::member::{
+    Adoption, Inquiry, MemberRefusal, Observed, PeerUrl, ReportedRole, Start, Versions,
+};
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Obstacle, Pairs};
 use crate::core::reconcile::limits::Limits;
@@ -146,7 +148,7 @@ impl BringUp<'_> {
 
     /// The values for the state. Before the member answers, its IDs are those that its founding gives it.
     fn up(&self, up: bring_up::Up<Reached<'_, '_>>, left: Vec<String>, accepted: Option<Accepted>) -> Up {
-        let answered = up.status.is_some();
+        let responded_with_quorum = up.status.is_some();
         let (member_id, cluster_id) = match (&up.status, accepted) {
             (Some(status), _) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
             (None, Some(Accepted { ids, .. })) => (Some(MemberId(ids.member)), Some(ClusterId(ids.cluster))),
@@ -156,7 +158,7 @@ impl BringUp<'_> {
         Up {
             member_id,
             cluster_id,
-            answered,
+            responded_with_quorum,
             status: up.status,
             configuration: plan.configuration,
             binary_sum: observed.binary_sum,
@@ -249,7 +251,7 @@ impl Fleet for Reached<'_, '_> {
 impl Backend for Reached<'_, '_> {
     type ServerObservation = ObservationWithPlan;
     type Status = Status;
-    type NoAnswer = EtcdClientError;
+    type NotReadyReason = EtcdClientError;
     type Verified = Verified;
     type MissingPairs = Lacks;
 
@@ -375,19 +377,19 @@ impl Backend for Reached<'_, '_> {
         self.member.promote(survey, id).await
     }
 
-    async fn ask(&self, caught_up: bool) -> Result<Result<Status, EtcdClientError>, BringUpError> {
+    async fn query_status(&self, caught_up: bool) -> Result<Result<Status, EtcdClientError>, BringUpError> {
         Ok(self.member.well(self.member.etcd_client()?, caught_up).await)
     }
 
-    fn answer(&self, status: &Status) -> Answer {
+    fn reported_role(&self, status: &Status) -> ReportedRole {
         match status.is_learner {
-            true => Answer::Learner,
-            false => Answer::Voter,
+            true => ReportedRole::Learner,
+            false => ReportedRole::Voter,
         }
     }
 
-    async fn answers_as_another(&self, status: &Status) -> Option<Damage> {
-        self.member.answers_as_another(status).await
+    async fn detect_wrong_identity(&self, status: &Status) -> Option<Damage> {
+        self.member.detect_wrong_identity(status).await
     }
 
     async fn runs(&self) -> Result<bool, BringUpError> {
@@ -412,7 +414,7 @@ impl Backend for Reached<'_, '_> {
         }
     }
 
-    async fn no_answer_error(&self, waited: Duration, last: EtcdClientError) -> BringUpError {
+    async fn no_response_error(&self, waited: Duration, last: EtcdClientError) -> BringUpError {
         self.member.no_health(self.host, waited, last).await
     }
 
@@ -427,7 +429,7 @@ impl Backend for Reached<'_, '_> {
     async fn not_connected_error(&self, waited: Duration, last: Lacks) -> BringUpError {
         match last.what {
             Missing::Pairs(lines) => BringUpError::Pairs(lines),
-            Missing::Answer(last) => self.member.no_health(self.host, waited, last).await,
+            Missing::NoMemberList(last) => self.member.no_health(self.host, waited, last).await,
         }
     }
 }

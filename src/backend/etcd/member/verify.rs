@@ -48,7 +48,7 @@ pub(crate) struct Verified {
 /// The directed pairs that a check could not confirm.
 pub(super) struct Lacks {
     /// The servers whose members the next look asks.
-    asked: Vec<String>,
+    servers_to_query: Vec<String>,
     pub(super) what: Missing,
 }
 
@@ -57,7 +57,7 @@ pub(crate) enum Missing {
     /// Descriptions of the pairs that are not connected.
     Pairs(Vec<String>),
     /// The member list.
-    Answer(EtcdClientError),
+    NoMemberList(EtcdClientError),
 }
 
 impl BringUp<'_> {
@@ -91,7 +91,7 @@ impl BringUp<'_> {
     }
 
     /// The member's status, if it answers and knows a leader.
-    async fn answer(&self, etcd_client: &EtcdClient<'_>) -> Result<Status, EtcdClientError> {
+    async fn status_with_leader(&self, etcd_client: &EtcdClient<'_>) -> Result<Status, EtcdClientError> {
         let api = etcd_client.to(&self.member.server, HEALTH).await?;
         match api.status(HEALTH).await? {
             status if status.has_leader() => Ok(status),
@@ -103,7 +103,7 @@ impl BringUp<'_> {
 
     /// The same. With `caught_up`, a voter has to have applied all that the cluster has committed, too.
     pub(super) async fn well(&self, etcd_client: &EtcdClient<'_>, caught_up: bool) -> Result<Status, EtcdClientError> {
-        let status = self.answer(etcd_client).await?;
+        let status = self.status_with_leader(etcd_client).await?;
         if caught_up && !status.is_learner {
             // A linearizable read waits until the member has applied what the leader has committed.
             let api = etcd_client.to(&self.member.server, HEALTH).await?;
@@ -165,48 +165,48 @@ impl BringUp<'_> {
         let etcd_client = self.etcd_client()?;
         let in_scope = |name: &String| *name == self.member.server || scope.is_none_or(|scope| scope.contains(name));
         let first = last.is_none();
-        let asked = last.map_or_else(
+        let servers_to_query = last.map_or_else(
             || {
                 let all = self.topology.servers().keys().map(ToString::to_string);
                 all.filter(in_scope).collect()
             },
-            |last| last.asked,
+            |last| last.servers_to_query,
         );
-        let missing = |asked, what| Ok(Pairs::Missing(Lacks { asked, what }));
+        let missing = |servers_to_query, what| Ok(Pairs::Missing(Lacks { servers_to_query, what }));
         let api = match etcd_client.to(&self.member.server, HEALTH).await {
             Ok(api) => api,
             Err(last) if first => return Err(self.no_health(host, Duration::ZERO, last).await),
-            Err(last) => return missing(asked, Missing::Answer(last)),
+            Err(last) => return missing(servers_to_query, Missing::NoMemberList(last)),
         };
         let mark = async {
             if first && !self.existed {
-                self.mark(&asked).await;
+                self.mark(&servers_to_query).await;
             }
         };
         let (listed, metrics, looked, ()) = tokio::join!(
             api.members(HEALTH),
-            etcd_client.metrics_of(&asked, HEALTH),
+            etcd_client.metrics_of(&servers_to_query, HEALTH),
             self.measure_clock_and_round_trips(host),
             mark
         );
         let members = match listed {
             Ok(members) => members,
             // It has answered before: a machine that is busy has not gone.
-            Err(last) => return missing(asked, Missing::Answer(last.into())),
+            Err(last) => return missing(servers_to_query, Missing::NoMemberList(last.into())),
         };
         let names = etcd_client.names_of(&members);
-        let (asked, outside): (Vec<String>, Vec<String>) = names
+        let (servers_to_query, outside): (Vec<String>, Vec<String>) = names
             .values()
             .cloned()
             .partition(|name| in_scope(name) && !self.unreached(name));
         let reached = pairs::by_name(&active_peers(&metrics), &names);
-        let mut lacking = pairs::missing(&asked, &reached);
+        let mut lacking = pairs::missing(&servers_to_query, &reached);
         let moving = self.still_to_move(&members, &names);
         lacking.retain(|(from, to)| !moving.contains(to) || !reached.contains_key(from));
         if lacking.is_empty() && self.existed {
             let (own, others) = (
                 &self.member.server,
-                &asked.iter().cloned().collect::<BTreeSet<_>>() - &moving,
+                &servers_to_query.iter().cloned().collect::<BTreeSet<_>>() - &moving,
             );
             let closed = closed::around(etcd_client, own, &others).await.into_iter();
             // Another member may listen at its new address only after its own restart, which checks that.
@@ -227,7 +227,7 @@ impl BringUp<'_> {
             .collect();
         // A server that was not asked is named once, and not for each of the others.
         lines.dedup();
-        missing(asked, Missing::Pairs(lines))
+        missing(servers_to_query, Missing::Pairs(lines))
     }
 
     /// The other servers whose members are still listed at their previous ports.

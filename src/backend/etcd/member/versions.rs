@@ -14,7 +14,7 @@ use crate::etcd::layout::Layout;
 use crate::etcd::program;
 use crate::etcd::version::{Minor, Version};
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
-use crate::fleet::members::survey::QUESTION;
+use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::host::{Fragment, Host, PRIVILEGE, RunError, Script};
 
 /// How long a script may read a member's data.
@@ -60,15 +60,15 @@ impl Examined<'_> {
     /// Asks all members. `from`: the minor version that this one has, if it is to go back from that.
     pub(crate) async fn versions(&self, topology: &Topology, from: Option<u64>) -> Result<Versions, RunError> {
         let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-        let answers = match self.etcd_client {
-            Some(etcd_client) => etcd_client.ask_all(&servers, QUESTION).await,
+        let reports = match self.etcd_client {
+            Some(etcd_client) => etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await,
             None => Vec::new(),
         };
-        let answers: Vec<Says> = answers
+        let reports: Vec<Says> = reports
             .iter()
             .filter_map(|(name, _, status)| says(name == self.server, status))
             .collect();
-        let data_is_newer = match from.filter(|_| !answers.iter().any(|says| says.own)) {
+        let data_is_newer = match from.filter(|_| !reports.iter().any(|says| says.own)) {
             Some(from) => {
                 let script = self.script("looking for the version of the member's data");
                 let script = script.set("version", format!("3.{from}")).include(NEWER_DATA);
@@ -77,8 +77,8 @@ impl Examined<'_> {
             None => false,
         };
         Ok(Versions {
-            silent: servers.len().saturating_sub(answers.len()),
-            answers,
+            silent: servers.len().saturating_sub(reports.len()),
+            reports,
             data_is_newer,
         })
     }
@@ -102,10 +102,10 @@ impl Examined<'_> {
         let Some(etcd_client) = self.etcd_client else {
             return false;
         };
-        let Ok(api) = etcd_client.to(self.server, QUESTION).await else {
+        let Ok(api) = etcd_client.to(self.server, QUERY_TIMEOUT).await else {
             return false;
         };
-        let listing = api.page("/v2/keys/", QUESTION).await.unwrap_or_default();
+        let listing = api.page("/v2/keys/", QUERY_TIMEOUT).await.unwrap_or_default();
         serde_json::from_str::<serde_json::Value>(&listing).is_ok_and(|listing| listing["node"]["nodes"].is_array())
     }
 }
@@ -172,7 +172,7 @@ impl BringUp<'_> {
     /// Has the cluster begin its downgrade to this member's version, or cancel one. Only members of 3.6 and later can do that.
     pub(super) async fn set_downgrade(&self, begins: bool) -> Result<(), BringUpError> {
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
-        let answers = self.etcd_client()?.ask_all(&servers, QUESTION).await;
+        let answers = self.etcd_client()?.query_statuses(&servers, QUERY_TIMEOUT).await;
         let Some((_, api, _)) = answers.iter().find(|(.., status)| status.storage_minor.is_some()) else {
             return Ok(());
         };
@@ -194,7 +194,7 @@ impl BringUp<'_> {
                 },
                 last: Box::new(EtcdClientError::from(error)),
             };
-            api.downgrade(request, QUESTION * 3).await.map_err(refused)?;
+            api.downgrade(request, QUERY_TIMEOUT * 3).await.map_err(refused)?;
         }
         Ok(())
     }

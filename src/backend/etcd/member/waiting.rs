@@ -10,7 +10,7 @@ use crate::core::membership::quorum;
 use crate::core::membership::standing::Standing;
 use crate::fleet::members::down::{Down, Standings, lines, who_is_down};
 use crate::fleet::members::stale_connections;
-use crate::fleet::members::survey::QUESTION;
+use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::fleet::servers::clock::FarOff;
 use crate::host::Host;
 
@@ -25,7 +25,7 @@ impl BringUp<'_> {
         let server = &self.member.server;
         if self.member.cluster.tls_enabled()
             && let Some(far_off) = FarOff::on(host, server).await
-            && self.etcd_client()?.ask(server, QUESTION).await.is_err()
+            && self.etcd_client()?.query_status(server, QUERY_TIMEOUT).await.is_err()
         {
             return Err(BringUpError::Clock(far_off));
         }

@@ -77,7 +77,10 @@ mod tests {
     use super::*;
 
     fn parse_status(stdout: &str) -> Option<ScheduledSnapshotsStatus> {
-        ScheduledSnapshotsStatus::of(&Output::of_answers(stdout), &ClusterName::parse("main").unwrap())
+        ScheduledSnapshotsStatus::of(
+            &Output::from_reported_lines(stdout),
+            &ClusterName::parse("main").unwrap(),
+        )
     }
 
     #[test]

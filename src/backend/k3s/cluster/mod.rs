@@ -1,9 +1,9 @@
 //! Observes and changes the servers of an `etcd_k3s_cluster`.
 
 mod addresses;
-mod answering;
 pub(crate) mod clearing;
 mod links;
+mod member_identity;
 mod own_data;
 mod prepare;
 pub(crate) mod reconcile;

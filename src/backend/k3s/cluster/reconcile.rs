@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::Decoded;
-use super::answering::answering;
 use super::clearing::{Before, Clearing, InUse, in_use, places};
+use super::member_identity::member_identifier;
 use super::prepare::{Parts, prepare};
 use crate::backend::k3s::etcd_client::end_stale_connections;
 use crate::backend::k3s::observe::{self, Observation};
@@ -32,7 +32,7 @@ use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::fleet::links::Down;
 use crate::fleet::members::list_changes::until_listed;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::members::turn::take_lock;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each, with_causes};
@@ -284,12 +284,12 @@ impl Backend for K3sClusterBackend<'_> {
         }
     }
 
-    async fn answered_by_others(
+    async fn find_misdirected_addresses(
         &self,
         look: &FleetObservations,
         _: &cluster::Each,
     ) -> BTreeMap<String, Vec<Misplaced>> {
-        let answering = answering(
+        let answering = member_identifier(
             self.connections(),
             self.decoded,
             &self.places(&look.staying),
@@ -315,7 +315,7 @@ impl Backend for K3sClusterBackend<'_> {
             servers: &self.decoded.cluster.servers,
             topology: &self.decoded.topology,
             interfaces: cluster::interfaces(&observed(&look.staying, &places)),
-            answering: answering(self.connections(), self.decoded, &places, &look.staying),
+            member_identifier: member_identifier(self.connections(), self.decoded, &places, &look.staying),
             within: self.previous.within,
         };
         // A new machine has no member that could lose a path.
@@ -335,7 +335,7 @@ impl Backend for K3sClusterBackend<'_> {
         let close_stale = || end_stale_connections(connections, &self.decoded.cluster, stored, &survey.names);
         close_stale().await;
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
-        let remove = || survey.api.member_remove(id, QUESTION);
+        let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
         let outcome = until_listed(connections, deadline, &survey.voters, gone, remove, close_stale).await;
         outcome.map_err(|unlisted| unlisted.of_removal())
     }

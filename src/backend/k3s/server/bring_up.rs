@@ -21,7 +21,7 @@ use crate::core::reconcile::session::Session;
 use crate::core::topology::{Topology, Translation};
 use crate::fleet::members::claim::Claim;
 use crate::fleet::members::down::{Down, who_is_down};
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::members::turn::TurnError;
 use crate::fleet::servers::clock::FarOff;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
@@ -83,7 +83,7 @@ impl BringUp<'_> {
         };
         let mut ways: Vec<String> = survey
             .list
-            .answering()
+            .healthy_servers()
             .into_iter()
             .filter(|name| *name != self.server.server)
             .collect();
@@ -122,7 +122,7 @@ impl BringUp<'_> {
         };
         Ok(self
             .connections
-            .connect(server, self.remaining().min(QUESTION * 6), false)
+            .connect(server, self.remaining().min(QUERY_TIMEOUT * 6), false)
             .await?)
     }
 
@@ -142,7 +142,7 @@ impl BringUp<'_> {
         };
         let tls = etcd_client::borrowed(self.connections, &self.server.cluster, name).await;
         let works = match self.etcd_client(tls.as_ref()) {
-            Some(etcd_client) => etcd_client.ask(name, QUESTION).await.is_ok(),
+            Some(etcd_client) => etcd_client.query_status(name, QUERY_TIMEOUT).await.is_ok(),
             None => !self.server.has_etcd() && seen.runs(),
         };
         if works {

@@ -160,7 +160,7 @@ impl BringUp<'_> {
     /// Before a join: k3s' network policy controller exits if the Node has the address of a previous machine. And once k3s finalizes a deleted
     /// Node, it removes the member that the Node names by then.
     pub(super) async fn delete_stale_node(&self, survey: &Survey) -> Result<(), BringUpError> {
-        let (node, answering) = (self.server.node(), survey.list.answering());
+        let (node, answering) = (self.server.node(), survey.list.healthy_servers());
         let has_member = survey
             .members
             .iter()

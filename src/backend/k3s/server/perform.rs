@@ -18,7 +18,7 @@ use crate::config::kind::Kind;
 use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::member::{Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start};
+use crate::core::membership::member::{Data, Desired, MemberRefusal, Observed, PeerUrl, ReportedRole, Service, Start};
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::pairs;
 use crate::core::reconcile::bring_up::k3s::bring_up;
@@ -34,7 +34,7 @@ use crate::fleet::members::closed;
 use crate::fleet::members::comparison;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::leaving::try_to_hand_over;
-use crate::fleet::members::survey::{QUESTION, Survey, survey_as};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_as};
 use crate::fleet::members::turn::take_lock;
 use crate::host::{Host, Script, Secret};
 
@@ -57,7 +57,7 @@ struct Last {
     lender: Option<String>,
     in_doubt: bool,
     names: BTreeMap<u64, String>,
-    answering: BTreeSet<String>,
+    healthy_servers: BTreeSet<String>,
 }
 
 impl BringUp<'_> {
@@ -169,7 +169,7 @@ impl Admin for Reached<'_, '_> {
         let mut last = self.last();
         last.in_doubt = etcd_client.is_in_doubt();
         if let Some(survey) = &survey {
-            (last.names, last.answering) = (survey.names.clone(), survey.list.answering());
+            (last.names, last.healthy_servers) = (survey.names.clone(), survey.list.healthy_servers());
         }
         Ok(survey)
     }
@@ -204,7 +204,7 @@ impl RemoveMember for Reached<'_, '_> {
         let script = install::stop_joining(&self.up.server.cluster.name);
         self.host.run_checked(&script).await?;
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
-        let remove = || survey.api.member_remove(id, QUESTION);
+        let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
         self.up.listed("removing the old member", survey, gone, remove).await?;
         self.up.forget(self.host).await
     }
@@ -227,8 +227,8 @@ impl Fleet for Reached<'_, '_> {
 #[async_trait]
 impl Backend for Reached<'_, '_> {
     type ServerObservation = Installed;
-    type Status = Answer;
-    type NoAnswer = ();
+    type Status = ReportedRole;
+    type NotReadyReason = ();
     /// The servers that gave no metrics.
     type Verified = Vec<String>;
     type MissingPairs = Vec<String>;
@@ -283,7 +283,7 @@ impl Backend for Reached<'_, '_> {
         Ok(self.up.claim.take(self.host, &self.folder(), now).await?)
     }
 
-    async fn record_owner_in_cluster(&self, _: Option<&Answer>) {
+    async fn record_owner_in_cluster(&self, _: Option<&ReportedRole>) {
         if let Ok(Some(survey)) = self.survey(Some(self.name())).await
             && let Some(id) = survey.list.own
         {
@@ -356,27 +356,27 @@ impl Backend for Reached<'_, '_> {
         let votes = |members: &[Member]| members.iter().any(|one| one.id == id && !one.is_learner);
         self.up
             .listed("promoting a learner", survey, votes, || {
-                survey.api.member_promote(id, QUESTION)
+                survey.api.member_promote(id, QUERY_TIMEOUT)
             })
             .await
     }
 
     /// A k3s that is ready has caught up.
-    async fn ask(&self, _: bool) -> Result<Result<Answer, ()>, BringUpError> {
+    async fn query_status(&self, _: bool) -> Result<Result<ReportedRole, ()>, BringUpError> {
         let survey = self.survey(Some(self.name())).await?;
         match survey.and_then(|survey| survey.list.own().cloned()) {
-            Some(own) if own.voter && own.healthy => Ok(Ok(Answer::Voter)),
-            Some(own) if !own.voter && own.started => Ok(Ok(Answer::Learner)),
+            Some(own) if own.voter && own.healthy => Ok(Ok(ReportedRole::Voter)),
+            Some(own) if !own.voter && own.started => Ok(Ok(ReportedRole::Learner)),
             _ => Ok(self.up.connections.pause(AGAIN).await.map(Err)?),
         }
     }
 
-    fn answer(&self, status: &Answer) -> Answer {
+    fn reported_role(&self, status: &ReportedRole) -> ReportedRole {
         *status
     }
 
     /// A survey does not count the answer of a copy.
-    async fn answers_as_another(&self, _: &Answer) -> Option<Damage> {
+    async fn detect_wrong_identity(&self, _: &ReportedRole) -> Option<Damage> {
         None
     }
 
@@ -392,7 +392,7 @@ impl Backend for Reached<'_, '_> {
             .await
     }
 
-    async fn no_answer_error(&self, _: Duration, (): ()) -> BringUpError {
+    async fn no_response_error(&self, _: Duration, (): ()) -> BringUpError {
         if let Some(error) = self.up.unplugged().await {
             return error;
         }
@@ -407,7 +407,7 @@ impl Backend for Reached<'_, '_> {
         _: Option<&BTreeSet<String>>,
         _: Option<Vec<String>>,
     ) -> Result<Pairs<Vec<String>, Vec<String>>, BringUpError> {
-        let servers: Vec<String> = self.last().answering.iter().cloned().collect();
+        let servers: Vec<String> = self.last().healthy_servers.iter().cloned().collect();
         let connected =
             active_peers(&etcd_client::metrics_of(self.up.connections, &self.up.server.cluster, &servers).await);
         let reached = pairs::by_name(&connected, &self.last().names);

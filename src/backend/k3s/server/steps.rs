@@ -12,7 +12,7 @@ use crate::etcd::api::{ApiError, Member, TlsMaterial};
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::list_changes::{Unlisted, until_listed};
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::servers::each::{on_each, root_file, stamp};
 use crate::host::{Host, PRIVILEGE, Script, Secret, ServiceState};
@@ -142,15 +142,21 @@ impl<'a> BringUp<'a> {
     /// The error for the servers whose private address is on no interface that is up and has a carrier, if there are any.
     pub(super) async fn unplugged(&self) -> Option<BringUpError> {
         let servers = &self.server.cluster.servers;
-        let asked = on_each(self.connections, servers, QUESTION, false, |name, host| async move {
-            let script = Script::new("looking at the private interface")
-                .set(
-                    "private",
-                    servers.get(name).map_or("", |server| server.private_address.as_str()),
-                )
-                .line(r#"if ! ip address show to "$private" | grep -q LOWER_UP; then tell unplugged yes; fi"#);
-            Ok(host.run_checked(&script).await?.value("unplugged").is_some())
-        });
+        let asked = on_each(
+            self.connections,
+            servers,
+            QUERY_TIMEOUT,
+            false,
+            |name, host| async move {
+                let script = Script::new("looking at the private interface")
+                    .set(
+                        "private",
+                        servers.get(name).map_or("", |server| server.private_address.as_str()),
+                    )
+                    .line(r#"if ! ip address show to "$private" | grep -q LOWER_UP; then tell unplugged yes; fi"#);
+                Ok(host.run_checked(&script).await?.value("unplugged").is_some())
+            },
+        );
         let unplugged = asked.await.into_iter().filter(|(_, told)| matches!(told, Ok(true)));
         let servers: Vec<String> = unplugged.map(|(name, _)| name).collect();
         (!servers.is_empty()).then_some(BringUpError::Unplugged(servers))

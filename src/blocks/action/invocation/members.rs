@@ -17,7 +17,7 @@ use crate::etcd::lock::Lock;
 use crate::etcd::version::Version;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::leaving::try_to_hand_over;
-use crate::fleet::members::survey::{QUESTION, Survey, survey_as};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_as};
 use crate::fleet::members::turn::take_lock;
 use crate::plugin::block::Progress;
 use crate::plugin::diagnostics::Diagnostic;
@@ -79,18 +79,18 @@ impl Members<'_> {
         };
         // Only the leader accepts the request.
         let leading = etcd_client
-            .to(&from, QUESTION)
+            .to(&from, QUERY_TIMEOUT)
             .await
             .map_err(|error| failed(error.to_string()))?;
         // The request may time out and still succeed. So only the status counts.
-        let asked = leading.move_leader(id, QUESTION).await;
+        let asked = leading.move_leader(id, QUERY_TIMEOUT).await;
         let successor = etcd_client
-            .to(&name, QUESTION)
+            .to(&name, QUERY_TIMEOUT)
             .await
             .map_err(|error| failed(error.to_string()))?;
         let until = invocation.deadline.min(Instant::now() + SHOWS);
         loop {
-            let status = successor.status(QUESTION).await;
+            let status = successor.status(QUERY_TIMEOUT).await;
             if status.as_ref().is_ok_and(|status| status.leader == id) {
                 return Ok(());
             }

@@ -10,7 +10,7 @@ use crate::backend::etcd::member::reboot::{observe_before_reboot, reboot};
 use crate::blocks::action::invocation::Invocation;
 use crate::config::refusals::Code;
 use crate::core::membership::reboot::{Machine, RebootRefusal, check_links, check_machine};
-use crate::fleet::members::survey::QUESTION;
+use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::host::Host;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -93,7 +93,7 @@ impl Reboots<'_> {
     async fn observe_machine(&self, name: &str, patient: bool) -> Result<(Host, Machine), String> {
         let invocation = self.invocation;
         let server = invocation.model.server(name).map_err(|error| error.to_string())?;
-        let host = invocation.connections.connect(server, QUESTION * 3, patient).await;
+        let host = invocation.connections.connect(server, QUERY_TIMEOUT * 3, patient).await;
         let host = host.map_err(|error| error.to_string())?;
         let machine = observe_before_reboot(&host, &invocation.model)
             .await

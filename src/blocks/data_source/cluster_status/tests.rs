@@ -45,7 +45,7 @@ fn fake_observation(number: &str, clock: &str) -> StatusObservation {
          etcd_mvcc_db_total_size_in_bytes 1\netcd_server_leader_changes_seen_total {number}\n"
     );
     let metrics = Metrics::parse(&metrics);
-    let mut output = Output::of_answers(&format!(
+    let mut output = Output::from_reported_lines(&format!(
         "date_first={clock}\nunit.ActiveState=active\nhosts[]=10.0.0.11 a1.main.etcd.internal\nhosts[]=10.0.0.21 b1.main.etcd.internal\n\
          rtt[]=10.0.0.11:2380 {number}/0.1\nrtt[]=10.0.0.21:2380 {number}/0.1\npackets[]=10.0.0.11 {number} {number}\n\
          rejected[]={number} 10.0.0.11 EOF\ndate_last={clock}\n"

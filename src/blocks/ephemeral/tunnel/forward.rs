@@ -19,7 +19,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::host::Tunnel;
 
 /// How long a member may take to answer.
-const QUESTION: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often members are looked at.
 const AGAIN: Duration = Duration::from_secs(3);
 
@@ -57,7 +57,7 @@ impl Forward {
     pub(super) async fn wait_for_healthy_member(&self) -> Result<(), String> {
         let deadline = Instant::now() + self.within;
         loop {
-            let last = match borrow(&self.connections, &self.cluster, &self.topology, QUESTION).await {
+            let last = match borrow(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT).await {
                 Err(why) => why,
                 Ok(etcd_client) => match self.check_member_health(&etcd_client).await {
                     Ok(()) => return Ok(()),
@@ -76,13 +76,13 @@ impl Forward {
         let asked = self.topology.servers().keys().map(|name| async move {
             let asking = async {
                 let (api, status) = etcd_client
-                    .ask(name.as_str(), QUESTION)
+                    .query_status(name.as_str(), QUERY_TIMEOUT)
                     .await
                     .map_err(|error| error.to_string())?;
                 if status.is_learner {
                     return Err(format!("the member on {name} is a learner"));
                 }
-                let quorum = api.confirm_quorum(QUESTION).await;
+                let quorum = api.confirm_quorum(QUERY_TIMEOUT).await;
                 quorum.map_err(|error| error.to_string())
             };
             (name.to_string(), asking.await)
@@ -113,7 +113,7 @@ impl Forward {
         let watching = async {
             loop {
                 // If no member answers any more, the borrowed certificate may have been replaced.
-                if let Ok(etcd_client) = borrow(&self.connections, &self.cluster, &self.topology, QUESTION).await {
+                if let Ok(etcd_client) = borrow(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT).await {
                     loop {
                         sleep(AGAIN).await;
                         if self.check_member_health(&etcd_client).await.is_err() {
@@ -164,7 +164,7 @@ impl Forward {
             let healthy = self.healthy.lock().unwrap_or_else(PoisonError::into_inner).clone();
             for (name, cut) in healthy {
                 // One that does not answer any more shows by that; the next look takes it out.
-                if let Ok(Some(tunnel)) = timeout(QUESTION, self.dial(&name)).await {
+                if let Ok(Some(tunnel)) = timeout(QUERY_TIMEOUT, self.dial(&name)).await {
                     return (name, tunnel, cut);
                 }
             }
@@ -175,7 +175,7 @@ impl Forward {
     async fn dial(&self, name: &str) -> Option<Tunnel> {
         let (_, place) = self.topology.find(name).ok()?;
         let server = self.cluster.server(name).ok()?;
-        let host = self.connections.connect(server, QUESTION, false).await.ok()?;
+        let host = self.connections.connect(server, QUERY_TIMEOUT, false).await.ok()?;
         let mut addresses = vec![place.loopback()];
         if self.cluster.adopted_from.is_some() {
             addresses.push(place.private_address);

@@ -122,7 +122,7 @@ mod tests {
         let _ = copy(&mut from, &mut to).await;
     }
 
-    async fn ask(mut stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin) -> u8 {
+    async fn send_and_read_byte(mut stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin) -> u8 {
         stream.write_all(b"7").await.expect("written");
         stream.read_u8().await.expect("read")
     }
@@ -137,7 +137,10 @@ mod tests {
         assert_eq!(mode & 0o7777, 0o700);
         let ended = CancellationToken::new();
         let accepting = tokio::spawn(listener.accept(ended.clone(), echo));
-        assert_eq!(ask(UnixStream::connect(&address).await.expect("connected")).await, b'7');
+        assert_eq!(
+            send_and_read_byte(UnixStream::connect(&address).await.expect("connected")).await,
+            b'7'
+        );
         ended.cancel();
         accepting.await.expect("it ends");
         assert!(!folder.exists());
@@ -209,7 +212,7 @@ mod tests {
         let client = TcpStream::connect(listener.address().expect("a port"))
             .await
             .expect("connected");
-        let asking = tokio::spawn(ask(client));
+        let asking = tokio::spawn(send_and_read_byte(client));
         let mut taken = Vec::new();
         while let Ok(file) = std::fs::File::open("/dev/null") {
             taken.push(file);

@@ -42,7 +42,7 @@ struct ObservedForeignServer {
 }
 
 /// A member's status, and the client that got it.
-struct Answer {
+struct MemberResponse {
     api: Api,
     status: Status,
 }
@@ -95,7 +95,7 @@ pub(super) async fn read_foreign_cluster(
             },
         )
     };
-    let answers = ask(connections, name, &cluster, trust.borrowed.take(), no_user).await?;
+    let answers = query_members(connections, name, &cluster, trust.borrowed.take(), no_user).await?;
     let members = listed(name, &answers, no_user).await?;
     let statuses = answers
         .iter()
@@ -200,13 +200,13 @@ fn describe(given: &Given, service: &str, seen: &BTreeMap<String, ObservedForeig
 }
 
 /// Asks every member, with a certificate of the authority's where its key is known, and else with that of a member.
-async fn ask(
+async fn query_members(
     connections: &Connections,
     name: &str,
     cluster: &Value,
     borrowed: Option<(String, Secret)>,
     no_user: impl Fn() -> Diagnostics,
-) -> Result<BTreeMap<String, Answer>, Diagnostics> {
+) -> Result<BTreeMap<String, MemberResponse>, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
     let topology = model::topology(cluster, &Path::root(), &mut diagnostics);
     let model: ClusterModel = from_value(cluster).map_err(|error| refused(name, &error.to_string()))?;
@@ -234,8 +234,8 @@ async fn ask(
     let asked = model.servers.keys().map(|server| {
         let etcd_client = &etcd_client;
         async move {
-            let (api, status) = etcd_client.ask(server, READ).await?;
-            Ok::<_, EtcdClientError>((server.clone(), Answer { api, status }))
+            let (api, status) = etcd_client.query_status(server, READ).await?;
+            Ok::<_, EtcdClientError>((server.clone(), MemberResponse { api, status }))
         }
     });
     let mut answers = BTreeMap::new();
@@ -261,7 +261,7 @@ async fn ask(
 /// The member list, confirmed by a quorum.
 async fn listed(
     name: &str,
-    answers: &BTreeMap<String, Answer>,
+    answers: &BTreeMap<String, MemberResponse>,
     no_user: impl Fn() -> Diagnostics,
 ) -> Result<Vec<Member>, Diagnostics> {
     let unfit = |problem: &str| hindered(Code::AdoptionClusterUnfit, name, problem);

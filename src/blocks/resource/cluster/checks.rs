@@ -16,7 +16,7 @@ use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
 use crate::core::membership::intent::Intent::{
     self, Adopt, Bootstrap, Change, Destroy, NotYetKnown, Recover, Restore, RollBack,
 };
-use crate::core::membership::intent::{Asked, Existence};
+use crate::core::membership::intent::{Existence, RequestedOperations};
 use crate::core::reconcile::session;
 use crate::fleet::servers::blind;
 use crate::fleet::{command, links};
@@ -99,7 +99,7 @@ impl ClusterResource {
 
     fn intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> Intent {
         let recovery = recovering::of(prior, planned);
-        let asked = Asked {
+        let asked = RequestedOperations {
             destroy: command::is_told_to_destroy(),
             recovery: recovery.is_some(),
             rollback: recovery.is_some_and(|recovery| recovery.rolls_back()),

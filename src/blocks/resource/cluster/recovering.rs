@@ -287,9 +287,9 @@ fn refusals(cluster: &str, planned: &Planned, reasons: &BTreeMap<String, Vec<Rec
             text.push_str(&way);
         }
         let attribute = match reasons.first() {
-            Some(RecoveryRefusal::Answers | RecoveryRefusal::Unreached(_) | RecoveryRefusal::UnknownServer) => {
-                RECOVERY.lost().any()
-            }
+            Some(
+                RecoveryRefusal::LostServerResponds | RecoveryRefusal::Unreached(_) | RecoveryRefusal::UnknownServer,
+            ) => RECOVERY.lost().any(),
             _ if planned.rolls_back() => RECOVERY.snapshot_file().any(),
             _ => RECOVERY.survivor().any(),
         };

@@ -19,7 +19,7 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// How long a plan waits for a machine that may hold another name's member.
-const QUESTION: std::time::Duration = std::time::Duration::from_secs(10);
+const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Asks the machines at those places, by the keys that are pinned for them, whether they hold the members of their previous names.
 pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
@@ -48,7 +48,7 @@ pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -
 /// The member that the machine of a server holds, as the state has that server.
 async fn holds(connections: &Connections, cluster: &ClusterModel, before: &Before, name: &str) -> Option<String> {
     let host = connections
-        .connect(cluster.servers.get(name)?, QUESTION, false)
+        .connect(cluster.servers.get(name)?, CONNECT_TIMEOUT, false)
         .await
         .ok()?;
     let mut seen = observe(&host, &before.topology, name, None).await.ok()?.observed();

@@ -25,7 +25,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 /// How long a plan waits for a machine that may hold another name's k3s.
-const QUESTION: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads the state. `None` if there is none.
 pub(super) fn before(prior: &Value) -> Option<Before> {
@@ -48,7 +48,7 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
     let cluster = &before.decoded.cluster;
     let mut asked = cluster.servers.clone();
     asked.retain(|name, _| shifted.values().any(|other| other == name));
-    let observed = on_each(connections, &asked, QUESTION, false, |_, host| async move {
+    let observed = on_each(connections, &asked, CONNECT_TIMEOUT, false, |_, host| async move {
         observe(&host, cluster).await
     })
     .await;

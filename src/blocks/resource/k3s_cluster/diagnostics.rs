@@ -103,7 +103,7 @@ fn not_retired(renewed: &BTreeSet<String>, why: &NotRetired) -> Diagnostic {
             by_hand::start("k3s"),
             Kind::K3s.lost_for_good()
         ),
-        NotRetired::Answers(_) | NotRetired::Failed(_) => "Apply again.".to_owned(),
+        NotRetired::MemberStillResponds(_) | NotRetired::Failed(_) => "Apply again.".to_owned(),
     };
     let detail = format!(
         "These servers are new machines, which get other member addresses: {servers}. The members of their previous machines have to be removed first, \

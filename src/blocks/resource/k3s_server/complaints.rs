@@ -3,7 +3,7 @@
 use time::OffsetDateTime;
 
 use super::warnings::Warning;
-use super::{ANSWER, Decoded, K3sServerResource};
+use super::{Decoded, ETCD_QUERY_TIMEOUT, K3sServerResource};
 use crate::backend::k3s::etcd_client::{borrowed, certificate};
 use crate::backend::k3s::server::damage::of_cluster;
 use crate::backend::k3s::server::flannel;
@@ -13,7 +13,7 @@ use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::damage::{Damage, copied};
 use crate::core::membership::k3s::versions::no_way_back;
-use crate::fleet::members::ahead::Answer;
+use crate::fleet::members::ahead::InitialResponses;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::warnings::Finding;
 use crate::host::Host;
@@ -76,8 +76,8 @@ impl K3sServerResource {
             return diagnostics;
         }
         let answered = async {
-            let api = etcd_client.to(server, ANSWER).await.ok()?;
-            Answer::of(&self.connections.session(decoded.etcd.token()), api, ANSWER).await
+            let api = etcd_client.to(server, ETCD_QUERY_TIMEOUT).await.ok()?;
+            InitialResponses::of(&self.connections.session(decoded.etcd.token()), api, ETCD_QUERY_TIMEOUT).await
         };
         let answered = match seen.runs() {
             true => answered.await,
@@ -85,7 +85,7 @@ impl K3sServerResource {
         };
         let mut damage = None;
         match answered {
-            Some(Answer {
+            Some(InitialResponses {
                 api,
                 status,
                 members,

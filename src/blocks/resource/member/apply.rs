@@ -58,7 +58,7 @@ impl MemberResource {
     async fn alarms_once_up(&self, change: &Change<'_>, bring_up: &BringUp<'_>, up: &Up) -> Diagnostics {
         match bring_up.etcd_client() {
             // A founder without a quorum has nothing to say yet.
-            Ok(etcd_client) if up.answered || !bring_up.verify => {
+            Ok(etcd_client) if up.responded_with_quorum || !bring_up.verify => {
                 Box::pin(self.alarms_after(&change.decoded, etcd_client, up.status.as_ref())).await
             }
             _ => Diagnostics::new(),
@@ -183,7 +183,7 @@ impl<'a> Change<'a> {
         }
         ApplyResponse {
             state: state_of(&self.request.prior, self.request.planned.clone(), up),
-            private: self.private_after(up.answered).write(),
+            private: self.private_after(up.responded_with_quorum).write(),
             diagnostics,
         }
     }

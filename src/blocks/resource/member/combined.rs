@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::warnings::Warning;
-use super::{ANSWER, Decoded, READ, decoded};
+use super::{Decoded, ETCD_QUERY_TIMEOUT, READ, decoded};
 use crate::backend::etcd::member::parts::configuration::COMPACTION;
 use crate::backend::etcd::member::versions::says;
 use crate::blocks::ownership::ordering::{leaves_too_few, refuse_join, refuse_swap};
@@ -58,7 +58,9 @@ async fn of_order(connections: &Connections, prior: &Value, planned: &Value) -> 
         }
         _ if !leaves_too_few(prior, planned) => None,
         _ => {
-            let staying = ask_staying(connections, prior, planned).await.unwrap_or_default();
+            let staying = query_remaining_members(connections, prior, planned)
+                .await
+                .unwrap_or_default();
             match joins_without_restart(wanted, &staying) {
                 true => None,
                 false => refuse_swap(&session, prior, planned, "`version`"),
@@ -68,7 +70,7 @@ async fn of_order(connections: &Connections, prior: &Value, planned: &Value) -> 
 }
 
 /// A member's plan does not get the states of the others, and the apply of a saved plan has no refresh.
-async fn ask_staying(connections: &Connections, prior: &Value, planned: &Value) -> Option<Vec<Says>> {
+async fn query_remaining_members(connections: &Connections, prior: &Value, planned: &Value) -> Option<Vec<Says>> {
     let Decoded {
         mut member, topology, ..
     } = decoded(prior).ok()?;
@@ -76,7 +78,7 @@ async fn ask_staying(connections: &Connections, prior: &Value, planned: &Value) 
     member.cluster.servers.retain(|name, _| !servers.entry(name).is_null());
     let staying: Vec<String> = member.cluster.servers.keys().cloned().collect();
     let etcd_client = borrow(connections, &member.cluster, &topology, READ).await.ok()?;
-    let answers = etcd_client.ask_all(&staying, ANSWER).await;
+    let answers = etcd_client.query_statuses(&staying, ETCD_QUERY_TIMEOUT).await;
     answers
         .iter()
         .map(|(name, _, status)| says(*name == member.server, status))

@@ -15,7 +15,7 @@ use crate::config::kind::Kind;
 use crate::config::model::service_state::ServiceState;
 use crate::core::membership::damage::Damage;
 use crate::etcd::api::{Api, Status};
-use crate::fleet::members::ahead::Answer;
+use crate::fleet::members::ahead::InitialResponses;
 use crate::fleet::members::complaints::ClusterComplaints;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::observe_service;
@@ -23,13 +23,13 @@ use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-const QUESTION: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a process that was started a moment ago may take to answer, or to end.
 const STARTING: Duration = Duration::from_secs(5);
 
 /// The outcome of waiting for a process that did not answer at first.
 pub(super) enum Settled {
-    Answers(Box<Answer>),
+    Responded(Box<InitialResponses>),
     /// It has ended, and systemd starts another one.
     Ended,
     Unresponsive,
@@ -97,20 +97,20 @@ impl Complaints<'_> {
     }
 
     /// Connecting and asking may each take `within`.
-    pub(super) async fn answer(&self, within: Duration) -> Option<Box<Answer>> {
+    pub(super) async fn query_member(&self, within: Duration) -> Option<Box<InitialResponses>> {
         let api = self.etcd_client.to(&self.decoded.member.server, within).await.ok()?;
         let session = self.connections.session(self.decoded.member.cluster.token());
-        Answer::of(&session, api, within).await.map(Box::new)
+        InitialResponses::of(&session, api, within).await.map(Box::new)
     }
 
     /// Waits for the answer of a process that was started a moment ago. One that ends meanwhile is met in the middle of ending again and again.
     pub(super) async fn settles(&self, host: &Host, seen: &ObservedMemberServer) -> Settled {
         let until = Instant::now() + STARTING;
         loop {
-            if let Some(answer) = self.answer(QUESTION).await {
-                return Settled::Answers(answer);
+            if let Some(answer) = self.query_member(QUERY_TIMEOUT).await {
+                return Settled::Responded(answer);
             }
-            if let Ok(process) = observe::process(host, &self.decoded.layout, QUESTION).await
+            if let Ok(process) = observe::process(host, &self.decoded.layout, QUERY_TIMEOUT).await
                 && process != seen.process
             {
                 return Settled::Ended;
@@ -139,7 +139,7 @@ impl Complaints<'_> {
     /// A warning if the member's process ends again and again.
     pub(super) async fn of_loop(&self, host: &Host, seen: &ObservedMemberServer) -> Option<Diagnostic> {
         let server = &self.decoded.member.server;
-        if !seen.ends_again || self.answers(server).await {
+        if !seen.ends_again || self.responds_with_leader(server).await {
             return None;
         }
         Some(self.of_end(host).await)
@@ -157,8 +157,8 @@ impl Complaints<'_> {
         Warning::MemberNotItself { server, advice }.into()
     }
 
-    async fn answers(&self, server: &str) -> bool {
-        let answer = self.etcd_client.ask(server, QUESTION).await;
+    async fn responds_with_leader(&self, server: &str) -> bool {
+        let answer = self.etcd_client.query_status(server, QUERY_TIMEOUT).await;
         answer.is_ok_and(|(_, status)| status.has_leader())
     }
 }

@@ -22,7 +22,7 @@ pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Va
     if !downloads || !planned.get(MEMBER.binary_sha256()).is_unknown() {
         return None;
     }
-    let server = answering_server(connections, planned)?;
+    let server = responding_server(connections, planned)?;
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
     let layout = plan::layout(
         planned,
@@ -37,11 +37,11 @@ pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Va
 }
 
 /// The member's server, if the plan knows which machine that is, and the machine has answered in this run.
-pub(super) fn answering_server(connections: &Connections, planned: &Value) -> Option<ServerModel> {
+pub(super) fn responding_server(connections: &Connections, planned: &Value) -> Option<ServerModel> {
     let server = planned
         .get(MEMBER.cluster().servers())
         .entry(planned.known(MEMBER.server())?);
     let is_known = server.get(SERVER.instance_id()).is_wholly_known() && server.get(SERVER.ssh()).is_wholly_known();
     let server = from_value(&server.unknown_as_null()).ok();
-    server.filter(|server| is_known && connections.has_answered(server))
+    server.filter(|server| is_known && connections.is_known_reachable(server))
 }

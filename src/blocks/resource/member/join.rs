@@ -1,7 +1,7 @@
 //! The plan of a member that is to join. Terraform deletes before it creates, so only the plan can refuse while the old member is still there.
 
 use super::quota::quota;
-use super::{ANSWER, Decoded, MemberResource, READ, decoded};
+use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::backend::etcd::member::join_facts;
 use crate::blocks::ownership::ordering::refuse_replacement;
 use crate::config::schema::member::MEMBER;
@@ -35,7 +35,7 @@ impl MemberResource {
         if !replaces && !is_without_data(&session, server) {
             return None;
         }
-        let (mut facts, minors) = self.ask_others(planned).await.unwrap_or_default();
+        let (mut facts, minors) = self.query_other_members(planned).await.unwrap_or_default();
         if !planned.get(MEMBER.cluster().certificate_authorities()).is_null() {
             facts.has_ca_keys = self.has_keys(config, planned.known(MEMBER.cluster().name())?);
         }
@@ -47,7 +47,7 @@ impl MemberResource {
     }
 
     /// The room that the other members have, and their minor versions.
-    async fn ask_others(&self, planned: &Value) -> Option<(JoinFacts, Vec<u64>)> {
+    async fn query_other_members(&self, planned: &Value) -> Option<(JoinFacts, Vec<u64>)> {
         let Decoded {
             mut member, topology, ..
         } = decoded(planned).ok()?;
@@ -57,7 +57,7 @@ impl MemberResource {
         member.cluster.servers.retain(|name, _| is_asked(name));
         let others: Vec<String> = member.cluster.servers.keys().cloned().collect();
         let etcd_client = borrow(&self.connections, &member.cluster, &topology, READ).await.ok()?;
-        let answers = etcd_client.ask_all(&others, ANSWER).await;
+        let answers = etcd_client.query_statuses(&others, ETCD_QUERY_TIMEOUT).await;
         let versions = answers
             .iter()
             .filter_map(|(_, _, status)| Version::parse(&status.version).ok());

@@ -62,7 +62,7 @@ const CREATE: Duration = Duration::from_secs(300);
 const DELETE: Duration = Duration::from_secs(120);
 const READ: Duration = Duration::from_secs(20);
 /// How long a refresh waits for an answer of etcd's.
-const ANSWER: Duration = Duration::from_secs(3);
+const ETCD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct MemberResource {
     connections: Arc<Connections>,

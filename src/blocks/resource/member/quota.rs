@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::complaints::Complaints;
 use super::refusals::MemberBlockRefusal;
-use super::{ANSWER, Decoded, MemberResource, READ, decoded};
+use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::blocks::snapshot::planned;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::api::{Alarm, Status};
@@ -62,7 +62,7 @@ impl MemberResource {
             Some(tls) => EtcdClient::new(&self.connections, &member.cluster, topology, Some(tls)),
             None => borrow(&self.connections, &member.cluster, topology, READ).await.ok()?,
         };
-        let size = match etcd_client.ask(&member.server, ANSWER).await {
+        let size = match etcd_client.query_status(&member.server, ETCD_QUERY_TIMEOUT).await {
             Ok((_, status)) => status.db_size?,
             Err(_) => member.survey(&etcd_client, topology).await?.largest_database()?,
         };
@@ -84,17 +84,21 @@ impl MemberResource {
         if status.is_some_and(|status| status.errors.is_empty()) {
             return Diagnostics::new();
         }
-        let answer = etcd_client.ask(&decoded.member.server, ANSWER).await.ok();
+        let answer = etcd_client
+            .query_status(&decoded.member.server, ETCD_QUERY_TIMEOUT)
+            .await
+            .ok();
         let Some((api, status)) = answer.filter(|(_, status)| status.has_leader() && !status.errors.is_empty()) else {
             return Diagnostics::new();
         };
         // A snapshot carries the alarms of its cluster's members, and nothing else would end them. etcd raises another if a database is still full.
-        if let (Ok(alarms), Ok(members)) = tokio::join!(api.alarms(ANSWER), api.members(ANSWER)) {
+        if let (Ok(alarms), Ok(members)) = tokio::join!(api.alarms(ETCD_QUERY_TIMEOUT), api.members(ETCD_QUERY_TIMEOUT))
+        {
             let listed: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
             for (id, alarm) in alarms {
                 if alarm == Alarm::NoSpace && !listed.contains(&id) {
                     // If that fails, the warning names the alarm.
-                    api.disarm(id, alarm, ANSWER).await.ok();
+                    api.disarm(id, alarm, ETCD_QUERY_TIMEOUT).await.ok();
                 }
             }
         }

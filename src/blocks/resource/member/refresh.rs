@@ -7,7 +7,9 @@ use time::OffsetDateTime;
 use super::complaints::{Complaints, Settled};
 use super::state::rfc3339;
 use super::warnings::Warning;
-use super::{ANSWER, Decoded, MemberResource, READ, adoption, decoded, drift, far_leader, side_services, state};
+use super::{
+    Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, adoption, decoded, drift, far_leader, side_services, state,
+};
 use crate::ambient::clock;
 use crate::backend::etcd::member::drift::drift;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
@@ -21,7 +23,7 @@ use crate::core::membership::incarnation::is_superseded;
 use crate::core::membership::member::{Data, Service};
 use crate::core::membership::member_list::MemberList;
 use crate::etcd::certificates::{self, parse};
-use crate::fleet::members::ahead::{self, Answer, Asked};
+use crate::fleet::members::ahead::{self, InitialResponses, PreconnectedQuery};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::warnings::Finding;
 use crate::fleet::servers;
@@ -79,7 +81,7 @@ impl MemberResource {
         };
         let (seen, asked) = tokio::join!(
             observe::observe(&host, &decoded.member, &decoded.layout, look),
-            ahead::ask(&self.connections, &decoded.member.cluster, server, ANSWER)
+            ahead::query_preconnected(&self.connections, &decoded.member.cluster, server, ETCD_QUERY_TIMEOUT)
         );
         let seen = match seen {
             Ok(seen) => seen,
@@ -151,7 +153,7 @@ impl MemberResource {
         decoded: &Decoded,
         host: &Host,
         mut seen: ObservedMemberServer,
-        asked: Asked,
+        asked: PreconnectedQuery,
     ) -> (Value, Diagnostics) {
         state.set(MEMBER.configuration(), seen.configuration.clone());
         state.set(MEMBER.tcp_retries2(), seen.tcp_retries2);
@@ -231,12 +233,12 @@ impl MemberResource {
             return (state, diagnostics);
         }
         let answer = match asked {
-            Asked::Answered(answer) => Some(answer),
-            Asked::InVain => None,
-            Asked::Not => looked.answer(ANSWER).await,
+            PreconnectedQuery::Responded(answer) => Some(answer),
+            PreconnectedQuery::InVain => None,
+            PreconnectedQuery::Not => looked.query_member(ETCD_QUERY_TIMEOUT).await,
         };
         let settled = match answer {
-            Some(answer) => Settled::Answers(answer),
+            Some(answer) => Settled::Responded(answer),
             None => looked.settles(host, &seen).await,
         };
         match settled {
@@ -257,7 +259,7 @@ impl MemberResource {
                     diagnostics.push(looked.of_damage(&damage).await);
                 }
             }
-            Settled::Answers(answer) => {
+            Settled::Responded(answer) => {
                 if seen.is_undialled && answer.status.has_leader() && !awaits_adoption {
                     let closed = looked
                         .of_cluster()
@@ -265,7 +267,7 @@ impl MemberResource {
                         .await;
                     diagnostics.extend(closed);
                 }
-                let said = Self::of_answer(&mut state, decoded, &looked, *answer).await;
+                let said = Self::record_member_response(&mut state, decoded, &looked, *answer).await;
                 diagnostics.append(said);
             }
         }
@@ -273,7 +275,12 @@ impl MemberResource {
     }
 
     /// Writes the status of a member that answers into the state.
-    async fn of_answer(state: &mut Value, decoded: &Decoded, looked: &Complaints<'_>, answer: Answer) -> Diagnostics {
+    async fn record_member_response(
+        state: &mut Value,
+        decoded: &Decoded,
+        looked: &Complaints<'_>,
+        answer: InitialResponses,
+    ) -> Diagnostics {
         let (api, status) = (&answer.api, answer.status);
         let mut diagnostics = looked.of_status(api, &status).await;
         let cluster = &decoded.member.cluster;

@@ -57,7 +57,7 @@ pub(super) async fn check_leader_timer(
     if has_timer(prior) || !has_timer(planned) || planned.known(MEMBER.cluster().token()).is_some_and(is_apply) {
         return None;
     }
-    let server = download::answering_server(connections, planned)?;
+    let server = download::responding_server(connections, planned)?;
     let host = connections.connect(&server, READ, false).await.ok()?;
     let binary = planned.get(MEMBER.binary());
     let host_path = binary.known(BINARY.host_path()).unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use super::refusals::of_version;
 use super::warnings::Warning;
-use super::{ANSWER, Decoded, MemberResource, READ, decoded};
+use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::backend::etcd::member::versions::{Examined, OldApi};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::WayBack;
@@ -97,8 +97,12 @@ impl MemberResource {
                 OldApi::Unused => None,
             }
         } else {
-            let api = etcd_client.as_ref()?.to(&member.server, ANSWER).await.ok()?;
-            let warns = api.auth_enabled(ANSWER).await.ok()? && is_first("upgrade with access control");
+            let api = etcd_client
+                .as_ref()?
+                .to(&member.server, ETCD_QUERY_TIMEOUT)
+                .await
+                .ok()?;
+            let warns = api.auth_enabled(ETCD_QUERY_TIMEOUT).await.ok()? && is_first("upgrade with access control");
             warns.then(|| Warning::UpgradeWithAccessControl { cluster }.into())
         };
         Some(said.into_iter().collect())

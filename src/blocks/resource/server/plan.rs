@@ -15,7 +15,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
 /// How long a plan waits for a new server's SSH port.
-const ANSWER: std::time::Duration = std::time::Duration::from_secs(3);
+const PORT_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 impl ServerResource {
     pub(super) async fn refine(&self, request: &PlanRequest, diagnostics: &mut Diagnostics) -> Value {
@@ -74,7 +74,10 @@ impl ServerResource {
         for port in [SERVER.peer_port(), SERVER.client_port()] {
             known.set(port, 0_i64);
         }
-        let address = self.connections.closed_port(&from_value(&known).ok()?, ANSWER).await?;
+        let address = self
+            .connections
+            .closed_port(&from_value(&known).ok()?, PORT_PROBE_TIMEOUT)
+            .await?;
         let wait = timeouts::get(config, FACTS.timeouts().create(), CREATE);
         Some(Warning::ServerPortClosed { name, address, wait }.into())
     }

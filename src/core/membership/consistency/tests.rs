@@ -29,7 +29,7 @@ fn compared(voters: &str, trusted: Option<&str>) -> Option<Disagreement> {
 }
 
 #[test]
-fn only_comparable_answers_differ() {
+fn only_comparable_hashes_count_as_different() {
     for (voters, suspects) in [
         ("7 7 7", None),
         ("7 ? -", None),

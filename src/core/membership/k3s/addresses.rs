@@ -56,7 +56,7 @@ pub enum NotRetired {
     #[error("{} of the {others} other voters have to be healthy, and only {healthy} are", quorum(*.others))]
     Quorum { others: usize, healthy: usize },
     #[error("another run has just started a member on server {0}")]
-    Answers(String),
+    MemberStillResponds(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -71,7 +71,7 @@ pub fn to_retire(list: &MemberList, renewed: &BTreeSet<String>) -> Result<Vec<u6
         listed.filter(|one| one.server.as_ref().is_some_and(|name| renewed.contains(name)))
     };
     if let Some(name) = previous().find(|one| one.healthy).and_then(|one| one.server.clone()) {
-        return Err(NotRetired::Answers(name));
+        return Err(NotRetired::MemberStillResponds(name));
     }
     let voters = || list.entries.iter().filter(|one| one.voter);
     let (others, healthy) = (
@@ -144,6 +144,9 @@ mod tests {
         assert_eq!(retire(&[true, true], &["s2"]), Ok(vec![]));
         let weak = NotRetired::Quorum { others: 2, healthy: 1 };
         assert_eq!(retire(&[true, false, false], &["s2"]), Err(weak));
-        assert_eq!(retire(&[true; 3], &["s2"]), Err(NotRetired::Answers("s2".to_owned())));
+        assert_eq!(
+            retire(&[true; 3], &["s2"]),
+            Err(NotRetired::MemberStillResponds("s2".to_owned()))
+        );
     }
 }

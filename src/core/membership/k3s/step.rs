@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::shared::Entry;
 use super::{K3sRefusal, NotNow, ObservedServer, Other, makes_quorum, start};
 use crate::core::membership::member::{
-    self, Answer, Cluster, Desired, Listed, MemberRefusal, Memory, Observed, Service, Start, before_restart, join,
+    self, Cluster, Desired, Listed, MemberRefusal, Memory, Observed, ReportedRole, Service, Start, before_restart, join,
 };
 
 /// How often to look again if no server has the permit. Another process may have taken it a moment ago, and start k3s with it.
@@ -124,10 +124,10 @@ fn needs_lock(step: &Step) -> bool {
 }
 
 fn once_it_votes(memory: &Memory, then: Step) -> Step {
-    match memory.answers {
+    match memory.reported_role {
         None => Step::AwaitHealth,
-        Some(Answer::Learner) => Step::Promote,
-        Some(Answer::Voter) => then,
+        Some(ReportedRole::Learner) => Step::Promote,
+        Some(ReportedRole::Voter) => then,
     }
 }
 

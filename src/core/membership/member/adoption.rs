@@ -4,7 +4,7 @@
 //!
 #![doc = include_str!("adoption.md")]
 
-use super::{Answer, MemberRefusal, Memory, Operation, Step, before_restart};
+use super::{MemberRefusal, Memory, Operation, ReportedRole, Step, before_restart};
 use crate::core::membership::member::Desired;
 
 /// How far the adoption of a member has come.
@@ -34,9 +34,9 @@ pub(super) fn adopt(adoption: Adoption, memory: &Memory, desired: &Desired) -> S
         Adoption::Begun if memory.handed_over => Step::Perform(Operation::GoBack),
         // The member is already down, so starting it need not wait for the others.
         Adoption::Begun => Step::Perform(Operation::Adopt),
-        Adoption::Renaming => match memory.answers {
+        Adoption::Renaming => match memory.reported_role {
             None => Step::AwaitHealth,
-            Some(Answer::Learner | Answer::Voter) => Step::Perform(Operation::Rename),
+            Some(ReportedRole::Learner | ReportedRole::Voter) => Step::Perform(Operation::Rename),
         },
     }
 }

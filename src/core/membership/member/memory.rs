@@ -1,6 +1,6 @@
 //! A run's memory of one member. It begins empty, and ends with the run: the next one observes again.
 
-use super::{Answer, Cluster, Desired, Inquiry, Versions, WayBack};
+use super::{Cluster, Desired, Inquiry, ReportedRole, Versions, WayBack};
 use crate::core::membership::damage::Damage;
 
 /// The answers and completed operations of this run.
@@ -8,7 +8,7 @@ use crate::core::membership::damage::Damage;
 pub struct Memory {
     /// The cluster as its other members see it. It is forgotten with every change.
     pub cluster: Option<Cluster>,
-    pub answers: Option<Answer>,
+    pub reported_role: Option<ReportedRole>,
     /// This run has started it for its adoption, and has not changed its peer URL yet.
     pub handed_over: bool,
     /// How many founding members had started when they were counted, this one included.

@@ -101,7 +101,7 @@ mod tests {
         })
     }
 
-    fn asked(cluster: Cluster, runs_elsewhere: bool) -> Memory {
+    fn memory_with_evidence(cluster: Cluster, runs_elsewhere: bool) -> Memory {
         let cluster_id = (cluster != Cluster::NoQuorum).then_some(OWN.cluster);
         Memory {
             cluster: Some(cluster),
@@ -127,9 +127,9 @@ mod tests {
         let own = returned(OWN);
         assert_eq!(step(&own, &Memory::default()), Step::Perform(Operation::Inquire));
         for cluster in [Cluster::NoQuorum, lives(Listed::Voter, 2)] {
-            assert_eq!(step(&own, &asked(cluster, false)), WRITE);
+            assert_eq!(step(&own, &memory_with_evidence(cluster, false)), WRITE);
             let twice = Step::Refuse(MemberRefusal::RunsElsewhere);
-            assert_eq!(step(&own, &asked(cluster, true)), twice);
+            assert_eq!(step(&own, &memory_with_evidence(cluster, true)), twice);
         }
     }
 
@@ -138,12 +138,12 @@ mod tests {
         let other_member = returned(Ids { member: 2, ..OWN });
         let other_cluster = returned(Ids { cluster: 8, ..OWN });
         for other in [&other_member, &other_cluster] {
-            let alone = step(other, &asked(Cluster::NoQuorum, false));
+            let alone = step(other, &memory_with_evidence(Cluster::NoQuorum, false));
             assert_eq!(alone, Step::Refuse(MemberRefusal::Unrecognised));
         }
         let (listed, removed) = (
-            asked(lives(Listed::Voter, 2), false),
-            asked(lives(Listed::Not, 2), false),
+            memory_with_evidence(lives(Listed::Voter, 2), false),
+            memory_with_evidence(lives(Listed::Not, 2), false),
         );
         assert_eq!(step(&other_member, &listed), WRITE);
         assert_eq!(step(&other_member, &removed), Step::SetAside);
@@ -155,7 +155,7 @@ mod tests {
         let stale = |cluster| {
             let memory = Memory {
                 stale: true,
-                ..asked(cluster, false)
+                ..memory_with_evidence(cluster, false)
             };
             step(&Observed::to_be_restarted("t"), &memory)
         };

@@ -35,7 +35,7 @@ pub(super) fn before_restart(memory: &Memory) -> Option<Step> {
 
 /// The remaining step for the member list, if any, once the member listens at its desired peer URL.
 pub(super) fn settle(memory: &Memory) -> Option<Step> {
-    let step = match (memory.answers, memory.cluster) {
+    let step = match (memory.reported_role, memory.cluster) {
         (None, _) => Step::AwaitHealth,
         (Some(_), _) if memory.copied.is_some() => Step::Refuse(MemberRefusal::Copied),
         (Some(_), None) => Step::ObserveCluster,

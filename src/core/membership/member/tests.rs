@@ -21,7 +21,7 @@ struct Case {
     peers_moved: bool,
     port_taken: Option<(u16, String)>,
     initial_members_started: Option<usize>,
-    answers: Option<Answer>,
+    reported_role: Option<ReportedRole>,
     cluster: Option<Cluster>,
     others_wait: bool,
     old_entries: bool,
@@ -59,7 +59,7 @@ impl Case {
         let copied = Damage::Copied { from: "b1".to_owned() };
         Memory {
             cluster: self.cluster,
-            answers: self.answers,
+            reported_role: self.reported_role,
             initial_members_started: self.initial_members_started,
             copied: self.copied.then_some(copied),
             old_entries: Some(self.old_entries),
@@ -101,7 +101,7 @@ fn permitted() -> Case {
         peers_moved: false,
         port_taken: None,
         initial_members_started: None,
-        answers: None,
+        reported_role: None,
         cluster: None,
         others_wait: false,
         old_entries: false,
@@ -459,7 +459,7 @@ fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
     let started = at(Adoption::Renaming, None);
     assert_eq!(step(&started), Step::AwaitHealth);
     let answers = Case {
-        answers: Some(Answer::Voter),
+        reported_role: Some(ReportedRole::Voter),
         ..started
     };
     assert_eq!(step(&answers), Step::Perform(Operation::Rename));
@@ -468,7 +468,7 @@ fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
 #[test]
 fn a_port_for_peers_changes_with_two_urls_for_a_while() {
     let running = |peer_url, restart_needed: bool| Case {
-        answers: (!restart_needed).then_some(Answer::Voter),
+        reported_role: (!restart_needed).then_some(ReportedRole::Voter),
         installed: !restart_needed,
         data: Data::Member,
         service: Service::Running,

@@ -17,7 +17,7 @@ pub struct Says {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Versions {
-    pub answers: Vec<Says>,
+    pub reports: Vec<Says>,
     /// How many servers have no member that answers.
     pub silent: usize,
     /// Whether the database of a member that does not answer shows that the cluster once had the newer version.
@@ -44,13 +44,13 @@ impl Versions {
     /// The way of the own member from the next minor version back to `target`. `allowed`: the user asks for a downgrade.
     pub fn way_back(&self, target: u64, allowed: bool) -> WayBack {
         let may_downgrade = allowed && target + 1 >= FIRST_DOWNGRADE;
-        let storages = || self.answers.iter().filter_map(|says| says.storage);
+        let storages = || self.reports.iter().filter_map(|says| says.storage);
         let converted = storages().all(|storage| storage <= target);
-        let downgrading = self.answers.iter().any(|says| says.downgrade == Some(target));
+        let downgrading = self.reports.iter().any(|says| says.downgrade == Some(target));
         // A member that runs the older version keeps the cluster's version down, and so does one that is not reached.
-        let held = self.answers.iter().any(|says| !says.own && says.runs <= target)
+        let held = self.reports.iter().any(|says| !says.own && says.runs <= target)
             || (self.silent > 0 && storages().any(|storage| storage <= target));
-        if !self.answers.iter().any(|says| says.own) {
+        if !self.reports.iter().any(|says| says.own) {
             return match downgrading {
                 true => WayBack::StartFirst,
                 false if held || (converted && !self.data_is_newer) => WayBack::Open,
@@ -69,7 +69,7 @@ impl Versions {
 
     /// Whether a downgrade has begun that would keep the cluster below this minor version for good.
     pub fn hold_below(&self, minor: u64) -> bool {
-        self.answers
+        self.reports
             .iter()
             .any(|says| says.downgrade.is_some_and(|target| target < minor))
     }
@@ -96,7 +96,7 @@ mod tests {
             })
         };
         Versions {
-            answers: members.split(' ').enumerate().filter_map(says).collect(),
+            reports: members.split(' ').enumerate().filter_map(says).collect(),
             silent: members.matches('-').count(),
             data_is_newer: false,
         }

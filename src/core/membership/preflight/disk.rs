@@ -1,6 +1,6 @@
 //! The disk of the data is fast enough, and has enough space.
 
-use super::{Answers, Check, Judge, Note, Probe, Server, Severity, Verdict};
+use super::{Check, Judge, Note, Probe, ProbeOutput, Server, Severity, Verdict};
 
 pub(super) const CHECK: Check = Check {
     name: "disk",
@@ -36,7 +36,7 @@ pub struct Disk {
 }
 
 /// The disk, if it was measured.
-fn parse(answers: &dyn Answers) -> Option<Disk> {
+fn parse(answers: &dyn ProbeOutput) -> Option<Disk> {
     let free = answers.one("disk_free_kib").and_then(|kib| kib.parse::<u64>().ok());
     let writes = answers.each("write").into_iter().filter_map(|line| {
         let (seconds, count) = line.split_once(' ')?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Answers, Findings, Outcome, Pair};
+use super::{Findings, Outcome, Pair, ProbeOutput};
 
 /// A program that filters a server's incoming connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl Firewall {
     pub const SCRIPT: &str = include_str!("firewall.sh");
 
     /// Reads the answers of [`Self::SCRIPT`].
-    pub fn of(answers: &dyn Answers) -> Option<Self> {
+    pub fn of(answers: &dyn ProbeOutput) -> Option<Self> {
         Self::parse(answers.one("firewall")?)
     }
 

@@ -1,9 +1,9 @@
 //! The probe that `peer_ports`, `mtu` and `round_trips` share. New servers listen where their members will, and each pair makes one connection.
 
-use super::{Answers, Bulk, Outcome, Pair, Trip};
+use super::{Bulk, Outcome, Pair, ProbeOutput, Trip};
 use crate::core::membership::sockets::{Socket, is_big_endian};
 
-/// Starts the listener, which runs [`answer`] for each connection. [`listening`] reads the result.
+/// Starts the listener, which runs [`responder_script`] for each connection. [`listening`] reads the result.
 pub const LISTEN: &str = include_str!("network/listen.sh");
 /// Connects to the listeners of other servers. [`read`] reads the results.
 pub const PROBE: &str = include_str!("network/probe.sh");
@@ -23,12 +23,12 @@ pub enum Attempt {
 }
 
 /// The script with which this server answers one connection.
-pub fn answer(server: &str, port: u16) -> String {
+pub fn responder_script(server: &str, port: u16) -> String {
     format!("name={server} port={port}\n{}", include_str!("network/answer.sh"))
 }
 
 /// The kind of machine if the server listens, or why it does not. `None` if it was not asked to.
-pub fn listening(answers: &dyn Answers) -> Option<Result<String, String>> {
+pub fn listening(answers: &dyn ProbeOutput) -> Option<Result<String, String>> {
     let machine = answers.one("listening").map(|machine| Ok(machine.to_owned()));
     machine.or_else(|| answers.one("not-listening").map(|why| Err(why.to_owned())))
 }
@@ -36,7 +36,7 @@ pub fn listening(answers: &dyn Answers) -> Option<Result<String, String>> {
 /// Sets a pair's outcome from the answers of the server that connected, or else from its `plain` attempt.
 ///
 /// `machine` is from [`listening`] of the other server. If `times` is false, the outcome has no round trip and no count of packets.
-pub fn read(pair: &mut Pair, answers: &dyn Answers, machine: Option<&str>, plain: Option<Attempt>, times: bool) {
+pub fn read(pair: &mut Pair, answers: &dyn ProbeOutput, machine: Option<&str>, plain: Option<Attempt>, times: bool) {
     let plain = plain.map(|attempt| only_dialled(attempt, machine.is_some()));
     if let Some(outcome) = probed(answers, &pair.to, machine.unwrap_or_default()).or(plain) {
         pair.outcome = outcome;
@@ -73,7 +73,7 @@ fn only_dialled(attempt: Attempt, listens: bool) -> Outcome {
 }
 
 /// Parses the lines of the probe of one server; `None` if there are none.
-fn probed(answers: &dyn Answers, to: &str, machine: &str) -> Option<Outcome> {
+fn probed(answers: &dyn ProbeOutput, to: &str, machine: &str) -> Option<Outcome> {
     let lines = answers.each("probe").into_iter().filter_map(|line| {
         let (name, rest) = line.split_once(' ')?;
         (name == to).then_some(rest)

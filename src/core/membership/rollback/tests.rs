@@ -109,7 +109,10 @@ fn new_servers_begin_with_a_permit() {
         refusal(&rollback(&[]), &observed).1,
         RecoveryRefusal::Unreached("off".into())
     );
-    assert_eq!(refusal(&rollback(&["a", "d"]), &observed).1, RecoveryRefusal::Answers);
+    assert_eq!(
+        refusal(&rollback(&["a", "d"]), &observed).1,
+        RecoveryRefusal::LostServerResponds
+    );
     assert_eq!(
         refusal(&rollback(&["a", "x"]), &observed).1,
         RecoveryRefusal::UnknownServer
@@ -134,7 +137,7 @@ fn what_would_fail_later_is_refused_before_a_member_stops() {
         "c recovery-no-room"
     );
     assert_eq!(
-        refused(|_, all| facts(all, "b").old_machine_answers = true),
+        refused(|_, all| facts(all, "b").old_machine_has_data = true),
         "b recovery-old-machine-answers"
     );
     assert_eq!(

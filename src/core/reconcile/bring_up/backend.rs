@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use crate::core::membership::damage::Damage;
 use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::member::{Answer, Observed, PeerUrl, Start};
+use crate::core::membership::member::{Observed, PeerUrl, ReportedRole, Start};
 use crate::core::reconcile::ports::{Fleet, RemoveMember};
 
 /// The result of checking the connections between members.
@@ -25,7 +25,7 @@ pub trait Backend: RemoveMember + Fleet {
     type ServerObservation: Send + Sync;
     type Status: Send + Sync;
     /// Why the member does not answer as one of a cluster with a leader.
-    type NoAnswer: Send;
+    type NotReadyReason: Send;
     /// The result of a successful check of the connections between members.
     type Verified: Send;
     /// The connections that such a check found missing.
@@ -74,11 +74,11 @@ pub trait Backend: RemoveMember + Fleet {
     async fn promote(&self, survey: &Self::Survey, id: u64) -> Result<(), Self::Error>;
 
     /// Asks the member for itself. With `caught_up`, a voter has to have applied all that the cluster has committed.
-    async fn ask(&self, caught_up: bool) -> Result<Result<Self::Status, Self::NoAnswer>, Self::Error>;
+    async fn query_status(&self, caught_up: bool) -> Result<Result<Self::Status, Self::NotReadyReason>, Self::Error>;
     /// The same for the decision.
-    fn answer(&self, status: &Self::Status) -> Answer;
+    fn reported_role(&self, status: &Self::Status) -> ReportedRole;
     /// Whether it answers as another server's member.
-    async fn answers_as_another(&self, status: &Self::Status) -> Option<Damage>;
+    async fn detect_wrong_identity(&self, status: &Self::Status) -> Option<Damage>;
     async fn runs(&self) -> Result<bool, Self::Error>;
     /// Whether the member's process has ended because its log lacks entries that it had acknowledged. Asked only about data from another machine.
     async fn was_set_back(&self) -> bool {
@@ -91,7 +91,7 @@ pub trait Backend: RemoveMember + Fleet {
     /// The member's process has ended while the run waited for it.
     async fn exited_error(&self) -> Self::Error;
     /// The member did not answer for so long.
-    async fn no_answer_error(&self, waited: Duration, last: Self::NoAnswer) -> Self::Error;
+    async fn no_response_error(&self, waited: Duration, last: Self::NotReadyReason) -> Self::Error;
 
     /// Looks whether every member reaches every other one, as far as they are in `scope`, this one included. `last`: the connections that the
     /// previous check found missing.

@@ -104,7 +104,7 @@ impl<B: Backend> Kind<B> for Etcd {
         run.memory.others_wait = run.others_wait();
         run.memory.precedes_joins = observed.adoption.is_some();
         run.memory.closed.clear();
-        run.ask_versions().await?;
+        run.refresh_member_versions().await?;
         let step = next_step(&observed, &run.memory, &run.desired.member);
         run.dial_before(&step).await;
         if !run.memory.closed.is_empty() || (step == Step::ObserveCluster && run.glance(&observed).await?) {
@@ -131,7 +131,7 @@ impl<B: Backend> Kind<B> for Etcd {
                 run.may_restart()?;
                 let survey = run.use_survey();
                 run.observation = backend.adopt(&run.observation, survey.as_ref()).await?;
-                (run.memory.answers, run.memory.handed_over) = (None, true);
+                (run.memory.reported_role, run.memory.handed_over) = (None, true);
             }
             Operation::GoBack => {
                 let went_back = backend.go_back(&run.observation).await?;
@@ -170,9 +170,9 @@ impl<B: Backend> Kind<B> for Etcd {
                 run.memory.initial_members_started = Some(started);
                 // A member that came back may be in a cluster that has few of its founders left.
                 if started < quorum(run.desired.member.initial_member_count)
-                    && let Ok(status) = backend.ask(run.memory.returned).await?
+                    && let Ok(status) = backend.query_status(run.memory.returned).await?
                 {
-                    run.answered(status).await;
+                    run.record_status(status).await;
                 }
             }
         }
@@ -224,7 +224,7 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// A running member is asked under the lock. A stopped one may start without its turn.
-    async fn ask_versions(&mut self) -> Result<(), Obstacle<B::Error>> {
+    async fn refresh_member_versions(&mut self) -> Result<(), Obstacle<B::Error>> {
         let is_due =
             self.memory.cluster.is_some() || self.backend.observed(&self.observation).service != Service::Running;
         self.memory.versions = match self.memory.changes_from.filter(|_| is_due) {
@@ -312,7 +312,7 @@ impl<B: Backend> Run<'_, B> {
         self.observation = self.backend.observe().await?;
         // Its connections are verified once more at the end, with the certificate that stays.
         self.memory.to_be_verified = true;
-        self.memory.answers = None;
+        self.memory.reported_role = None;
         Ok(())
     }
 }

@@ -42,7 +42,7 @@ impl<B: Backend> Run<'_, B> {
     }
 
     pub(super) fn saw(&mut self, survey: Option<&B::Survey>) {
-        self.scope = survey.map(|survey| self.backend.list(survey).answering());
+        self.scope = survey.map(|survey| self.backend.list(survey).healthy_servers());
         self.memory.copied = self.backend.copied(&self.observation, survey);
         self.memory.cluster = Some(self.cluster(survey));
         self.memory.inquiry = None;
@@ -161,11 +161,11 @@ impl<B: Backend> Run<'_, B> {
         Ok(())
     }
 
-    pub(super) async fn answered(&mut self, status: B::Status) {
+    pub(super) async fn record_status(&mut self, status: B::Status) {
         if !self.began_empty {
-            self.memory.copied = self.backend.answers_as_another(&status).await;
+            self.memory.copied = self.backend.detect_wrong_identity(&status).await;
         }
-        self.memory.answers = Some(self.backend.answer(&status));
+        self.memory.reported_role = Some(self.backend.reported_role(&status));
         self.status = Some(status);
     }
 
@@ -175,9 +175,9 @@ impl<B: Backend> Run<'_, B> {
         let (backend, began) = (self.backend, Instant::now());
         let mut waited = Waited::from_now();
         loop {
-            let last = match backend.ask(self.restarted || self.memory.returned).await? {
+            let last = match backend.query_status(self.restarted || self.memory.returned).await? {
                 Ok(status) => {
-                    self.answered(status).await;
+                    self.record_status(status).await;
                     return Ok(());
                 }
                 Err(last) => last,
@@ -195,7 +195,7 @@ impl<B: Backend> Run<'_, B> {
             waited.run_if_due(backend.close_stale_connections(None)).await;
             self.pause_running(SOON).await?;
             if Instant::now() >= self.limits.deadline || self.waits_in_vain().await {
-                return Err(backend.no_answer_error(began.elapsed(), last).await.into());
+                return Err(backend.no_response_error(began.elapsed(), last).await.into());
             }
         }
     }

@@ -86,7 +86,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             wrong.retain(|_, wrong| !wrong.is_empty());
         }
         if wrong.is_empty() && self.change.before.is_some() {
-            wrong = self.backend.answered_by_others(look, staying).await;
+            wrong = self.backend.find_misdirected_addresses(look, staying).await;
         }
         match wrong.is_empty() {
             true => Ok(()),

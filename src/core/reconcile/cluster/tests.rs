@@ -19,7 +19,7 @@ struct Scripted {
     snapshot: Option<Result<(), String>>,
     not_brought: BTreeMap<String, String>,
     findings: Findings,
-    answered: BTreeMap<String, Vec<Misplaced>>,
+    misdirected_addresses: BTreeMap<String, Vec<Misplaced>>,
     old_machines: Each,
     failing: BTreeMap<String, Cause>,
     calls: Mutex<Vec<String>>,
@@ -127,8 +127,8 @@ impl Backend for Scripted {
         self.fleet.clone()
     }
 
-    async fn answered_by_others(&self, _: &Self::Observations, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
-        self.answered.clone()
+    async fn find_misdirected_addresses(&self, _: &Self::Observations, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
+        self.misdirected_addresses.clone()
     }
 
     async fn observe_old_machines(&self, _: &BTreeSet<String>) -> Each {
@@ -338,8 +338,8 @@ async fn a_refusal_changes_nothing() {
     assert!(matches!(obstacle, Obstacle::Misplaced(wrong) if wrong.keys().eq(["a1", "b1"])));
 
     let mut answered = on(running(&ALL));
-    let other = Misplaced::AnsweredBy(address(1), "b1".to_owned());
-    answered.answered.insert("a1".to_owned(), vec![other]);
+    let other = Misplaced::OtherMemberResponds(address(1), "b1".to_owned());
+    answered.misdirected_addresses.insert("a1".to_owned(), vec![other]);
     let obstacle = refused(&answered, &moved).await;
     assert!(matches!(obstacle, Obstacle::Misplaced(_)));
 

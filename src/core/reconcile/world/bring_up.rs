@@ -20,7 +20,7 @@ use super::turn::{Process, name, own_server, servers};
 use crate::core::membership::damage::{Damage, by_list, copied};
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::{
-    Adoption, Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start,
+    Adoption, Data, Desired, MemberRefusal, Observed, PeerUrl, ReportedRole, Service, Start,
 };
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Obstacle, Pairs};
@@ -65,7 +65,7 @@ pub(super) struct Member<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Says {
     id: Id,
-    answer: Answer,
+    reported_role: ReportedRole,
 }
 
 impl BringUp {
@@ -215,7 +215,7 @@ impl Fleet for Member<'_> {
 impl Backend for Member<'_> {
     type ServerObservation = Machine;
     type Status = Says;
-    type NoAnswer = ();
+    type NotReadyReason = ();
     type Verified = ();
     type MissingPairs = ();
 
@@ -410,23 +410,23 @@ impl Backend for Member<'_> {
         .await
     }
 
-    async fn ask(&self, caught_up: bool) -> Result<Result<Says, ()>, Why> {
+    async fn query_status(&self, caught_up: bool) -> Result<Result<Says, ()>, Why> {
         self.world.moment().await;
         let world = self.world.lock();
         let machine = &world.machines[self.plan.server];
         let reads = machine
             .running_log()
             .is_some_and(|log| world.reaches_leader(log.history, self.plan.server));
-        let answer = self.answer_now(&world);
-        let answer = answer.filter(|says| !caught_up || says.answer == Answer::Learner || reads);
+        let answer = self.current_status(&world);
+        let answer = answer.filter(|says| !caught_up || says.reported_role == ReportedRole::Learner || reads);
         Ok(answer.ok_or(()))
     }
 
-    fn answer(&self, status: &Says) -> Answer {
-        status.answer
+    fn reported_role(&self, status: &Says) -> ReportedRole {
+        status.reported_role
     }
 
-    async fn answers_as_another(&self, status: &Says) -> Option<Damage> {
+    async fn detect_wrong_identity(&self, status: &Says) -> Option<Damage> {
         self.world.moment().await;
         let survey = self.world.lock().survey(&self.plan.servers, self.plan.server)?;
         copied(&name(self.plan.server), status.id.into(), &survey.names())
@@ -449,7 +449,7 @@ impl Backend for Member<'_> {
         Why::EndedWhileStarting
     }
 
-    async fn no_answer_error(&self, _: Duration, (): ()) -> Why {
+    async fn no_response_error(&self, _: Duration, (): ()) -> Why {
         Why::Late
     }
 

@@ -46,7 +46,7 @@ impl Config {
         }
     }
 
-    pub(super) fn asks_the_same(&self, other: &Self) -> bool {
+    pub(super) fn has_same_desired_state(&self, other: &Self) -> bool {
         (&self.members, self.member_settings, self.ports()) == (&other.members, other.member_settings, other.ports())
     }
 

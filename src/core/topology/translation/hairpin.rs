@@ -21,8 +21,8 @@ pub(super) struct Hairpin {
     pub sources: Vec<String>,
     pub own_source: Vec<String>,
     /// Before connection tracking.
-    pub answers: Vec<String>,
-    pub own_answers: Vec<String>,
+    pub reply_rewrite_rules: Vec<String>,
+    pub self_reply_rewrite_rules: Vec<String>,
     /// After it. The reverse path filter must see the address that the answer came from.
     pub tracked: Vec<String>,
 }
@@ -39,7 +39,7 @@ impl Hairpin {
             let source = format!("{rewritten} snat to {OWN_SOURCE}");
             self.sources.push(source.clone());
             self.own_source.push(source);
-            self.own_answers.push(format!(
+            self.self_reply_rewrite_rules.push(format!(
                 "ip daddr {OWN_SOURCE} tcp sport {API_PORT} ip saddr set {public}"
             ));
             // On the loopback interface the translation runs once more. If it changed the address, the kernel would route the packet as a foreign one.
@@ -52,7 +52,7 @@ impl Hairpin {
             format!("{rewritten} snat to {own}:{REWRITTEN}"),
             format!("{to} snat to {own}:{OTHERS}"),
         ]);
-        self.answers.push(format!(
+        self.reply_rewrite_rules.push(format!(
             "ip saddr {private} ip daddr {own} tcp sport {API_PORT} tcp dport {REWRITTEN} ip saddr set {public}"
         ));
         self.tracked.push(format!(

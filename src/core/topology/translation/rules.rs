@@ -51,8 +51,16 @@ impl Translation {
             ("own_source", "nat hook input priority 90", hairpin.own_source),
             ("pods", "filter hook prerouting priority -90", hairpin.requests.clone()),
             ("host_pods", "route hook output priority -90", hairpin.requests),
-            ("answers", "filter hook prerouting priority -310", hairpin.answers),
-            ("own_answers", "filter hook output priority -310", hairpin.own_answers),
+            (
+                "answers",
+                "filter hook prerouting priority -310",
+                hairpin.reply_rewrite_rules,
+            ),
+            (
+                "own_answers",
+                "filter hook output priority -310",
+                hairpin.self_reply_rewrite_rules,
+            ),
             ("tracked", "filter hook prerouting priority -150", hairpin.tracked),
         ] {
             if rules.is_empty() {

@@ -246,16 +246,16 @@ fn with_agent(
 fn with_password(session: &Session, user: &str, password: &Secret) -> Vec<Attempt> {
     let first = attempt("password", session.userauth_password(user, password.expose()));
     if matches!(first, Attempt::Refused(_)) {
-        vec![first, with_answers(session, user, password)]
+        vec![first, try_keyboard_interactive(session, user, password)]
     } else {
         vec![first]
     }
 }
 
 /// `keyboard-interactive`, the password as the answer to every hidden question.
-fn with_answers(session: &Session, user: &str, password: &Secret) -> Attempt {
-    struct Answers<'a>(&'a Secret);
-    impl KeyboardInteractivePrompt for Answers<'_> {
+fn try_keyboard_interactive(session: &Session, user: &str, password: &Secret) -> Attempt {
+    struct PasswordResponder<'a>(&'a Secret);
+    impl KeyboardInteractivePrompt for PasswordResponder<'_> {
         fn prompt<'a>(&mut self, _username: &str, _instructions: &str, prompts: &[Prompt<'a>]) -> Vec<String> {
             prompts
                 .iter()
@@ -271,6 +271,6 @@ fn with_answers(session: &Session, user: &str, password: &Secret) -> Attempt {
     }
     attempt(
         "keyboard-interactive",
-        session.userauth_keyboard_interactive(user, &mut Answers(password)),
+        session.userauth_keyboard_interactive(user, &mut PasswordResponder(password)),
     )
 }

@@ -134,11 +134,14 @@ impl Clients {
     fn run(self) -> Result<()> {
         Lab::attach(&self.prefix)?.enter_controller()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let clients = HOSTS.iter().enumerate().map(|(number, host)| self.ask(number, host));
+        let clients = HOSTS
+            .iter()
+            .enumerate()
+            .map(|(number, host)| self.run_client(number, host));
         runtime.block_on(futures::future::try_join_all(clients)).map(drop)
     }
 
-    async fn ask(&self, number: usize, host: &'static str) -> Result<()> {
+    async fn run_client(&self, number: usize, host: &'static str) -> Result<()> {
         let mut client = Client::new(&self.prefix, host).with_roots_certificate();
         let mut chance = Chance::with_seed(number as u64);
         for count in (0_u64..).take_while(|_| !self.shared.over.load(Ordering::Relaxed)) {
@@ -158,7 +161,7 @@ impl Clients {
                 call: self.began.elapsed().as_micros(),
                 returned: None,
             };
-            if let Ok(found) = client.ask(PATIENCE, |etcd| operation.send(etcd)).await {
+            if let Ok(found) = client.send_request(PATIENCE, |etcd| operation.send(etcd)).await {
                 (operation.found, operation.returned) = (found, Some(self.began.elapsed().as_micros()));
                 self.note(&operation);
             }

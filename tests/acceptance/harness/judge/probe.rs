@@ -34,7 +34,7 @@ ls -d "/etc/etcd-k3s/$name" /etc/systemd/system/etcd-k3s*"$name".*; nft list tab
 "#;
 
 /// What a script prints on a host. Nothing if the host is off.
-fn ask(lab: &Lab, host: &str, cluster: &Cluster, script: &str) -> String {
+fn script_output(lab: &Lab, host: &str, cluster: &Cluster, script: &str) -> String {
     let script = format!("name='{}' token='{}'\n{script}", cluster.name, cluster.token);
     lab.exec(host, &script).map(|said| said.stdout).unwrap_or_default()
 }
@@ -48,7 +48,7 @@ fn with_client(lab: &Lab, host: &str, cluster: &Cluster, commands: &str) -> Vec<
         [ -x $program ] || program=$(readlink \"/proc/$(pgrep -xo etcd)/exe\")ctl
         ctl() {{ $program $options --command-timeout=10s \"$@\" 2>&1; }}"
     );
-    let said = ask(lab, host, cluster, &format!("{client}{ctl}\n{commands}"));
+    let said = script_output(lab, host, cluster, &format!("{client}{ctl}\n{commands}"));
     said.lines().map(str::to_owned).collect()
 }
 
@@ -132,7 +132,7 @@ pub(super) fn leftovers(lab: &Lab, cluster: &Cluster, hosts: &BTreeSet<String>) 
     };
     let was_its = |host: &&str| hosts.contains(*host) || (hosts.is_empty() && cluster.servers.contains(*host));
     let left = lab.hosts().into_iter().filter(was_its).filter_map(|host| {
-        let left = ask(lab, host, cluster, script);
+        let left = script_output(lab, host, cluster, script);
         let left = left.lines().collect::<Vec<_>>().join(", ");
         (!left.is_empty()).then(|| format!("{} has left on {host}: {left}", cluster.name))
     });

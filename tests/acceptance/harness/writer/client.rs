@@ -73,12 +73,12 @@ impl Client {
     }
 
     pub(crate) async fn put(&mut self, key: &str, patience: Duration) -> Result<()> {
-        let put = self.ask(patience, |mut etcd| async move { etcd.put(key, key, None).await });
+        let put = self.send_request(patience, |mut etcd| async move { etcd.put(key, key, None).await });
         put.await.map(drop)
     }
 
     /// Sends one request. A connection on which something failed is not used again.
-    pub(crate) async fn ask<T, F>(
+    pub(crate) async fn send_request<T, F>(
         &mut self,
         patience: Duration,
         request: impl FnOnce(etcd_client::Client) -> F,

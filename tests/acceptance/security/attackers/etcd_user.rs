@@ -123,7 +123,7 @@ fn what_etcds_user_has_executed_is_never_run_as_root() -> Result<()> {
 
 /// The path of an executable may hold anything: also what would be another answer of the script that tells it.
 #[test]
-fn a_path_makes_no_other_answer() -> Result<()> {
+fn a_crafted_path_cannot_forge_script_output() -> Result<()> {
     let lab = Builder::standard(&prefix("attack-path")).only(&THREE).up()?;
     let taken = Taken::new(&lab)?;
     let unit = taken.on(&format!("cat {UNIT}"))?;

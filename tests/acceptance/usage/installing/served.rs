@@ -43,7 +43,7 @@ pub(super) fn serve(folder: &Path, authority: &Path) -> Result<Served> {
         for connection in listener.incoming().flatten() {
             let (config, folder) = (Arc::clone(&config), folder.clone());
             // A client that hangs up has what it wanted.
-            std::thread::spawn(move || answer(connection, config, &folder).ok());
+            std::thread::spawn(move || handle_request(connection, config, &folder).ok());
         }
     });
     Ok(Served {
@@ -53,7 +53,7 @@ pub(super) fn serve(folder: &Path, authority: &Path) -> Result<Served> {
 }
 
 /// One request for one file. A registry's answers are files without an extension.
-fn answer(connection: TcpStream, config: Arc<ServerConfig>, folder: &Path) -> Result<()> {
+fn handle_request(connection: TcpStream, config: Arc<ServerConfig>, folder: &Path) -> Result<()> {
     connection.set_read_timeout(Some(Duration::from_secs(30)))?;
     let mut stream = BufReader::new(StreamOwned::new(ServerConnection::new(config)?, connection));
     let mut request = String::new();

@@ -1,12 +1,12 @@
 //! Gives the parsers in `membership` the output of a script, and the rules of `topology` for numbers and failed connections.
 
 use super::DIALLING;
-use crate::core::membership::preflight::Answers;
+use crate::core::membership::preflight::ProbeOutput;
 use crate::core::membership::preflight::network::Attempt;
 use crate::core::topology::{Dialled, measured};
 use crate::host::Output;
 
-impl Answers for Output {
+impl ProbeOutput for Output {
     fn one(&self, key: &str) -> Option<&str> {
         self.value(key)
     }

@@ -22,7 +22,13 @@ fn pair(to: &str, outcome: Outcome) -> Pair {
 
 fn probed(said: &str, to: &str) -> Outcome {
     let mut pair = pair(to, Outcome::Untried(String::new()));
-    network::read(&mut pair, &Output::of_answers(said), Some("x86_64"), None, true);
+    network::read(
+        &mut pair,
+        &Output::from_reported_lines(said),
+        Some("x86_64"),
+        None,
+        true,
+    );
     pair.outcome
 }
 
@@ -63,7 +69,7 @@ fn disks_are_measured_in_every_shell_and_nothing_is_left() {
             "{shell:?}: {said} {ran:?}"
         );
         assert!(said.contains("disk_free_kib="), "{shell:?}: {said}");
-        let disk = checked(&Output::of_answers(&said)).disk.expect("a disk");
+        let disk = checked(&Output::from_reported_lines(&said)).disk.expect("a disk");
         assert!(disk.free_mib.is_some() && disk.writes_ms.len() >= 5, "{disk:?}");
         let writes = said
             .lines()
@@ -78,11 +84,11 @@ fn disks_are_measured_in_every_shell_and_nothing_is_left() {
 }
 
 /// Answers one connection as a server does, or as a stranger; the port.
-fn answered_by(text: impl Fn(u16) -> String) -> u16 {
-    answered_at(TcpListener::bind("127.0.0.1:0").expect("a port"), text)
+fn spawn_responder(text: impl Fn(u16) -> String) -> u16 {
+    spawn_responder_on(TcpListener::bind("127.0.0.1:0").expect("a port"), text)
 }
 
-fn answered_at(listener: TcpListener, text: impl Fn(u16) -> String) -> u16 {
+fn spawn_responder_on(listener: TcpListener, text: impl Fn(u16) -> String) -> u16 {
     let port = listener.local_addr().expect("an address").port();
     let text = text(port);
     std::thread::spawn(move || {
@@ -99,16 +105,16 @@ fn answered_at(listener: TcpListener, text: impl Fn(u16) -> String) -> u16 {
     port
 }
 
-fn answer(name: &'static str) -> impl Fn(u16) -> String {
-    move |port| format!("PREFLIGHT_NONCE=n1 {}", network::answer(name, port))
+fn responder_script_for(name: &'static str) -> impl Fn(u16) -> String {
+    move |port| format!("PREFLIGHT_NONCE=n1 {}", network::responder_script(name, port))
 }
 
 /// Others can connect to the port too. They get nothing without the word, and little with it.
 #[test]
-fn an_answer_is_bounded() {
+fn the_listener_needs_the_nonce_and_limits_its_response() {
     use std::io::{Read as _, Write as _};
     for (line, most) in [("n2 0 1000", 0), ("n1 0 9999999", 0), ("n1 0 x", 0), ("n1 0 100", 300)] {
-        let port = answered_by(answer("b1"));
+        let port = spawn_responder(responder_script_for("b1"));
         let mut socket = std::net::TcpStream::connect(("127.0.0.1", port)).expect("it listens");
         writeln!(socket, "{line}").expect("it is sent");
         socket.shutdown(std::net::Shutdown::Write).expect("it is closed");
@@ -123,21 +129,21 @@ fn an_answer_is_bounded() {
 }
 
 #[test]
-fn probes_and_answers_understand_each_other() {
-    let without_ss = move |port: u16| answer("g1")(port).replace("command -v ss ", "command -v no-ss ");
+fn a_probe_tells_the_right_listener_from_other_responders() {
+    let without_ss = move |port: u16| responder_script_for("g1")(port).replace("command -v ss ", "command -v no-ss ");
     let closed = {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.local_addr().expect("an address").port()
     };
     let ports = [
-        ("b1", answered_by(answer("b1"))),
-        ("c1", answered_by(answer("d1"))),
+        ("b1", spawn_responder(responder_script_for("b1"))),
+        ("c1", spawn_responder(responder_script_for("d1"))),
         (
             "e1",
-            answered_by(|_| "echo HTTP/1.1 400 Bad Request; sleep 1".to_owned()),
+            spawn_responder(|_| "echo HTTP/1.1 400 Bad Request; sleep 1".to_owned()),
         ),
         ("f1", closed),
-        ("g1", answered_by(without_ss)),
+        ("g1", spawn_responder(without_ss)),
     ];
     let targets: Vec<String> = ports
         .iter()
@@ -177,7 +183,7 @@ fn a_probe_reads_only_its_own_socket() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let older = std::net::TcpStream::connect(listener.local_addr().expect("an address"));
     let _older = (older.expect("a connection"), listener.accept().expect("its other end"));
-    let port = answered_at(listener, answer("b1"));
+    let port = spawn_responder_on(listener, responder_script_for("b1"));
     let text = format!(
         "LC_ALL=C; probes='b1 127.0.0.1 {port}' seconds=5 nonce=n1\n{ANSWERS}{}\nwait",
         network::PROBE
@@ -198,7 +204,7 @@ fn a_member_that_is_being_restarted_is_no_closed_port() {
     let plain = |dialled: Dialled, machine: Option<&str>| {
         let mut pair = pair("b1", Outcome::Stranger);
         let attempt = Some(reading::attempt(&dialled));
-        network::read(&mut pair, &Output::of_answers(""), machine, attempt, true);
+        network::read(&mut pair, &Output::from_reported_lines(""), machine, attempt, true);
         pair.outcome
     };
     assert!(matches!(plain(Dialled::Refused, None), Outcome::Untried(_)));

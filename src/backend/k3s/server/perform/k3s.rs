@@ -17,7 +17,7 @@ use crate::core::membership::k3s::{self, Other};
 use crate::core::reconcile::bring_up::k3s::ObservedFleet;
 use crate::core::reconcile::bring_up::{self, Backend as _};
 use crate::etcd::api::Member;
-use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::each::on_each;
 
 #[async_trait]
@@ -27,7 +27,7 @@ impl bring_up::k3s::Fleet for Reached<'_, '_> {
         let observed = on_each(
             self.up.connections,
             &cluster.servers,
-            QUESTION * 3,
+            QUERY_TIMEOUT * 3,
             false,
             |_, host| async move { observe::observe(&host, cluster).await },
         )
@@ -52,7 +52,7 @@ impl bring_up::k3s::Fleet for Reached<'_, '_> {
         let mut looked = on_each(
             self.up.connections,
             &server.cluster.servers,
-            QUESTION * 3,
+            QUERY_TIMEOUT * 3,
             false,
             |_, host| async move { install::observe_installation(&host, server, "").await },
         )

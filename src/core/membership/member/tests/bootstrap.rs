@@ -86,7 +86,7 @@ fn the_first_of_three_does_not_wait_for_the_others() {
     assert_eq!(next_step(&second, &desired()), Step::AwaitHealth);
     let third = Case {
         initial_members_started: Some(3),
-        answers: Some(Answer::Voter),
+        reported_role: Some(ReportedRole::Voter),
         ..observed
     };
     assert_eq!(next_step(&third, &desired()), Step::Verify);

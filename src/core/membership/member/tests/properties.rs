@@ -84,7 +84,7 @@ impl World {
                             !self.leads || self.healthy == 0 || observed.leader_moves == 3,
                             "the leader hands over first"
                         );
-                        observed.answers = None;
+                        observed.reported_role = None;
                     }
                     Start::Snapshot => unreachable!("no world has old entries"),
                     Start::AsItIs => unreachable!("it is above"),
@@ -165,7 +165,7 @@ impl World {
                 prop_assert!(self.listed == Listed::Learner);
                 self.caught_up = true;
                 self.listed = Listed::Voter;
-                observed.answers = None;
+                observed.reported_role = None;
             }
             Step::Perform(Operation::Adopt) => {
                 let voters = self.others + 1;
@@ -187,7 +187,7 @@ impl World {
                 observed.adoption = Some(Adoption::Renaming);
                 (observed.data, observed.service) = (Data::Member, Service::Running);
                 observed.token = Some("t".to_owned());
-                (observed.cluster, observed.answers, observed.port_taken) = (None, None, None);
+                (observed.cluster, observed.reported_role, observed.port_taken) = (None, None, None);
                 self.leads = false;
             }
             Step::Perform(Operation::GoBack) => prop_assert!(false, "it goes back, and has not exited"),
@@ -216,7 +216,11 @@ impl World {
             }
             Step::AwaitHealth => {
                 let voter = self.listed != Listed::Learner;
-                observed.answers = Some(if voter { Answer::Voter } else { Answer::Learner });
+                observed.reported_role = Some(if voter {
+                    ReportedRole::Voter
+                } else {
+                    ReportedRole::Learner
+                });
             }
             Step::Perform(Operation::Inquire | Operation::WriteToken) => {
                 prop_assert!(false, "no IDs are read here, and no token is damaged");
@@ -229,7 +233,7 @@ impl World {
     /// A new run knows only the state of the server and the cluster.
     fn forget(&mut self) {
         self.observed.initial_members_started = None;
-        self.observed.answers = None;
+        self.observed.reported_role = None;
         self.observed.cluster = None;
         self.observed.leader_moves = 0;
     }
@@ -407,7 +411,7 @@ proptest! {
         world.observed.permit = None;
         for _ in 0..16 {
             // It is known as soon as the cluster was looked at, or the member was asked.
-            world.observed.copied = world.observed.cluster.is_some() || world.observed.answers.is_some();
+            world.observed.copied = world.observed.cluster.is_some() || world.observed.reported_role.is_some();
             let step = next_step(&world.observed, &desired);
             let starts = matches!(step, Step::Install(start) if start != Start::No) || step == Step::Perform(Operation::Adopt);
             prop_assert!(!starts || world.observed.adoption == Some(Adoption::Begun), "it is started: {step:?}");

@@ -3,7 +3,7 @@ use super::*;
 /// The lines of `probe.sh`.
 struct Probes(Vec<String>);
 
-impl Answers for Probes {
+impl ProbeOutput for Probes {
     fn one(&self, _: &str) -> Option<&str> {
         None
     }

@@ -82,7 +82,7 @@ impl bring_up::etcd::Backend for Member<'_> {
     }
 
     async fn closed_peers(&self, survey: &Survey) -> Vec<String> {
-        let (healthy, world) = (servers(&self.list(survey).answering()), self.world.lock());
+        let (healthy, world) = (servers(&self.list(survey).healthy_servers()), self.world.lock());
         healthy
             .into_iter()
             .filter(|peer| world.refuses(*peer, self.plan.server))
@@ -91,7 +91,7 @@ impl bring_up::etcd::Backend for Member<'_> {
     }
 
     async fn is_closed_to_others(&self, survey: &Survey) -> bool {
-        let (healthy, world) = (servers(&self.list(survey).answering()), self.world.lock());
+        let (healthy, world) = (servers(&self.list(survey).healthy_servers()), self.world.lock());
         let mut others = self.plan.servers.difference(&healthy);
         others.any(|from| world.machines[*from].up && world.refuses(self.plan.server, *from))
     }

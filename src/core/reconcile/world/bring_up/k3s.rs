@@ -102,7 +102,9 @@ impl bring_up::k3s::Backend for Member<'_> {
 
     async fn until_ready(&self) -> Result<(), Why> {
         let ready = |world: &mut World| {
-            let votes = self.answer_now(world).is_some_and(|says| says.answer == Answer::Voter);
+            let votes = self
+                .current_status(world)
+                .is_some_and(|says| says.reported_role == ReportedRole::Voter);
             world.had_quorum.extend(votes.then_some(self.token));
             let machine = &mut world.machines[self.plan.server];
             machine.has_bootstrapped_marker |= votes;

@@ -123,11 +123,18 @@ impl Member<'_> {
     }
 
     /// The member's status, if it answers and knows a leader.
-    pub(super) fn answer_now(&self, world: &World) -> Option<Says> {
+    pub(super) fn current_status(&self, world: &World) -> Option<Says> {
         let machine = &world.machines[self.plan.server];
         let log = machine.running_log().filter(|_| machine.up && machine.knows_leader)?;
         let own = world.histories[log.history].list_at(log.length).get(&log.id)?;
-        let answer = if own.voter { Answer::Voter } else { Answer::Learner };
-        Some(Says { id: log.id, answer })
+        let reported_role = if own.voter {
+            ReportedRole::Voter
+        } else {
+            ReportedRole::Learner
+        };
+        Some(Says {
+            id: log.id,
+            reported_role,
+        })
     }
 }

@@ -148,7 +148,7 @@ impl Backend for View<'_> {
         look.clone()
     }
 
-    async fn answered_by_others(&self, _: &Self::Observations, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn find_misdirected_addresses(&self, _: &Self::Observations, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
         BTreeMap::new()
     }
 

@@ -65,10 +65,10 @@ impl World {
                 downgrade: self.histories[log.history].downgrade.filter(|_| tells),
             })
         };
-        let answers: Vec<Says> = servers.iter().filter_map(says).collect();
+        let reports: Vec<Says> = servers.iter().filter_map(says).collect();
         Versions {
-            silent: servers.len() - answers.len(),
-            answers,
+            silent: servers.len() - reports.len(),
+            reports,
             data_is_newer: from.is_some_and(|from| self.machines[own].log.is_some_and(|log| log.minor >= from)),
         }
     }

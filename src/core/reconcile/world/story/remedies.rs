@@ -64,7 +64,7 @@ impl Stage {
                     }
                 }
             }
-            if !config.asks_the_same(&self.config) || token != self.state.token() {
+            if !config.has_same_desired_state(&self.config) || token != self.state.token() {
                 first.get_or_insert(end.clone());
             }
             last = end;

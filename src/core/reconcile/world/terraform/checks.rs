@@ -39,7 +39,7 @@ impl State {
         match upgraded.find(|(server, member)| {
             let staying = world.versions_for(**server, &(&member.servers & &config.servers), None);
             is_deadlock(&names(&member.servers).iter().collect(), &planned.iter().collect())
-                && !joins_without_restart(config.member_settings.minor, &staying.answers)
+                && !joins_without_restart(config.member_settings.minor, &staying.reports)
         }) {
             Some((_, member)) => Err(PlanRefused::TwoApplies {
                 running_minor: member.running_minor,

@@ -12,15 +12,15 @@ use super::dialling::{self, Target};
 use crate::config::model::server::ServerModel;
 use crate::core::membership::whereabouts::Misplaced;
 use crate::core::topology::{Dialled, Topology};
-use crate::etcd::answering::member_at;
+use crate::etcd::member_probe::member_at;
 use crate::host::Script;
 
 /// How long opening a connection may take, in seconds, and how long the handshake may.
 const DIALLING: u64 = 5;
-const QUESTION: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster whose members are looked for.
-pub struct Answering<'a> {
+pub struct MemberIdentifier<'a> {
     pub connections: &'a Connections,
     /// The servers as they are to be.
     pub servers: &'a BTreeMap<String, ServerModel>,
@@ -34,7 +34,7 @@ pub struct Answering<'a> {
     pub reached: BTreeMap<String, bool>,
 }
 
-impl Answering<'_> {
+impl MemberIdentifier<'_> {
     /// Those of the servers `moved` at whose public address another server's member answers. Addresses that don't answer are not judged.
     pub async fn by_others(&self, moved: &BTreeSet<String>) -> BTreeMap<String, Vec<Misplaced>> {
         let runs = moved.iter().filter(|name| self.reached.get(*name) == Some(&true));
@@ -53,7 +53,9 @@ impl Answering<'_> {
             });
         let viewer = viewers.next()?.0.as_str();
         let place = self.topology.dials(viewer, name).ok()?.socket()?;
-        let connected = self.connections.connect(self.servers.get(viewer)?, QUESTION, false);
+        let connected = self
+            .connections
+            .connect(self.servers.get(viewer)?, QUERY_TIMEOUT, false);
         let host = connected.await.ok()?;
         let target = Target {
             name: name.to_owned(),
@@ -66,14 +68,16 @@ impl Answering<'_> {
             return None;
         }
         let other = self.server_at(viewer, place).await.filter(|other| other != name)?;
-        Some((name.to_owned(), vec![Misplaced::AnsweredBy(place.ip(), other)]))
+        Some((name.to_owned(), vec![Misplaced::OtherMemberResponds(place.ip(), other)]))
     }
 
     /// The server whose member answers `viewer` at `place`. The port has to be known to be open: a silent one would hold up the SSH connection.
     pub async fn server_at(&self, viewer: &str, place: SocketAddr) -> Option<String> {
-        let connected = self.connections.connect(self.servers.get(viewer)?, QUESTION, false);
+        let connected = self
+            .connections
+            .connect(self.servers.get(viewer)?, QUERY_TIMEOUT, false);
         let names: Vec<String> = self.names.keys().cloned().collect();
-        let answers = member_at(&connected.await.ok()?, place, self.peer_ca_pem, &names, QUESTION).await?;
+        let answers = member_at(&connected.await.ok()?, place, self.peer_ca_pem, &names, QUERY_TIMEOUT).await?;
         self.names.get(&answers).cloned()
     }
 }

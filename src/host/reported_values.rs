@@ -17,10 +17,10 @@ const MOST_KEYS: usize = 1000;
 
 /// Why what a script answered can't be used. The server is damaged, or lies.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AnswerFault {
+pub enum ReportParseError {
     /// A line has the mark, and is no answer.
     #[error("a line is not `key=value` ({0})")]
-    NoAnswer(String),
+    MalformedLine(String),
     /// A value has a control character in it.
     #[error("the value of {0} holds a control character")]
     Control(String),
@@ -36,7 +36,7 @@ pub enum AnswerFault {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Answers {
+pub(super) struct ReportedValues {
     one: BTreeMap<String, Told>,
     many: BTreeMap<String, Vec<Told>>,
 }
@@ -55,12 +55,12 @@ impl Told {
     }
 }
 
-impl Answers {
+impl ReportedValues {
     /// The answers among the lines of a script's output, and the other lines.
     ///
     /// # Errors
     /// The first line that can't be used.
-    pub(super) fn parse(output: &str, mark: &str) -> (Result<Self, AnswerFault>, String) {
+    pub(super) fn parse(output: &str, mark: &str) -> (Result<Self, ReportParseError>, String) {
         let (mut answers, mut rest, mut fault) = (Self::default(), String::new(), None);
         for line in output.split_inclusive('\n') {
             match line.strip_prefix(mark) {
@@ -71,8 +71,8 @@ impl Answers {
         (fault.map_or(Ok(answers), Err), rest)
     }
 
-    fn take(&mut self, line: &str) -> Result<(), AnswerFault> {
-        let no_answer = || AnswerFault::NoAnswer(shortened(line));
+    fn take(&mut self, line: &str) -> Result<(), ReportParseError> {
+        let no_answer = || ReportParseError::MalformedLine(shortened(line));
         let (key, value) = line.split_once('=').ok_or_else(no_answer)?;
         let (key, encoded) = key.strip_suffix(':').map_or((key, false), |key| (key, true));
         let (key, each) = key.strip_suffix("[]").map_or((key, false), |key| (key, true));
@@ -81,11 +81,11 @@ impl Answers {
             return Err(no_answer());
         }
         if value.chars().any(char::is_control) {
-            return Err(AnswerFault::Control(key.to_owned()));
+            return Err(ReportParseError::Control(key.to_owned()));
         }
         let text = if encoded {
             let bytes = STANDARD.decode(value);
-            let bytes = bytes.map_err(|_| AnswerFault::Encoding(key.to_owned()))?;
+            let bytes = bytes.map_err(|_| ReportParseError::Encoding(key.to_owned()))?;
             String::from_utf8_lossy(&bytes).into_owned()
         } else {
             value.to_owned()
@@ -95,12 +95,12 @@ impl Answers {
             text,
         };
         if self.one.len() + self.many.len() >= MOST_KEYS {
-            return Err(AnswerFault::TooMany);
+            return Err(ReportParseError::TooMany);
         }
         if each {
             self.many.entry(key.to_owned()).or_default().push(told);
         } else if self.one.insert(key.to_owned(), told).is_some() {
-            return Err(AnswerFault::Twice(key.to_owned()));
+            return Err(ReportParseError::Twice(key.to_owned()));
         }
         Ok(())
     }
@@ -145,13 +145,14 @@ mod tests {
     use std::os::unix::ffi::OsStrExt as _;
     use std::process::Command;
 
-    fn answers(output: &str) -> Result<Answers, AnswerFault> {
-        Answers::parse(output, "m").0
+    fn parse_values(output: &str) -> Result<ReportedValues, ReportParseError> {
+        ReportedValues::parse(output, "m").0
     }
 
     #[test]
-    fn answers_are_told_from_other_lines() {
-        let (answers, rest) = Answers::parse("mport=1\nport=2\nmfile[]=a b\nnoise\nmfile[]=\nmtext:=YQpi\n", "m");
+    fn reported_values_are_separated_from_other_lines() {
+        let (answers, rest) =
+            ReportedValues::parse("mport=1\nport=2\nmfile[]=a b\nnoise\nmfile[]=\nmtext:=YQpi\n", "m");
         let answers = answers.unwrap();
         assert_eq!(rest, "port=2\nnoise\n");
         assert_eq!(answers.value("port"), Some("1"));
@@ -164,30 +165,33 @@ mod tests {
     }
 
     #[test]
-    fn invalid_answers_are_refused() {
+    fn invalid_reported_lines_are_rejected() {
         for (said, fault) in [
-            ("mport=1\nmport=1\n", AnswerFault::Twice("port".to_owned())),
-            ("mport=a\u{1b}[2Jb\n", AnswerFault::Control("port".to_owned())),
-            ("mport=a\rb\n", AnswerFault::Control("port".to_owned())),
-            ("mport=a\u{9b}b\n", AnswerFault::Control("port".to_owned())),
-            ("mport:=a b\n", AnswerFault::Encoding("port".to_owned())),
-            ("mport\n", AnswerFault::NoAnswer("port".to_owned())),
-            ("m=1\n", AnswerFault::NoAnswer("=1".to_owned())),
-            ("mthe port=1\n", AnswerFault::NoAnswer("the port=1".to_owned())),
+            ("mport=1\nmport=1\n", ReportParseError::Twice("port".to_owned())),
+            ("mport=a\u{1b}[2Jb\n", ReportParseError::Control("port".to_owned())),
+            ("mport=a\rb\n", ReportParseError::Control("port".to_owned())),
+            ("mport=a\u{9b}b\n", ReportParseError::Control("port".to_owned())),
+            ("mport:=a b\n", ReportParseError::Encoding("port".to_owned())),
+            ("mport\n", ReportParseError::MalformedLine("port".to_owned())),
+            ("m=1\n", ReportParseError::MalformedLine("=1".to_owned())),
+            (
+                "mthe port=1\n",
+                ReportParseError::MalformedLine("the port=1".to_owned()),
+            ),
         ] {
-            assert_eq!(answers(said), Err(fault), "{said:?}");
+            assert_eq!(parse_values(said), Err(fault), "{said:?}");
         }
     }
 
     #[test]
     fn the_number_of_keys_is_limited() {
         let said = |keys: usize| (0..keys).map(|key| format!("mkey{key}[]=\n")).collect::<String>();
-        assert!(answers(&said(MOST_KEYS)).is_ok());
-        assert_eq!(answers(&said(MOST_KEYS + 1)), Err(AnswerFault::TooMany));
+        assert!(parse_values(&said(MOST_KEYS)).is_ok());
+        assert_eq!(parse_values(&said(MOST_KEYS + 1)), Err(ReportParseError::TooMany));
     }
 
     /// Runs `call` with these values in a shell, and decodes the answers.
-    fn told(shell: &[&str], call: &str, values: &[&std::ffi::OsStr]) -> Answers {
+    fn told(shell: &[&str], call: &str, values: &[&std::ffi::OsStr]) -> ReportedValues {
         let script = format!("LC_ALL=C; export LC_ALL; set -eu\n{FUNCTIONS}tell_mark=mark-\n{call}");
         let mut command = Command::new(shell[0]);
         let ran = command
@@ -199,7 +203,7 @@ mod tests {
             .output()
             .unwrap();
         assert!(ran.status.success(), "{shell:?}: {ran:?}");
-        let (answers, rest) = Answers::parse(&String::from_utf8_lossy(&ran.stdout), "mark-");
+        let (answers, rest) = ReportedValues::parse(&String::from_utf8_lossy(&ran.stdout), "mark-");
         assert_eq!(rest, "", "{shell:?}");
         answers.unwrap()
     }

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use super::Decoded;
 use crate::backend::k3s::observe::Observation;
 use crate::core::membership::whereabouts::Server;
-use crate::fleet::servers::answering::Answering;
+use crate::fleet::servers::address_check::MemberIdentifier;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::Each;
 
 /// Identifies the members that answer at an address. `places` are the servers of the map, with the machines that answered.
-pub(super) fn answering<'a>(
+pub(super) fn member_identifier<'a>(
     connections: &'a Connections,
     decoded: &'a Decoded,
     places: &BTreeMap<String, Server>,
     observed: &'a Each<Observation>,
-) -> Option<Answering<'a>> {
+) -> Option<MemberIdentifier<'a>> {
     let seen = || {
         observed
             .iter()
@@ -26,7 +26,7 @@ pub(super) fn answering<'a>(
         let machine = places.get(name).and_then(|place| place.machine.as_ref());
         machine.is_some_and(|machine| machine.member.as_ref() == Some(name))
     };
-    Some(Answering {
+    Some(MemberIdentifier {
         connections,
         servers: &decoded.cluster.servers,
         topology: &decoded.topology,
