@@ -163,7 +163,7 @@ impl Provider for Etcd {
             |one: &Diagnostic| one.code.is_some_and(stops_destroy) || (deletes && one.severity == Severity::Warning);
         let kept = findings
             .into_iter()
-            .filter(|one| !command::is_told_to_destroy() || concerns_destroy(one));
+            .filter(|one| !command::is_destroy() || concerns_destroy(one));
         kept.collect()
     }
 

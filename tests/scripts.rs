@@ -146,7 +146,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
 
 /// `ServiceState` would not find a property under another key, and would take the service for stopped.
 #[test]
-fn properties_of_units_are_told_with_a_known_prefix() {
+fn unit_properties_are_reported_with_a_known_prefix() {
     let prefixes = ["unit.", "timer.", "leader-timer.", "reconnect.", "former."];
     only_in("use a prefix of host/init/state.rs", &[], |line| {
         let keys = line.split("tell ").skip(1).filter_map(|rest| rest.split(' ').next());
@@ -210,7 +210,7 @@ fn settings_are_read_by_one_function() {
 
 /// `old_entries.sh` reads the entries of the log. `foreign.rs` names its folder in a message.
 #[test]
-fn one_function_says_whether_a_member_has_data() {
+fn one_function_decides_whether_a_member_has_data() {
     let allowed = [
         "etcd/wal/has_log.sh",
         "backend/etcd/member/old_entries.sh",

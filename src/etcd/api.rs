@@ -34,7 +34,7 @@ pub use pages::Pages;
 pub use snapshots::SnapshotStream;
 pub use transport::{ApiTarget, TlsMaterial};
 
-use crate::host::{Host, Tunnel, said};
+use crate::host::{Host, Tunnel, remote_text};
 use transport::{Dialler, Protocol};
 
 /// One member of the cluster, as another or itself lists it.
@@ -228,7 +228,7 @@ impl Api {
             raft_index: answer.raft_index(),
             raft_applied_index: answer.raft_applied_index(),
             revision: header.map_or(0, etcd_client::ResponseHeader::revision),
-            version: said::name(answer.version()),
+            version: remote_text::name(answer.version()),
             storage_minor: versions::minor_of(answer.storage_version()),
             downgrade_minor: answer
                 .downgrade_info()
@@ -237,7 +237,7 @@ impl Api {
             db_size: u64::try_from(answer.db_size()).ok(),
             db_size_in_use: u64::try_from(answer.raft_used_db_size()).ok(),
             is_learner: answer.is_learner(),
-            errors: said::names(answer.errors()),
+            errors: remote_text::names(answer.errors()),
         })
     }
 
@@ -411,9 +411,9 @@ impl fmt::Debug for Api {
 fn member_of(member: &etcd_client::Member) -> Member {
     Member {
         id: member.id(),
-        name: said::name(member.name()),
-        peer_urls: said::names(member.peer_urls()),
-        client_urls: said::names(member.client_urls()),
+        name: remote_text::name(member.name()),
+        peer_urls: remote_text::names(member.peer_urls()),
+        client_urls: remote_text::names(member.client_urls()),
         is_learner: member.is_learner(),
     }
 }

@@ -37,7 +37,7 @@ mod tests {
         Some((Folder(folder), path))
     }
 
-    fn said(text: &str, argument: &Path) -> String {
+    fn run_shell_for_stdout(text: &str, argument: &Path) -> String {
         let script = format!("{PRIVILEGE}{SCRIPT}{text}");
         let ran = Command::new("sh")
             .arg("-euc")
@@ -55,11 +55,11 @@ mod tests {
         let Some((folder, program)) = program("asked") else {
             return;
         };
-        assert_eq!(said("version_of \"$1\"", &program), "3.6.65534");
+        assert_eq!(run_shell_for_stdout("version_of \"$1\"", &program), "3.6.65534");
         fs::write(folder.0.join("etcdctl"), "").expect("written");
-        assert_eq!(said("loose_program \"$1\"", &program), "");
+        assert_eq!(run_shell_for_stdout("loose_program \"$1\"", &program), "");
         chown(folder.0.join("etcdctl"), Some(65534), None).expect("root may");
-        assert!(said("loose_program \"$1\"", &program).contains("/etcdctl nobody:root"));
+        assert!(run_shell_for_stdout("loose_program \"$1\"", &program).contains("/etcdctl nobody:root"));
         let ran = folder.0.join("ran");
         fs::write(
             &program,
@@ -67,7 +67,7 @@ mod tests {
         )
         .expect("written");
         fs::set_permissions(&folder.0, fs::Permissions::from_mode(0o777)).expect("set");
-        assert_eq!(said("version_of \"$1\"", &program), "");
+        assert_eq!(run_shell_for_stdout("version_of \"$1\"", &program), "");
         assert!(!ran.exists(), "it was run");
     }
 
@@ -93,7 +93,7 @@ mod tests {
             let text =
                 SCRIPT.text().replace("--version", "-c 'id -u'") + "version_said() { cat; }; version_of_process \"$1\"";
             let id = child.id().to_string();
-            let answer = said(&text, Path::new(&id));
+            let answer = run_shell_for_stdout(&text, Path::new(&id));
             drop(child.stdin.take());
             child.wait().expect("it ends");
             assert_eq!(answer, expected, "uid {uid}");
@@ -112,7 +112,7 @@ mod tests {
         )
         .expect("written");
         let began = std::time::Instant::now();
-        assert_eq!(said("version_of \"$1\"", &program), "3.6.1");
+        assert_eq!(run_shell_for_stdout("version_of \"$1\"", &program), "3.6.1");
         assert!(
             began.elapsed() < std::time::Duration::from_secs(15),
             "{:?}",
@@ -139,12 +139,12 @@ mod tests {
         let cache = folder.0.join("kept");
         let ask = format!("known_program \"$1\" {}; echo \"$version $sum\"", cache.display());
         write("3.6.1");
-        let first = said(&ask, &program);
+        let first = run_shell_for_stdout(&ask, &program);
         assert!(
             first.starts_with("3.6.1 ") && first.len() == "3.6.1 ".len() + 64,
             "{first}"
         );
-        assert_eq!(said(&ask, &program), first);
+        assert_eq!(run_shell_for_stdout(&ask, &program), first);
         assert_eq!(fs::read_to_string(&run).expect("there"), "x\n", "it was run again");
         let changed = |of: &Path| {
             let of = fs::metadata(of).expect("there");
@@ -154,7 +154,7 @@ mod tests {
         while changed(&program) == before {
             write("3.6.2");
         }
-        let second = said(&ask, &program);
+        let second = run_shell_for_stdout(&ask, &program);
         assert!(second.starts_with("3.6.2 ") && second[6..] != first[6..], "{second}");
     }
 
@@ -169,9 +169,14 @@ mod tests {
                 "known_program \"$1\" {} {skip}; echo \"$version $sum\"",
                 cache.display()
             );
-            said(&text, &program)
+            run_shell_for_stdout(&text, &program)
         };
-        let with_sum = |version: &str| format!("{version} {}", &said("sha256sum \"$1\"", &program)[..64]);
+        let with_sum = |version: &str| {
+            format!(
+                "{version} {}",
+                &run_shell_for_stdout("sha256sum \"$1\"", &program)[..64]
+            )
+        };
         assert_eq!(ask("yes"), "3.6.65534");
         assert_eq!(ask(""), with_sum("3.6.65534"));
         assert_eq!(ask("yes"), with_sum("3.6.65534"));
@@ -181,13 +186,16 @@ mod tests {
     }
 
     #[test]
-    fn an_old_etcd_on_arm64_is_told_that_it_may_run() {
+    fn an_old_etcd_on_arm64_is_allowed_to_run() {
         let Some((_folder, program)) = program("arm") else {
             return;
         };
         let text = "#!/bin/sh\n[ \"$ETCD_UNSUPPORTED_ARCH\" = arm64 ] && echo etcd Version: 3.4.23\n";
         fs::write(&program, text).expect("written");
-        assert_eq!(said("uname() { echo aarch64; }; version_of \"$1\"", &program), "3.4.23");
+        assert_eq!(
+            run_shell_for_stdout("uname() { echo aarch64; }; version_of \"$1\"", &program),
+            "3.4.23"
+        );
     }
 
     #[test]
@@ -199,7 +207,7 @@ mod tests {
             ("3.5.30", ""),
         ] {
             let text = format!("printf '{text}\n' | version_said");
-            assert_eq!(said(&text, Path::new("")), version);
+            assert_eq!(run_shell_for_stdout(&text, Path::new("")), version);
         }
     }
 }

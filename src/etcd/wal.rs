@@ -10,7 +10,7 @@ use prost::Message;
 pub const HAS_LOG: Fragment = Fragment::functions(include_str!("wal/has_log.sh"), &[]);
 
 /// A POSIX shell function: `tell_log_head DATA [COMMAND...]`. [`member_id_of_hex`] decodes its answer.
-pub const TELL_HEAD: Fragment = Fragment::functions(include_str!("wal/tell_head.sh"), &[HAS_LOG]);
+pub const REPORT_WAL_HEAD_FUNCTION: Fragment = Fragment::functions(include_str!("wal/tell_head.sh"), &[HAS_LOG]);
 
 /// How much of a segment is enough.
 pub const HEAD: usize = 128;

@@ -55,12 +55,12 @@ impl Command {
 }
 
 /// Whether the command has `-refresh=false`, if the system tells. The apply of a saved plan refreshes nothing either, and does not have it.
-pub fn is_told_not_to_refresh() -> Option<bool> {
+pub fn has_refresh_false_option() -> Option<bool> {
     COMMAND.map(|command| command.skips_refresh)
 }
 
 /// Whether the command destroys. Terraform plans the configuration first, and a refusal there would stop the destroy.
-pub fn is_told_to_destroy() -> bool {
+pub fn is_destroy() -> bool {
     COMMAND.is_some_and(|command| command.destroys)
 }
 

@@ -21,7 +21,7 @@ use crate::fleet::scripts::WHOLE_KEY;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, StepError, on_each};
 use crate::fleet::servers::ports;
-use crate::host::{FileSpec, Fragment, Host, MOUNTS, PRIVILEGE, RunError, Script, said};
+use crate::host::{FileSpec, Fragment, Host, MOUNTS, PRIVILEGE, RunError, Script, remote_text};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 pub(crate) use down::note;
@@ -245,7 +245,7 @@ impl Linking<'_> {
             host_key: output.values("host_key").filter_map(public_key).take(2).collect(),
             known,
             port_holder: ports::read(&output).pop().map(|(_, process)| process),
-            lacks: output.value("lacks").map(said::name),
+            lacks: output.value("lacks").map(remote_text::name),
         })
     }
 

@@ -9,7 +9,7 @@ use super::host_certificate::HostCertificate;
 use super::identity::Identity;
 use super::known_hosts::{self, HostKey, Known, Verdict};
 use super::methods;
-use super::said::one_line;
+use super::remote_text::one_line;
 use super::target::{Credential, Target};
 use crate::ambient::clock;
 use crate::host::platform::Socket;

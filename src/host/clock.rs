@@ -8,7 +8,7 @@ use super::output::Output;
 const LAST_SECOND: i64 = 253_402_300_799;
 
 /// The line whose answer [`ClockOffset::roughly`] reads.
-pub(super) const TELL_CLOCK: &str = "tell clock \"$(date +%s.%N)\"\n";
+pub(super) const REPORT_CLOCK_SCRIPT: &str = "tell clock \"$(date +%s.%N)\"\n";
 
 /// A machine's clock against ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -276,11 +276,11 @@ pub enum RootError {
     )]
     NoSudo,
     /// doas has no rule that lets this user become root without a password.
-    #[error("the machine has no sudo, and its doas refuses: {said}. Add `permit nopass` for this user to doas.conf")]
-    NoDoasRights { said: String },
+    #[error("the machine has no sudo, and its doas refuses: {message}. Add `permit nopass` for this user to doas.conf")]
+    NoDoasRights { message: String },
     /// The sudoers file doesn't let this user run a shell as root.
-    #[error("sudo doesn't let the user become root: {said}")]
-    NoSudoRights { said: String },
+    #[error("sudo doesn't let the user become root: {message}")]
+    NoSudoRights { message: String },
     #[error(
         "sudo allows this user only some commands without a password, and the provider needs a root shell. Add `USER ALL=(root) NOPASSWD: ALL` to \
          the sudoers file. If `sudo -l` shows that the user may run all commands with a password, set ETCD_SSH_SUDO_PASSWORD instead"
@@ -303,10 +303,10 @@ pub enum RootError {
     /// `Defaults requiretty`.
     #[error("sudo wants a terminal (`Defaults requiretty` in the sudoers file): switch that off for this user")]
     NeedsTerminal,
-    #[error("the root shell did not start: {said}")]
+    #[error("the root shell did not start: {message}")]
     Other {
         /// The last lines of standard error.
-        said: String,
+        message: String,
     },
 }
 
@@ -475,4 +475,4 @@ fn describe(gap: &Gap) -> String {
 }
 
 // Scripts have their own messages for it.
-pub(super) use super::said::last_lines;
+pub(super) use super::remote_text::last_lines;

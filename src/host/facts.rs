@@ -12,7 +12,7 @@ use super::hosts::Host;
 use super::init::{self, InitSystem};
 use super::output::Output;
 use super::script::Script;
-use super::{carried, said};
+use super::{carried, remote_text};
 use crate::ambient::clock;
 
 /// The facts that a machine reports about itself.
@@ -110,7 +110,7 @@ read -r hostname </proc/sys/kernel/hostname && tell hostname "$hostname"
         r#"if ! command -v bash >/dev/null || grep -qsiE '^[[:space:]]*MaxSessions[[:space:]=]+[0-3]([^0-9]|$)' /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*; then tell few_means yes; fi
 "#,
     )
-    .line(init::TELL_SANDBOX)
+    .line(init::PROBE_SANDBOX_SCRIPT)
     .line(ADDRESSES)
     .line(
         r#"if [ -e /run/cloud-init/disabled ]; then tell cloud_init disabled
@@ -148,7 +148,7 @@ fn parse(output: &Output, received: SystemTime) -> Facts {
         init_system: InitSystem::of(output),
         sandbox_omits: output
             .value("sandbox_omits")
-            .map(|all| all.split_whitespace().take(50).map(said::name).collect()),
+            .map(|all| all.split_whitespace().take(50).map(remote_text::name).collect()),
         has_tunnels: true,
         hostname: text("hostname"),
         identity: identity(output),

@@ -13,7 +13,7 @@ use flate2::write::GzEncoder;
 use super::errors::RootError;
 use super::marks::Marked;
 use super::output::Output;
-use super::said::{last_lines, one_line, text};
+use super::remote_text::{last_lines, one_line, text};
 use super::shell::quote;
 use super::target::Sudo;
 
@@ -187,11 +187,11 @@ pub fn root_error(stderr: &str) -> RootError {
     if has("you must have a tty") {
         return RootError::NeedsTerminal;
     }
-    if let Some(said) = line_with(&["is not in the sudoers file", "is not allowed to", "may not run sudo"]) {
-        return RootError::NoSudoRights { said };
+    if let Some(message) = line_with(&["is not in the sudoers file", "is not allowed to", "may not run sudo"]) {
+        return RootError::NoSudoRights { message };
     }
-    if let Some(said) = line_with(&["doas: "]) {
-        return RootError::NoDoasRights { said };
+    if let Some(message) = line_with(&["doas: "]) {
+        return RootError::NoDoasRights { message };
     }
     if has("Sorry, try again")
         || has("incorrect password")
@@ -211,12 +211,12 @@ pub fn root_error(stderr: &str) -> RootError {
             false => RootError::SudoPasswordNeeded,
         };
     }
-    let said = match stderr.trim().is_empty() {
+    let message = match stderr.trim().is_empty() {
         true => "the login shell exited without any output. On the server, check the SSH user's shell in /etc/passwd, and the shell's startup files \
             (~/.bashrc)".to_owned(),
         false => last_lines(stderr, 5),
     };
-    RootError::Other { said }
+    RootError::Other { message }
 }
 
 #[cfg(test)]
@@ -397,13 +397,13 @@ mod tests {
             (
                 "bob is not in the sudoers file.\n",
                 RootError::NoSudoRights {
-                    said: "bob is not in the sudoers file.".to_owned(),
+                    message: "bob is not in the sudoers file.".to_owned(),
                 },
             ),
             (
                 "doas: Authentication required\n",
                 RootError::NoDoasRights {
-                    said: "doas: Authentication required".to_owned(),
+                    message: "doas: Authentication required".to_owned(),
                 },
             ),
             ("tpe:no-sudo\n", RootError::NoSudo),
@@ -411,7 +411,7 @@ mod tests {
             (
                 "This account is currently not available.\n",
                 RootError::Other {
-                    said: "This account is currently not available.".to_owned(),
+                    message: "This account is currently not available.".to_owned(),
                 },
             ),
         ] {

@@ -6,7 +6,7 @@ use ssh_key::{Algorithm, Certificate, EcdsaCurve, HashAlg, PublicKey};
 
 use super::identity::take;
 use super::known_hosts::HostKey;
-use super::said::one_line;
+use super::remote_text::one_line;
 
 /// The certificate that a machine showed in the handshake.
 pub(super) struct HostCertificate {

@@ -90,7 +90,7 @@ const CHECK: &str = include_str!("hosts_file/names.sh");
 pub const DNS_LOOKUP_FUNCTIONS: Fragment = Fragment::functions(include_str!("hosts_file/look_up.sh"), &[PRIVILEGE]);
 
 /// Tells the lines of the cluster's block. Needs [`with_marks`].
-pub const TELL: &str = include_str!("hosts_file/tell.sh");
+pub const REPORT_BLOCK_SCRIPT: &str = include_str!("hosts_file/tell.sh");
 /// The shell function `remove_block CLUSTER`. Needs [`with_editor`] and [`with_marks`].
 pub const REMOVE: &str = concat!(
     include_str!("hosts_file/look_up/forget.sh"),
@@ -176,7 +176,7 @@ pub struct Line<'a> {
 }
 
 impl<'a> Line<'a> {
-    /// Reads the answers to [`TELL`].
+    /// Reads the answers to [`REPORT_BLOCK_SCRIPT`].
     pub fn all(output: &'a Output) -> impl Iterator<Item = Self> {
         output.values("hosts").filter_map(Self::parse)
     }

@@ -43,7 +43,7 @@ use self::unit::MANAGED;
 use super::Fragment;
 use super::output::Output;
 use super::privilege::PRIVILEGE;
-use super::said;
+use super::remote_text;
 use super::shell::{quote, without_comments};
 
 /// A script for systemd writes this on a server with OpenRC, and does nothing else.
@@ -74,7 +74,7 @@ fi
 "#;
 
 /// Answers `sandbox_omits`, if that can be tried.
-pub(super) const TELL_SANDBOX: &str = r#"if sandbox_omits; then
+pub(super) const PROBE_SANDBOX_SCRIPT: &str = r#"if sandbox_omits; then
   for old in /etc/systemd/system/etcd-*.service.d/terraform-sandbox.conf; do
     if [ -z "$omitted" ] && [ -f "$old" ]; then omitted=$(sed -n 's/=.*//p' "$old" | tr '\n' ' '); fi
   done
@@ -103,7 +103,7 @@ impl InitSystem {
                 version: version.trim().parse().unwrap_or(0),
             },
             None if output.value("openrc").is_some() => Self::OpenRc {
-                lacks: output.values("lacks").map(said::name).collect(),
+                lacks: output.values("lacks").map(remote_text::name).collect(),
             },
             None => Self::Other(output.value("init").unwrap_or_default().trim().to_owned()),
         }

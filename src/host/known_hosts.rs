@@ -76,7 +76,7 @@ pub struct Entry {
     /// File and line, for messages.
     origin: String,
     names: Names,
-    says: Says,
+    kind: EntryKind,
 }
 
 #[derive(Clone, Debug)]
@@ -91,7 +91,7 @@ enum Names {
 }
 
 #[derive(Clone, Debug)]
-enum Says {
+enum EntryKind {
     Right(HostKey),
     CaKey(HostKey),
     Revoked(HostKey),
@@ -118,17 +118,17 @@ impl Entry {
         let (names, key) = rest.split_once(blank).unwrap_or((rest, ""));
         let names = Names::parse(names);
         let unreadable = matches!(names, Names::Unreadable);
-        let says = match (marker, HostKey::from_line(key)) {
-            (Some("@cert-authority"), Some(key)) if !unreadable => Says::CaKey(key),
-            (Some("@cert-authority"), _) => Says::Unused("its CA key or its host names can't be read"),
-            (Some("@revoked"), Some(key)) => Says::Revoked(key),
-            (Some("@revoked"), None) => Says::MayRevoke("its key can't be read"),
-            (Some(_), _) => Says::MayRevoke("its marker is neither @revoked nor @cert-authority"),
-            (None, _) if unreadable => Says::Unused("its host names can't be read"),
-            (None, Some(key)) => Says::Right(key),
-            (None, None) => Says::Unused("its key can't be read"),
+        let kind = match (marker, HostKey::from_line(key)) {
+            (Some("@cert-authority"), Some(key)) if !unreadable => EntryKind::CaKey(key),
+            (Some("@cert-authority"), _) => EntryKind::Unused("its CA key or its host names can't be read"),
+            (Some("@revoked"), Some(key)) => EntryKind::Revoked(key),
+            (Some("@revoked"), None) => EntryKind::MayRevoke("its key can't be read"),
+            (Some(_), _) => EntryKind::MayRevoke("its marker is neither @revoked nor @cert-authority"),
+            (None, _) if unreadable => EntryKind::Unused("its host names can't be read"),
+            (None, Some(key)) => EntryKind::Right(key),
+            (None, None) => EntryKind::Unused("its key can't be read"),
         };
-        Some(Self { origin, names, says })
+        Some(Self { origin, names, kind })
     }
 
     /// Whether this line is about `name`, as made by [`lookup_name`].
@@ -259,18 +259,18 @@ impl Known {
         for entry in entries {
             let about = entry.is_about(&name);
             // A key that was lost is lost at every port.
-            let revokes = matches!(entry.says, Says::Revoked(_)) && (about || entry.is_about(&without_port));
+            let revokes = matches!(entry.kind, EntryKind::Revoked(_)) && (about || entry.is_about(&without_port));
             // OpenSSH falls back to the name without its port.
             let elsewhere = port != 22 && entry.is_about(&without_port);
             let origin = entry.origin;
-            match entry.says {
-                Says::MayRevoke(problem) => return Err(UnreadableRevocation { origin, problem }),
-                Says::Revoked(key) if revokes => known.revoked.push((key, origin)),
-                Says::Right(key) if about => known.right.push((key, origin)),
-                Says::Right(key) if elsewhere => known.at_usual_port.push(key),
-                Says::Unused(reason) if about => known.unused.push(format!("{origin}: {reason}")),
-                Says::CaKey(key) if about || elsewhere => known.ca_keys.push((key, origin)),
-                Says::CaKey(_) | Says::Revoked(_) | Says::Right(_) | Says::Unused(_) => {}
+            match entry.kind {
+                EntryKind::MayRevoke(problem) => return Err(UnreadableRevocation { origin, problem }),
+                EntryKind::Revoked(key) if revokes => known.revoked.push((key, origin)),
+                EntryKind::Right(key) if about => known.right.push((key, origin)),
+                EntryKind::Right(key) if elsewhere => known.at_usual_port.push(key),
+                EntryKind::Unused(reason) if about => known.unused.push(format!("{origin}: {reason}")),
+                EntryKind::CaKey(key) if about || elsewhere => known.ca_keys.push((key, origin)),
+                EntryKind::CaKey(_) | EntryKind::Revoked(_) | EntryKind::Right(_) | EntryKind::Unused(_) => {}
             }
         }
         Ok(known)

@@ -1,6 +1,6 @@
 //! Finds a disk that is to be mounted and is not. An empty mount point says nothing about the data on its disk. PURE.
 
-use super::{Output, said};
+use super::{Output, remote_text};
 use crate::host::Fragment;
 
 /// Shell functions: `missing_mount FOLDER`, and `tell_missing_mount FOLDER` and `lacks_mount FOLDER`, whose answer [`read`] decodes.
@@ -8,7 +8,7 @@ pub const SCRIPT: Fragment = Fragment::functions(include_str!("missing_mount.sh"
 
 /// The mount point at which nothing is mounted.
 pub fn read(output: &Output) -> Option<String> {
-    output.value("unmounted").map(said::one_line)
+    output.value("unmounted").map(remote_text::one_line)
 }
 
 #[cfg(test)]

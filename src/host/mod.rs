@@ -8,7 +8,7 @@
 //!
 //! From the inside out:
 //!
-//! * [`shell`], [`script`], `fragment`, `answers`, `output`, `files`, `framing`, `marks`, [`said`], [`known_hosts`], `identity`, [`methods`], [`facts`],
+//! * [`shell`], [`script`], `fragment`, `answers`, `output`, `files`, `framing`, `marks`, [`remote_text`], [`known_hosts`], `identity`, [`methods`], [`facts`],
 //!   `clock`: PURE. Quoting, scripts and their answers, the conversation with the root shell, host keys, keys of an agent, the handshake's
 //!   methods, what a machine says about itself.
 //! * `ssh`: one thread for each connection, which owns libssh2's session and carries all its channels.
@@ -43,9 +43,9 @@ mod privilege;
 mod proxy;
 #[cfg(feature = "acceptance")]
 mod recorded;
+pub mod remote_text;
 mod reported_values;
 mod root_shell;
-pub mod said;
 pub mod script;
 mod secret;
 pub mod shell;

@@ -29,7 +29,7 @@ mod tests {
         shells().map(run).collect()
     }
 
-    fn said(output: &Output) -> String {
+    fn stdout_of_success(output: &Output) -> String {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -46,7 +46,7 @@ mod tests {
             mounts at tree/plain; mounts at link
             nothing_mounted_below other; if nothing_mounted_below link; then echo wrong; fi";
         for output in in_each(text) {
-            let said = said(&output);
+            let said = stdout_of_success(&output);
             assert!(
                 said.starts_with("<tree/plain><tree/line\nend\t0401><tree/a\\040><tree/a 1><tree 2/x>"),
                 "{said}"
@@ -68,7 +68,7 @@ mod tests {
             mount -t tmpfs tmpfs disk; mkdir -p disk/lost+found disk/a/b; touch disk/.c; delete_trees disk; ls -A disk";
         for output in in_each(text) {
             assert_eq!(
-                said(&output),
+                stdout_of_success(&output),
                 "refused\nkept\ngone:\nx\n\ntree:\ndeep\nfile\nlost+found\n"
             );
         }

@@ -24,7 +24,7 @@ mod tests {
         command.args(arguments).output().expect("the shell runs")
     }
 
-    fn said(output: &Output) -> String {
+    fn stdout_of_success(output: &Output) -> String {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
@@ -62,7 +62,7 @@ mod tests {
         let Some(rooted) = Rooted::new("path") else { return };
         let program = rooted.at("a/b/program");
         let loose = |path: &Path| {
-            let answers = shells().map(|shell| said(&run(shell, "others_write \"$1\"", &[path])));
+            let answers = shells().map(|shell| stdout_of_success(&run(shell, "others_write \"$1\"", &[path])));
             let answers: Vec<String> = answers.collect();
             assert!(answers.iter().all(|answer| *answer == answers[0]), "{answers:?}");
             answers[0].clone()
@@ -132,7 +132,7 @@ mod tests {
             .arg("sh")
             .arg(&program)
             .output();
-        assert!(said(&ran.expect("it runs")).contains("can't be looked at"));
+        assert!(stdout_of_success(&ran.expect("it runs")).contains("can't be looked at"));
     }
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
             return;
         }
         for shell in shells() {
-            let answer = |text: &str| said(&run(shell, text, &[]));
+            let answer = |text: &str| stdout_of_success(&run(shell, text, &[]));
             assert_eq!(
                 answer("as_user nobody 5 sh -c 'id -u; id -g; id -G'"),
                 "65534\n65534\n65534",
@@ -185,7 +185,7 @@ mod tests {
             let mut command = Command::new("sleep");
             let mut child = command.arg("60").uid(uid).gid(uid).spawn().expect("it runs");
             let text = format!("as_process {} 5 id -u 2>/dev/null || echo refused", child.id());
-            assert_eq!(said(&run(&["sh"], &text, &[])), answer);
+            assert_eq!(stdout_of_success(&run(&["sh"], &text, &[])), answer);
             child.kill().expect("it ends");
             child.wait().expect("it ended");
         }
@@ -205,7 +205,7 @@ mod tests {
         let mut ready = [0; 1];
         std::io::Read::read_exact(child.stdout.as_mut().expect("piped"), &mut ready).expect("it says so");
         let text = format!("as_process {} 5 id -u 2>/dev/null || echo refused", child.id());
-        assert_eq!(said(&run(&["sh"], &text, &[])), "refused");
+        assert_eq!(stdout_of_success(&run(&["sh"], &text, &[])), "refused");
         drop(child.stdin.take());
         child.wait().expect("it ends");
     }
@@ -215,7 +215,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let text = "umask 022; locks=$1; alone_on main 1; ( exec 9>&-; alone_on main 1 ) 2>&1 || echo \"code $?\"; exec 9>&-; alone_on main 1; echo held";
         for shell in shells() {
-            let said = said(&run(shell, text, &[folder.path()]));
+            let said = stdout_of_success(&run(shell, text, &[folder.path()]));
             assert!(
                 said.starts_with("another run has worked at the same for 1 s"),
                 "{shell:?}: {said}"

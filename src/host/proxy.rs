@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout};
 use tokio::time::{Sleep, sleep};
 
-use super::said::last_lines;
+use super::remote_text::last_lines;
 use crate::host::platform::shell_line;
 use crate::host::ssh::Fate;
 
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bytes_go_both_ways_and_the_end_says_why() {
+    async fn bytes_flow_both_ways_and_an_exit_reports_its_reason() {
         let mut proxy = Proxy::start(
             "read -r line; echo \"got $line\"; echo no route to there >&2",
             Arc::default(),

@@ -37,19 +37,19 @@ pub enum ReportParseError {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReportedValues {
-    one: BTreeMap<String, Told>,
-    many: BTreeMap<String, Vec<Told>>,
+    one: BTreeMap<String, ReportedValue>,
+    many: BTreeMap<String, Vec<ReportedValue>>,
 }
 
 /// A value as it was told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Told {
+struct ReportedValue {
     text: String,
     /// The same as one line without control characters, if that is another text.
     line: Option<String>,
 }
 
-impl Told {
+impl ReportedValue {
     fn line(&self) -> &str {
         self.line.as_deref().unwrap_or(&self.text)
     }
@@ -90,7 +90,7 @@ impl ReportedValues {
         } else {
             value.to_owned()
         };
-        let told = Told {
+        let told = ReportedValue {
             line: text.chars().any(char::is_control).then(|| in_one_line(&text)),
             text,
         };
@@ -107,7 +107,7 @@ impl ReportedValues {
 
     /// The one value of a key, as one line: control characters are shown as `\n` or `\u{1b}`.
     pub(super) fn value<'a>(&'a self, key: &str) -> Option<&'a str> {
-        self.one.get(key).map(Told::line)
+        self.one.get(key).map(ReportedValue::line)
     }
 
     /// The one value of a key as it is, with all its lines: the contents of a file.
@@ -117,7 +117,7 @@ impl ReportedValues {
 
     /// All values of a key that may have several, each as one line.
     pub(super) fn values<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.many.get(key).into_iter().flatten().map(Told::line)
+        self.many.get(key).into_iter().flatten().map(ReportedValue::line)
     }
 }
 
@@ -191,7 +191,7 @@ mod tests {
     }
 
     /// Runs `call` with these values in a shell, and decodes the answers.
-    fn told(shell: &[&str], call: &str, values: &[&std::ffi::OsStr]) -> ReportedValues {
+    fn values_reported_by_shell(shell: &[&str], call: &str, values: &[&std::ffi::OsStr]) -> ReportedValues {
         let script = format!("LC_ALL=C; export LC_ALL; set -eu\n{FUNCTIONS}tell_mark=mark-\n{call}");
         let mut command = Command::new(shell[0]);
         let ran = command
@@ -217,7 +217,7 @@ mod tests {
             let first = std::ffi::OsStr::from_bytes(&first);
             let second = std::ffi::OsStr::new(&second);
             for shell in shells() {
-                let answers = told(shell, "tell a \"$1\"; tell_each b \"$2\"; tell_each b \"$1\"; tell c \"$2\"", &[first, second]);
+                let answers = values_reported_by_shell(shell, "tell a \"$1\"; tell_each b \"$2\"; tell_each b \"$1\"; tell c \"$2\"", &[first, second]);
                 let [one, other] = [first, second].map(std::ffi::OsStr::to_string_lossy);
                 prop_assert_eq!(answers.text("a"), Some(&*one));
                 prop_assert_eq!(answers.text("c"), Some(&*other));
@@ -231,14 +231,14 @@ mod tests {
     }
 
     #[test]
-    fn lines_and_files_are_told() {
+    fn lines_and_files_can_be_reported() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         std::fs::write(&path, "one\ntwo=\u{e9}\n").unwrap();
         for shell in shells() {
             let call =
                 "tell_file file \"$1\"; tell_file none \"$1.not\"; tell_lines line <\"$1\"; tell_pairs p. <\"$1\"";
-            let answers = told(shell, call, &[path.as_os_str()]);
+            let answers = values_reported_by_shell(shell, call, &[path.as_os_str()]);
             assert_eq!(answers.text("file"), Some("one\ntwo=\u{e9}\n"));
             assert_eq!(answers.value("none"), None);
             assert_eq!(answers.values("line").collect::<Vec<_>>(), ["one", "two=\u{e9}"]);

@@ -15,7 +15,7 @@ use super::framing::{Frame, Input, password_line, root_command, root_error};
 use super::init::Init;
 use super::marks::{Excess, MOST_ERRORS, MOST_OUTPUT, Marked};
 use super::output::Output;
-use super::said::{last_lines, text};
+use super::remote_text::{last_lines, text};
 use super::script::Script;
 use super::target::Sudo;
 use crate::ambient::random;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use super::clock::TELL_CLOCK;
+use super::clock::REPORT_CLOCK_SCRIPT;
 use super::files::{FUNCTIONS, FileSpec, put};
 use super::fragment::Fragment;
 use super::init::Init;
@@ -132,7 +132,7 @@ impl Script {
             LazyLock::new(|| without_comments(&[reported_values::FUNCTIONS, FUNCTIONS].concat()));
         static TIME: LazyLock<String> = LazyLock::new(|| without_comments(include_str!("time_is_up.sh")));
         let seconds = self.timeout.as_secs();
-        let clock = if self.tells_time { TELL_CLOCK } else { "" };
+        let clock = if self.tells_time { REPORT_CLOCK_SCRIPT } else { "" };
         let (functions, own) = (init.functions(), self.own_text());
         format!(
             "set -eu\nstep_seconds={seconds}\n{}{}{clock}{functions}{own}",

@@ -60,7 +60,7 @@ pub fn serve(about: About, provider: impl Provider + 'static) -> ExitCode {
 
 fn run(about: About, arguments: &Arguments, provider: impl Provider + 'static) -> anyhow::Result<()> {
     if arguments.version {
-        return say(&format!("terraform-provider-{} {}", about.short_name(), about.version));
+        return print_line(&format!("terraform-provider-{} {}", about.short_name(), about.version));
     }
     let environment = |name: &str| std::env::var(name).ok();
     let mode = if arguments.debug {
@@ -104,7 +104,7 @@ async fn for_terraform(handshake: &Handshake, service: Service, ending: Cancella
         .map(ServerTls::new)
         .transpose()?;
     let answer = handshake.response_line(listener.address(), tls.as_ref().map(|tls| tls.certificate.as_slice()));
-    say(&answer)?;
+    print_line(&answer)?;
     tokio::spawn(ignore_interrupts());
     tokio::spawn(end_with(parent, ending.clone()));
     let connections = listener.connections(tls.map(|tls| tls.config));
@@ -114,7 +114,7 @@ async fn for_terraform(handshake: &Handshake, service: Service, ending: Cancella
 async fn for_a_debugger(about: About, service: Service, ending: CancellationToken) -> anyhow::Result<()> {
     let listener = Listener::bind(&Listen::here()).await?;
     let reattach = listener.address().reattach(about.source, std::process::id());
-    say(&format!(
+    print_line(&format!(
         "The provider runs until Ctrl-C. Where you run Terraform, set:\n\n  export TF_REATTACH_PROVIDERS='{reattach}'\n"
     ))?;
     let interrupted = ending.clone();
@@ -167,7 +167,7 @@ fn parent() -> Option<u32> {
 }
 
 /// The only writer to standard output.
-fn say(line: &str) -> anyhow::Result<()> {
+fn print_line(line: &str) -> anyhow::Result<()> {
     let mut output = io::stdout().lock();
     writeln!(output, "{line}")
         .and_then(|()| output.flush())

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_text_says_so() {
+    fn truncated_text_ends_with_a_note() {
         assert!(line(&"ä".repeat(1001)).ends_with("ä… (1 more characters)"));
         assert!(lines(&"ä".repeat(20_000)).ends_with("ä…\n\n(7232 more bytes are left out.)"));
     }

@@ -262,7 +262,7 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
 }
 
 /// etcd's output for a configuration file. The port is invalid, so etcd exits before it does anything.
-fn said_of(binaries: &Path, folder: &Path, options: &str) -> String {
+fn etcd_output_for_config(binaries: &Path, folder: &Path, options: &str) -> String {
     let file = folder.join("asked.yaml");
     std::fs::write(&file, format!("{options}listen-peer-urls: \"::\"\n")).unwrap();
     let output = Command::new(binaries.join("etcd"))
@@ -281,7 +281,7 @@ fn type_in_file(binaries: &Path, folder: &Path, section: &str, option: &EtcdOpti
     } else {
         "{}"
     };
-    let said = said_of(binaries, folder, &format!("{section}{}: {wrong}\n", option.key));
+    let said = etcd_output_for_config(binaries, folder, &format!("{section}{}: {wrong}\n", option.key));
     let (_, found) = said.split_once("cannot unmarshal")?;
     let (_, found) = found.split_once(&format!("{} of type ", option.key))?;
     let end = found.find(['"', ' ', '\n']).unwrap_or(found.len());

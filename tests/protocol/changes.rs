@@ -188,7 +188,7 @@ fn endpoint_type() -> Type {
 }
 
 #[tokio::test]
-async fn values_left_unknown_are_a_bug_that_is_told() {
+async fn values_left_unknown_are_reported_as_a_bug() {
     let mut client = client().await;
     let answer = create(&mut client, &thing([("name", "forgetful".into())])).await;
     assert_eq!(

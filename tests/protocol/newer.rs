@@ -39,7 +39,9 @@ async fn invoke(client: &mut Client, thing: &str) -> tonic::Streaming<invoke_act
 }
 
 /// An action's progress lines and final diagnostics.
-async fn told(mut events: tonic::Streaming<invoke_action::Event>) -> (Vec<String>, Vec<pb::Diagnostic>) {
+async fn collect_action_events(
+    mut events: tonic::Streaming<invoke_action::Event>,
+) -> (Vec<String>, Vec<pb::Diagnostic>) {
     let mut said = Vec::new();
     loop {
         match events.message().await.unwrap().and_then(|event| event.r#type) {
@@ -110,17 +112,17 @@ async fn configurations_are_checked() {
 }
 
 #[tokio::test]
-async fn an_action_says_what_it_does_and_how_it_ended() {
+async fn an_action_reports_its_progress_and_its_result() {
     let mut client = client().await;
-    let (said, diagnostics) = told(invoke(&mut client, "tree").await).await;
+    let (said, diagnostics) = collect_action_events(invoke(&mut client, "tree").await).await;
     assert_eq!(said, ["tree is shaken, 1", "tree is shaken, 2"]);
     assert_eq!(diagnostics, []);
-    let (said, diagnostics) = told(invoke(&mut client, "vase").await).await;
+    let (said, diagnostics) = collect_action_events(invoke(&mut client, "vase").await).await;
     assert_eq!(said.len(), 2);
     assert_eq!(summaries(&diagnostics), ["It broke"]);
     let path = diagnostics[0].attribute.as_ref().map(path_text);
     assert_eq!(path.as_deref(), Some(".thing"));
-    let (said, diagnostics) = told(invoke(&mut client, "panic").await).await;
+    let (said, diagnostics) = collect_action_events(invoke(&mut client, "panic").await).await;
     assert_eq!(said.len(), 2);
     assert_eq!(
         summaries(&diagnostics),
@@ -131,7 +133,7 @@ async fn an_action_says_what_it_does_and_how_it_ended() {
         config: shake(Value::Unknown),
         ..Default::default()
     };
-    let (_, diagnostics) = told(client.invoke_action(request).await.unwrap().into_inner()).await;
+    let (_, diagnostics) = collect_action_events(client.invoke_action(request).await.unwrap().into_inner()).await;
     assert_eq!(
         summaries(&diagnostics),
         ["things_shake: something in the configuration is not known yet"]
@@ -139,7 +141,7 @@ async fn an_action_says_what_it_does_and_how_it_ended() {
 }
 
 #[tokio::test]
-async fn an_action_says_something_before_it_ends_and_stops_on_request() {
+async fn an_action_reports_progress_before_it_ends_and_stops_on_request() {
     let mut client = client().await;
     let mut events = invoke(&mut client, "slow").await;
     // The action never ends by itself, so these events arrive while it runs.
@@ -149,7 +151,7 @@ async fn an_action_says_something_before_it_ends_and_stops_on_request() {
     }
     let request = stop_provider::Request::default();
     client.stop_provider(request).await.unwrap();
-    let (_, diagnostics) = tokio::time::timeout(Duration::from_secs(10), told(events))
+    let (_, diagnostics) = tokio::time::timeout(Duration::from_secs(10), collect_action_events(events))
         .await
         .unwrap();
     assert_eq!(summaries(&diagnostics), ["Stopped"]);

@@ -63,10 +63,10 @@ impl Action for Shake {
     async fn invoke(&self, context: &Context, config: Value, progress: &Progress) -> Diagnostics {
         let thing = config.entry("thing").as_str().unwrap_or_default().to_owned();
         for time in 1..=config.entry("times").as_i64().unwrap_or_default() {
-            progress.say(format!("{thing} is shaken, {time}"));
+            progress.report(format!("{thing} is shaken, {time}"));
         }
         if config.entry("password").as_str().is_some() {
-            progress.say("with a password");
+            progress.report("with a password");
         }
         match thing.as_str() {
             "panic" => panic!("it fell down"),

@@ -194,7 +194,7 @@ async fn an_interrupt_is_left_to_terraform() {
 }
 
 #[tokio::test]
-async fn started_by_hand_it_says_what_it_is() {
+async fn started_by_hand_the_binary_explains_that_it_is_a_plugin() {
     let output = Command::new(BINARY).env_remove(COOKIE.0).output().await.unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(output.stdout.is_empty());
@@ -203,7 +203,7 @@ async fn started_by_hand_it_says_what_it_is() {
 }
 
 #[tokio::test]
-async fn the_version_is_told() {
+async fn the_binary_prints_its_version() {
     let output = Command::new(BINARY).arg("--version").output().await.unwrap();
     assert!(output.status.success());
     let line = String::from_utf8(output.stdout).unwrap();

@@ -174,7 +174,7 @@ fn previous_state() -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn the_wire_says_that_it_is_write_only() {
+async fn the_schema_marks_the_attribute_as_write_only() {
     let mut terraform = Terraform::new(true).await;
     let request = get_provider_schema::Request {};
     let schemas = terraform

@@ -201,7 +201,7 @@ async fn a_dead_server_does_not_block_its_bastion() {
     let (dead, healthy) = tokio::join!(hosts.connect(&dead, options), hosts.connect(&healthy, options));
     assert!(matches!(dead, Err(ConnectError::BastionRefused { .. })), "{dead:?}");
     assert_eq!(
-        crate::says(&healthy.expect("connected"), "echo yes").await.trim(),
+        crate::run_line(&healthy.expect("connected"), "echo yes").await.trim(),
         "yes"
     );
 }

@@ -88,7 +88,7 @@ async fn a_flawed_certificate_is_refused_even_with_accept_new() {
 }
 
 #[tokio::test]
-async fn a_host_without_a_certificate_is_told_how_to_be_pinned() {
+async fn the_error_for_a_host_without_a_certificate_explains_pinning() {
     let server = Sshd::start("");
     let (mut target, key) = (server.target(), server.host_key_line("ed25519"));
     for (known, words) in [

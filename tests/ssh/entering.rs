@@ -9,7 +9,7 @@ use terraform_provider_etcd::host::{
 use crate::sshd::{
     Agent, PASSWORD, Sshd, User, add_key_with_passphrase, certify, free_port, hashed_known_hosts, make_key,
 };
-use crate::{connect, hosts, says, upload_of};
+use crate::{connect, hosts, run_line, upload_of};
 
 #[tokio::test]
 async fn host_keys() {
@@ -198,7 +198,7 @@ async fn becoming_root() {
         match (result, &expected) {
             (Ok(output), None) => {
                 assert_eq!(output.stdout, "0\nC\n");
-                assert_eq!(says(&host, "echo again").await, "again");
+                assert_eq!(run_line(&host, "echo again").await, "again");
                 let bytes = vec![7; 100_000];
                 std::fs::write(server.path("bytes"), &bytes).expect("written");
                 let upload = upload_of(&server, "bytes", &bytes);

@@ -41,7 +41,7 @@ async fn connect(target: &Target) -> Result<Host, ConnectError> {
         .await
 }
 
-async fn says(host: &Host, line: &str) -> String {
+async fn run_line(host: &Host, line: &str) -> String {
     host.run_checked(&Script::new("test").line(line))
         .await
         .expect("it runs")
@@ -50,19 +50,19 @@ async fn says(host: &Host, line: &str) -> String {
         .to_owned()
 }
 
-async fn says_owned(host: Host, line: String) -> String {
-    says(&host, &line).await
+async fn run_line_owned(host: Host, line: String) -> String {
+    run_line(&host, &line).await
 }
 
 #[tokio::test]
-async fn scripts_run_in_order_and_failures_are_told() {
+async fn scripts_run_in_order_and_failures_are_reported() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
     assert_eq!(host.host_key().line(), server.host_key_line("ed25519"));
     assert_eq!(host.host_key().fingerprint(), server.fingerprint("ed25519"));
-    assert_eq!(says(&host, "echo one; id -u; pwd; umask").await, "one\n0\n/\n0077");
-    assert_eq!(says(&host, "a=left; echo $a").await, "left");
-    assert_eq!(says(&host, "echo ${a:-gone}; cat").await, "gone");
+    assert_eq!(run_line(&host, "echo one; id -u; pwd; umask").await, "one\n0\n/\n0077");
+    assert_eq!(run_line(&host, "a=left; echo $a").await, "left");
+    assert_eq!(run_line(&host, "echo ${a:-gone}; cat").await, "gone");
     let output = host
         .run(&Script::new("failing").line("echo out; echo err >&2; exit 7"))
         .await
@@ -89,7 +89,7 @@ async fn scripts_run_in_order_and_failures_are_told() {
     let output = host.run_checked(&script).await.expect("it runs");
     assert!(output.stdout.ends_with("100000\n300000\n") && output.stderr.len() > 500_000);
     let at_once =
-        futures::future::join_all((0..20).map(|number| says_owned(host.clone(), format!("echo {number}")))).await;
+        futures::future::join_all((0..20).map(|number| run_line_owned(host.clone(), format!("echo {number}")))).await;
     assert_eq!(at_once, (0..20).map(|number| number.to_string()).collect::<Vec<_>>());
 }
 
@@ -120,14 +120,14 @@ fn upload_of(server: &Sshd, name: &str, bytes: &[u8]) -> Upload {
 async fn an_upload_needs_no_second_session() {
     let server = Sshd::start("MaxSessions 1");
     let host = connect(&server.target()).await.expect("connected");
-    assert_eq!(says(&host, "echo one").await, "one");
+    assert_eq!(run_line(&host, "echo one").await, "one");
     std::fs::write(server.path("small"), b"text").expect("written");
     let upload = upload_of(&server, "small", b"text");
     assert_eq!(
         host.upload(&upload).await.expect("sent"),
         UploadOutcome::Sent { bytes: 4 }
     );
-    assert_eq!(says(&host, &format!("cat {0}; rm {0}", upload.to)).await, "text");
+    assert_eq!(run_line(&host, &format!("cat {0}; rm {0}", upload.to)).await, "text");
 }
 
 #[tokio::test]
@@ -188,7 +188,7 @@ async fn over_bastions() {
         .connect(&far, ConnectOptions::default())
         .await
         .expect("connected over two");
-    assert_eq!(says(&host, "echo far").await, "far");
+    assert_eq!(run_line(&host, "echo far").await, "far");
     assert_eq!(
         host.facts().await.expect("facts").kernel,
         std::fs::read_to_string("/proc/sys/kernel/osrelease")
@@ -234,7 +234,7 @@ async fn wait_for_file(file: &Path) {
 async fn a_cut_connection() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
-    assert_eq!(says(&host, "echo before").await, "before");
+    assert_eq!(run_line(&host, "echo before").await, "before");
     let (begun, mark) = (server.path("begun"), server.path("mark"));
     let script = Script::new("slow")
         .set("begun", begun.display().to_string())
@@ -251,7 +251,7 @@ async fn a_cut_connection() {
     );
     assert!(!mark.exists());
     // The next call makes a new connection; the script ran to its end.
-    assert_eq!(says(&host, "echo after").await, "after");
+    assert_eq!(run_line(&host, "echo after").await, "after");
     wait_for_file(&mark).await;
 }
 
@@ -269,7 +269,7 @@ async fn time_outs_and_stopping() {
         .await
         .expect_err("too slow");
     assert!(matches!(error, RunError::TimedOut { .. }), "{error}");
-    assert_eq!(says(&host, "echo a new shell").await, "a new shell");
+    assert_eq!(run_line(&host, "echo a new shell").await, "a new shell");
     let begun = server.path("begun");
     let script = Script::new("running")
         .set("begun", begun.display().to_string())
@@ -349,12 +349,12 @@ async fn processor_time_of_waiting() {
     let silent = host.tcp("127.0.0.1", server.port).await.expect("a tunnel");
     tokio::time::sleep(Duration::from_secs(1)).await;
     let before = processor_ticks();
-    assert_eq!(says(&host, "sleep 2; echo slept").await, "slept");
+    assert_eq!(run_line(&host, "sleep 2; echo slept").await, "slept");
     let spent = processor_ticks() - before;
     assert!(spent < 60, "{spent} ticks in 2 s");
     drop((flooded, silent));
     flooding.abort();
-    assert_eq!(says(&host, "echo alive").await, "alive");
+    assert_eq!(run_line(&host, "echo alive").await, "alive");
 }
 
 /// In a process of its own, since it takes all descriptors.
@@ -373,7 +373,7 @@ fn a_channel_needs_no_more_descriptors_than_its_two_ends() {
 async fn the_last_descriptors() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
-    assert_eq!(says(&host, "echo before").await, "before");
+    assert_eq!(run_line(&host, "echo before").await, "before");
     let mut taken = Vec::new();
     while let Ok(file) = std::fs::File::open("/dev/null") {
         taken.push(file);
@@ -390,7 +390,7 @@ async fn the_last_descriptors() {
     tunnel.read_exact(&mut version).await.expect("it greets");
     assert_eq!(&version, b"SSH-");
     drop((tunnel, taken));
-    assert_eq!(says(&host, "echo after").await, "after");
+    assert_eq!(run_line(&host, "echo after").await, "after");
 }
 
 #[tokio::test]
@@ -402,7 +402,7 @@ async fn a_quiet_peer_is_kept_however_often_it_is_asked() {
             ..server.target()
         };
         let host = connect(&target).await.expect("connected");
-        assert_eq!(says(&host, "sleep 4; echo quiet").await, "quiet", "{keep_alive} ms");
+        assert_eq!(run_line(&host, "sleep 4; echo quiet").await, "quiet", "{keep_alive} ms");
         assert_eq!(server.connections().len(), 1, "{keep_alive} ms");
         drop(host);
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -418,7 +418,7 @@ async fn a_silent_peer_is_found() {
     };
     let host = connect(&target).await.expect("connected");
     assert_eq!(
-        says(&host, "sleep 7; echo a long script is no silence").await,
+        run_line(&host, "sleep 7; echo a long script is no silence").await,
         "a long script is no silence"
     );
     server.stop_connections();
@@ -432,5 +432,5 @@ async fn a_silent_peer_is_found() {
         "{error}"
     );
     assert!(started.elapsed() < Duration::from_secs(30));
-    assert_eq!(says(&host, "echo a new connection").await, "a new connection");
+    assert_eq!(run_line(&host, "echo a new connection").await, "a new connection");
 }

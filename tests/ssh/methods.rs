@@ -6,7 +6,7 @@ use terraform_provider_etcd::host::{ConnectError, ConnectOptions, Target};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::sshd::Sshd;
-use crate::{connect, hosts, says};
+use crate::{connect, hosts, run_line};
 
 #[tokio::test]
 async fn a_server_with_old_methods_alone_is_refused_with_what_it_offers() {
@@ -67,7 +67,7 @@ async fn every_method_that_is_taken_works() {
         let host = connect(&server.target())
             .await
             .unwrap_or_else(|error| panic!("{configuration}: {error}"));
-        assert_eq!(says(&host, "echo in").await, "in");
+        assert_eq!(run_line(&host, "echo in").await, "in");
     }
 }
 

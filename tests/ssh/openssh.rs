@@ -9,7 +9,7 @@ use terraform_provider_etcd::host::{ConnectError, ConnectOptions, Host, HostKeyP
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 
 use crate::sshd::{Agent, Sshd, add_key_with_passphrase, certify, make_key};
-use crate::{hosts, says};
+use crate::{hosts, run_line};
 
 /// A folder with a configuration.
 struct Configuration {
@@ -77,7 +77,7 @@ async fn a_name_leads_over_two_machines_with_a_key_for_each() {
     );
     assert_eq!(target.to_string(), way);
     let host = connect(&target).await.expect("connected");
-    assert_eq!(says(&host, "id -u").await, "0");
+    assert_eq!(run_line(&host, "id -u").await, "0");
     assert!(!one.connections().is_empty() && !two.connections().is_empty());
 }
 
@@ -117,7 +117,7 @@ async fn a_program_carries_the_connection() {
     let host = connect(&configuration.target("cloud").expect("understood"))
         .await
         .expect("connected");
-    assert_eq!(says(&host, "echo $((6 * 7))").await, "42");
+    assert_eq!(run_line(&host, "echo $((6 * 7))").await, "42");
     let error = connect(&configuration.target("broken").expect("understood")).await;
     let error = error.expect_err("it ends");
     let words = "its ProxyCommand exited: the session has expired, log in again";

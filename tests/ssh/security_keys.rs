@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use terraform_provider_etcd::host::{Credential, HostKey};
 
 use crate::sshd::Sshd;
-use crate::{connect, says};
+use crate::{connect, run_line};
 
 const ALGORITHM: &[u8] = b"sk-ssh-ed25519@openssh.com";
 /// The user has touched it, for the seventh time.
@@ -66,5 +66,8 @@ async fn a_security_key_in_an_agent_logs_in() {
         socket: Some(server.path("agent")),
         only: None,
     }];
-    assert_eq!(says(&connect(&target).await.expect("connected"), "id -u").await, "0");
+    assert_eq!(
+        run_line(&connect(&target).await.expect("connected"), "id -u").await,
+        "0"
+    );
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use terraform_provider_etcd::host::{ConnectError, Credential, HostKeyPolicy, Identity, Secret, Target};
 
 use crate::sshd::{Agent, PASSWORD, Sshd, make_key};
-use crate::{connect, says};
+use crate::{connect, run_line};
 
 const DEBUG: &str = "LogLevel DEBUG1";
 
@@ -130,7 +130,7 @@ async fn a_line_that_may_revoke_and_cannot_be_read_is_an_error() {
 }
 
 #[tokio::test]
-async fn lines_that_cannot_be_used_are_told_where_they_matter() {
+async fn unusable_known_hosts_lines_are_reported_where_they_matter() {
     let server = Sshd::start("");
     for (lines, reason) in [
         (
@@ -225,7 +225,7 @@ async fn only_the_named_key_of_an_agent_is_offered() {
     };
     target.credentials = vec![only("user")];
     let host = connect(&target).await.expect("the named key is right");
-    assert_eq!(says(&host, "echo ${SSH_AUTH_SOCK:-none}").await, "none");
+    assert_eq!(run_line(&host, "echo ${SSH_AUTH_SOCK:-none}").await, "none");
     assert!(!server.has_logged(&["auth-agent"]), "the agent was forwarded");
     assert!(server.has_logged(&[&fingerprint("user")]), "{}", server.read("log"));
     for name in ["private", "work"] {

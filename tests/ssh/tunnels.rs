@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, split};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::sshd::{Sshd, free_port};
-use crate::{connect, says};
+use crate::{connect, run_line};
 
 /// Listens at a port of the loopback address, and does this with each connection.
 async fn serve<F>(handle: impl Fn(TcpStream) -> F + Send + 'static) -> u16
@@ -53,7 +53,7 @@ async fn tunnels_and_scripts_at_once() {
     };
     let scripts = async {
         for number in 0..20 {
-            assert_eq!(says(&host, &format!("echo {number}")).await, number.to_string());
+            assert_eq!(run_line(&host, &format!("echo {number}")).await, number.to_string());
         }
     };
     let started = Instant::now();
@@ -66,7 +66,7 @@ async fn tunnels_and_scripts_at_once() {
     eprintln!("2 × 20 MB there and back in {:?}", started.elapsed());
     let error = host.tcp("127.0.0.1", free_port()).await.expect_err("nobody listens");
     assert!(matches!(error, TunnelError::Refused { .. }), "{error}");
-    assert_eq!(says(&host, "echo alive").await, "alive");
+    assert_eq!(run_line(&host, "echo alive").await, "alive");
 }
 
 /// Hardened machines forward nothing.
@@ -104,7 +104,7 @@ async fn connections_without_forwarding_outnumber_the_sessions() {
     let server = Sshd::start("AllowTcpForwarding no\nMaxSessions 4");
     let host = connect(&server.target()).await.expect("connected");
     let port = serve(echo).await;
-    assert_eq!(says(&host, "echo first").await, "first");
+    assert_eq!(run_line(&host, "echo first").await, "first");
     let mut connections = Vec::new();
     for _ in 0..9 {
         connections.push(host.tcp("127.0.0.1", port).await.expect("a connection"));
@@ -113,7 +113,7 @@ async fn connections_without_forwarding_outnumber_the_sessions() {
         connection.write_all(b"?").await.expect("sent");
         assert_eq!(connection.read_u8().await.expect("an answer"), b'?');
     }
-    assert_eq!(says(&host, "echo alive").await, "alive");
+    assert_eq!(run_line(&host, "echo alive").await, "alive");
 }
 
 /// libssh2 loses the answer to a request if it reads the answer to another channel's request first.

@@ -206,7 +206,7 @@ pub(crate) async fn observe_status(
         let now = etcd_client.metrics(name.as_str(), left).await.ok();
         let meanwhile = now.and_then(|now| now.fsyncs(Some(before))).map(Fsyncs::from);
         let all = || before.fsyncs(None).map(Fsyncs::from);
-        look.fsyncs = meanwhile.filter(Fsyncs::tell).or_else(all);
+        look.fsyncs = meanwhile.filter(Fsyncs::has_enough_samples).or_else(all);
     }
     look
 }
@@ -320,7 +320,7 @@ fn script(topology: &Topology) -> Script {
         .include(certificates::SCRIPT)
         .include(LEND)
         .include(ports::SCRIPT);
-    round_trips::append(hosts_file::with_marks(script, cluster).line(hosts_file::TELL))
+    round_trips::append(hosts_file::with_marks(script, cluster).line(hosts_file::REPORT_BLOCK_SCRIPT))
 }
 
 pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received: SystemTime) -> ServerStatus {

@@ -14,7 +14,7 @@ use crate::fleet::members::leaving::was_left_running;
 use crate::fleet::scripts::{AWAIT_START, TOKEN};
 use crate::fleet::servers::each::Each;
 use crate::fleet::servers::whereabouts;
-use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount, said};
+use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount, remote_text};
 
 const OBSERVE: Fragment = Fragment::steps(
     include_str!("observe.sh"),
@@ -92,7 +92,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
     Observation {
         holding: Holding {
             id: output.value("id").map(str::to_owned),
-            name: said::name(output.value("name").unwrap_or_default()),
+            name: remote_text::name(output.value("name").unwrap_or_default()),
             permit: output.value("permit").is_some(),
             has_bootstrapped_marker: output.value("founded").is_some_and(|id| id == cluster.id())
                 || output.value("founded-damaged").is_some(),
@@ -118,11 +118,11 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         peer_ca_pem: output.text("peer-authority").map(str::to_owned),
         resting: output.value("resting").is_some(),
         left_running: output.value("object").is_some_and(was_left_running),
-        stopped: output.values("stopped").map(said::name).collect(),
+        stopped: output.values("stopped").map(remote_text::name).collect(),
         keys_due: output.value("link-keys-due").is_some(),
         address_blocked: false,
         reconnect: ObservedReconnect::read(output),
-        machine: whereabouts::machine(output, |name| Some(said::name(name))),
+        machine: whereabouts::machine(output, |name| Some(remote_text::name(name))),
     }
 }
 

@@ -8,7 +8,7 @@ use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::tokens::{Fingerprint, Peer};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
-use crate::host::{Fragment, Output, PRIVILEGE, Script, said};
+use crate::host::{Fragment, Output, PRIVILEGE, Script, remote_text};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 const PEERS: Fragment = Fragment::steps(include_str!("peers.sh"), &[PROGRAM]);
@@ -28,7 +28,7 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
         |_, host| async move { host.run_checked(script).await },
     );
     let peer = |output: Output| Peer {
-        version: output.value("version").map(said::one_line),
+        version: output.value("version").map(remote_text::one_line),
         given: output.text("given").map(Fingerprint::of),
         previous: output.text("former").map(Fingerprint::of),
         stored: output.text("stored").map(Fingerprint::of),

@@ -146,10 +146,7 @@ pub async fn plan_destroy(
     private: &[u8],
 ) -> (Vec<u8>, Diagnostics) {
     // A saved plan may be applied on another machine, where only the private state can tell that the cluster stays.
-    if let Some(token) = prior
-        .known(AUTH.cluster().token())
-        .filter(|_| !command::is_told_to_destroy())
-    {
+    if let Some(token) = prior.known(AUTH.cluster().token()).filter(|_| !command::is_destroy()) {
         connections.session(token).plans.await_cluster_plan().await;
     }
     let own = lasting(PrivateState::read(private));

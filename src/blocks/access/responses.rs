@@ -31,12 +31,14 @@ pub async fn looked(
             (state, Diagnostics::new())
         }
         // The members' refreshes have the same to say.
-        Err(AccessError::Expired) if !says_first(connections, &before, "expired") => (before, Diagnostics::new()),
+        Err(AccessError::Expired) if !is_first_to_report(connections, &before, "expired") => {
+            (before, Diagnostics::new())
+        }
         Err(AccessError::NoQuorum(why)) => {
             let said = refuse_blind(connections, &before).await.or_else(|| {
                 let cluster = before.known(AUTH.cluster().name()).unwrap_or_default();
                 let warning = Warning::NotRefreshed { cluster, why };
-                says_first(connections, &before, "access without a quorum").then(|| warning.into())
+                is_first_to_report(connections, &before, "access without a quorum").then(|| warning.into())
             });
             (
                 before,
@@ -58,7 +60,7 @@ pub async fn looked(
     }
 }
 
-fn says_first(connections: &Connections, block: &Value, message: &str) -> bool {
+fn is_first_to_report(connections: &Connections, block: &Value, message: &str) -> bool {
     let token = block.known(AUTH.cluster().token()).unwrap_or_default();
     connections.session(token).once.claim_message(message)
 }

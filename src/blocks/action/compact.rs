@@ -62,18 +62,18 @@ async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physica
             .coded(Some(Code::ActionRevisionInFuture.into()))
     };
     let Some(revision) = compaction(current, history).map_err(refused)? else {
-        progress.say(format!(
+        progress.report(format!(
             "the cluster is at revision {current}: there is nothing to compact"
         ));
         return Ok(());
     };
     match seen.api.compact(revision, physical, invocation.remaining()).await {
-        Ok(()) => progress.say(format!(
+        Ok(()) => progress.report(format!(
             "compacted the history before revision {revision}. The cluster is at revision {current}"
         )),
         // An earlier compaction did it, perhaps by this action.
         Err(error) if error.is_compacted() => {
-            progress.say(format!("revision {revision} was compacted already"));
+            progress.report(format!("revision {revision} was compacted already"));
         }
         Err(error) => return Err(invocation.trouble("was not compacted", format!("{error}."))),
     }

@@ -40,7 +40,7 @@ impl Defragment {
         .await;
         let freed = freed.map_err(|obstacle| invocation.explain(obstacle))?;
         let bytes = freed.iter().copied().fold(0, u64::saturating_add);
-        progress.say(format!("{} freed on {} members", size(bytes), freed.len()));
+        progress.report(format!("{} freed on {} members", size(bytes), freed.len()));
         Ok(())
     }
 }
@@ -57,7 +57,9 @@ impl Backend for Members<'_> {
 
     async fn move_leader_to(&self, survey: &Survey, id: u64) {
         match self.transfer_leadership(survey, id).await {
-            Ok(()) => self.progress.say(format!("{} is now the leader", name_of(survey, id))),
+            Ok(()) => self
+                .progress
+                .report(format!("{} is now the leader", name_of(survey, id))),
             Err(error) => tracing::debug!(error = error.detail, "the leader could not be moved"),
         }
     }
@@ -88,7 +90,7 @@ impl Backend for Members<'_> {
             .status(QUERY_TIMEOUT)
             .await
             .map_err(|error| failed(error.to_string()))?;
-        progress.say(format!(
+        progress.report(format!(
             "{name}: the database has {}, of which {} are in use",
             size(before.db_size.unwrap_or(0)),
             size(before.db_size_in_use.unwrap_or(0))
@@ -99,7 +101,7 @@ impl Backend for Members<'_> {
         let after = serves_again(invocation, &api, &before).await.map_err(failed)?;
         let now = after.db_size.unwrap_or(0);
         let won = before.db_size.unwrap_or(0).saturating_sub(now);
-        progress.say(format!("{name}: {} now, {} freed", size(now), size(won)));
+        progress.report(format!("{name}: {} now, {} freed", size(now), size(won)));
         Ok(won)
     }
 }

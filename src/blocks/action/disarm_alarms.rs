@@ -72,7 +72,7 @@ async fn disarm(
 ) -> Result<(), Diagnostics> {
     let (invocation, progress) = (backend.invocation, backend.progress);
     if alarms.is_empty() {
-        progress.say("no alarm is raised");
+        progress.report("no alarm is raised");
     }
     let mut refused = Diagnostics::new();
     for (id, alarm) in alarms {
@@ -107,7 +107,7 @@ async fn disarm(
             Ok(()) => {
                 let disarmed = seen.api.disarm(*id, *alarm, QUERY_TIMEOUT).await;
                 disarmed.map_err(|error| invocation.trouble("still has the alarm", format!("{error}.")))?;
-                progress.say(format!("{name}: {alarm} is disarmed"));
+                progress.report(format!("{name}: {alarm} is disarmed"));
             }
         }
     }

@@ -76,12 +76,12 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
     match chosen {
         Some(id) => {
             backend.transfer_leadership(seen, id).await?;
-            progress.say(format!("the leadership moved from {from} to {leader}"));
+            progress.report(format!("the leadership moved from {from} to {leader}"));
         }
-        None => progress.say(format!("{from} is already the leader")),
+        None => progress.report(format!("{from} is already the leader")),
     }
     if !preference.servers.is_empty() && !preference.servers.contains(&leader) {
-        progress.say(format!(
+        progress.report(format!(
             "{leader} is outside leader_networks, so the timer will move the leadership back. To keep it there, add that server's network to leader_networks"
         ));
     }

@@ -182,10 +182,10 @@ impl Backend for Restarting<'_> {
             }));
         }
         if let Some(reboots) = &self.reboots {
-            self.members.progress.say(format!("{name} is being rebooted"));
+            self.members.progress.report(format!("{name} is being rebooted"));
             return reboots.reboot(name, &survey.list.healthy_servers()).await;
         }
-        self.members.progress.say(format!("{name} is being restarted"));
+        self.members.progress.report(format!("{name} is being restarted"));
         let ran = restart::restart(&host, &invocation.model, invocation.remaining()).await;
         ran.map_err(|error| match error {
             RunError::TimedOut { .. } => {
@@ -246,7 +246,7 @@ impl Backend for Restarting<'_> {
     fn report_back(&self, name: &str, after: Duration) {
         self.members
             .progress
-            .say(format!("{name} is back after {:.1} s", after.as_secs_f64()));
+            .report(format!("{name} is back after {:.1} s", after.as_secs_f64()));
     }
 
     fn not_back_error(&self, name: &str, last: String) -> Diagnostic {

@@ -51,11 +51,11 @@ impl Snapshot {
             recipients: wanted.age_recipients.clone(),
             stop: &context.stop,
             progress: &|step| match step {
-                Step::From(member) => progress.say(format!("taking the snapshot from the member on {member}")),
+                Step::From(member) => progress.report(format!("taking the snapshot from the member on {member}")),
                 Step::Written(written, total) => {
                     let lines = written / LINE_EVERY;
                     if said.swap(lines, Ordering::Relaxed) < lines {
-                        progress.say(format!("{} of {}", size(written), size(total)));
+                        progress.report(format!("{} of {}", size(written), size(total)));
                     }
                 }
             },
@@ -68,7 +68,7 @@ impl Snapshot {
             )
         })?;
         let taken = taken.map_err(|error| explain(&error, &invocation.model.name, &place))?;
-        progress.say(format!(
+        progress.report(format!(
             "{}: {}, revision {}, sha256 {}",
             taken.file,
             size(taken.facts.size),
@@ -85,7 +85,7 @@ impl Snapshot {
             )
             .await;
         for file in pruned.iter().flat_map(|pruned| &pruned.gone) {
-            progress.say(format!("deleted the old snapshot {file}"));
+            progress.report(format!("deleted the old snapshot {file}"));
         }
         Ok(warnings(&taken, &pruned))
     }

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_and_an_identity_say_the_same() {
+    fn an_id_and_an_identity_parse_to_the_same_import() {
         let servers = r#"{"a1": {"network": "a", "private_address": "10.0.0.11", "public_address": "203.0.113.11"}}"#;
         let id = format!(r#"{{"cluster": "main", "server": "a1", "servers": {servers}}}"#);
         let one = member(&by_id(&id), "etcd_member").unwrap();

@@ -122,7 +122,7 @@ mod tests {
     const ALL: [Range; 6] = [WAIT, CONNECT, KEEP_ALIVE, LIFETIME, RENEWAL, MEMBER_RENEWAL];
 
     #[test]
-    fn bounds_are_what_they_say() {
+    fn text_of_each_bound_matches_its_seconds() {
         for range in ALL {
             for (text, seconds) in [range.shortest, range.longest] {
                 assert_eq!(range.parse(text), Ok(Duration::from_secs(seconds)));

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::ConfigError;
 use super::openssh_paths::{self as paths, beside};
 use crate::host::platform::with_home;
-use crate::host::said::one_line;
+use crate::host::remote_text::one_line;
 
 /// The file that ssh reads by itself, together with the machine's.
 const USUAL: &str = "~/.ssh/config";

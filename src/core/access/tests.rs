@@ -21,7 +21,7 @@ fn a_prefix_ends_where_etcd_has_it_end() {
 }
 
 #[test]
-fn a_range_is_said_as_it_would_be_configured() {
+fn a_range_converts_back_to_its_attributes() {
     let said = |key, prefix, end| {
         KeyRange::new(key, prefix, end).map(|range| {
             range

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_tells_what_it_can_tell() {
+    fn only_damage_that_a_log_can_show_is_parsed_from_it() {
         for one in [Damage::Files, Damage::SetBack] {
             assert_eq!(Damage::of_log(one.code()), Some(one));
         }

@@ -78,7 +78,7 @@ pub struct Fsyncs {
 
 impl Fsyncs {
     /// Whether they are enough to say anything.
-    pub fn tell(&self) -> bool {
+    pub fn has_enough_samples(&self) -> bool {
         self.writes >= SOME_WRITES
     }
 }
@@ -454,7 +454,8 @@ pub fn remarks(
 
 /// The time of a synchronous write in ms, if the disk is slow. A single stall does not count.
 pub fn slow_disk(fsyncs: Option<Fsyncs>) -> Option<f64> {
-    let slow = fsyncs.filter(|all| all.tell() && all.mean_ms > WRITE_REFUSED_MS && all.slow * 2 > all.writes)?;
+    let slow =
+        fsyncs.filter(|all| all.has_enough_samples() && all.mean_ms > WRITE_REFUSED_MS && all.slow * 2 > all.writes)?;
     Some(slow.mean_ms)
 }
 

@@ -17,7 +17,7 @@ pub use own_data::{Ids, Inquiry, is_damaged_token};
 pub use peer_url::PeerUrl;
 pub use refusal::MemberRefusal;
 pub use step::{Operation, Start, Step};
-pub use versions::{Says, Versions, WayBack, joins_without_restart};
+pub use versions::{MemberVersionReport, Versions, WayBack, joins_without_restart};
 
 use super::ordering::Size;
 use super::{may_pause, quorum};

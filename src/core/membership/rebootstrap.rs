@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_plan_does_not_see_what_an_earlier_one_said() {
+    fn a_later_plan_ignores_the_clusters_of_an_earlier_one() {
         let main = cluster("main", &["1"]);
         let mut plans = Clusters::default();
         plans.stays("t", main.clone());

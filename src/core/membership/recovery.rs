@@ -8,7 +8,7 @@ use std::fmt;
 
 use super::remedy::Remedy;
 use super::standing::{Cause, MemberObservation, Standing};
-use super::voters::{self, Says};
+use super::voters::{self, MembershipReport};
 use super::{disk_inside, quorum};
 
 /// By how much a new cluster's revision is raised. It is marked as compacted, so that watches fail and clients list again, instead of missing writes.
@@ -33,7 +33,7 @@ pub struct Holding {
     /// Whether a foreign service may have its member, which a recovery could neither count nor stop.
     pub is_unadopted: bool,
     /// `None` if its member does not answer.
-    pub says: Option<Says>,
+    pub membership_report: Option<MembershipReport>,
     /// The revision that its member reports.
     pub revision: Option<i64>,
     /// A mount point inside its data.
@@ -231,7 +231,7 @@ pub fn recover(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServ
         let Holding {
             member,
             recovered,
-            says,
+            membership_report,
             ..
         } = match admit(seen, wanted.lost.contains(name), [&wanted.before, &wanted.after]) {
             Ok(Some(holding)) => holding,
@@ -260,7 +260,11 @@ pub fn recover(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServ
             _ => {}
         }
         standings.insert(name.clone(), standing);
-        said.extend(says.clone().map(|says| (name.clone(), says)));
+        said.extend(
+            membership_report
+                .clone()
+                .map(|membership_report| (name.clone(), membership_report)),
+        );
     }
     let survivor = match servers.get(&wanted.survivor) {
         Some(ObservedServer::Reached(holding)) => Some(holding),
@@ -477,7 +481,7 @@ mod tests {
         let names = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
         let stale = ObservedServer::Reached(Holding {
             member: member_with_token("t", true),
-            says: Some(Says::Voters(names("abcde"))),
+            membership_report: Some(MembershipReport::Voters(names("abcde"))),
             ..Holding::default()
         });
         let seen = [

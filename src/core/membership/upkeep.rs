@@ -17,12 +17,12 @@ pub struct Member {
     pub name: String,
     pub voter: bool,
     /// Its status; `None` if it does not answer, or knows no leader.
-    pub says: Option<Says>,
+    pub status: Option<VersionAndProgress>,
 }
 
 /// A member's version and raft progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Says {
+pub struct VersionAndProgress {
     pub version: (u64, u64, u64),
     /// How far it has applied the log.
     pub applied: u64,
@@ -118,25 +118,25 @@ pub fn defragment(
         .collect();
     left.sort_by_key(|one| (one.id == leader, one.name.clone()));
     let Some(next) = left.first() else { return Next::Done };
-    let Some(says) = &next.says else {
+    let Some(says) = &next.status else {
         return Next::Refuse(Unsafe::Unresponsive(next.name.clone()));
     };
     let others = || members.iter().filter(|one| one.voter && one.id != next.id);
-    let healthy = others().filter(|one| one.says.is_some()).count();
+    let healthy = others().filter(|one| one.status.is_some()).count();
     if next.voter && !may_pause(others().count() + 1, healthy) {
         return Next::Refuse(Unsafe::Quorum {
             name: next.name.clone(),
             voters: others().count() + 1,
             healthy,
             down: others()
-                .filter(|one| one.says.is_none())
+                .filter(|one| one.status.is_none())
                 .map(|one| one.name.clone())
                 .collect(),
         });
     }
     let committed = members
         .iter()
-        .filter_map(|one| Some(one.says.as_ref()?.committed))
+        .filter_map(|one| Some(one.status.as_ref()?.committed))
         .max();
     let behind = committed.unwrap_or_default().saturating_sub(says.applied);
     if behind > CAUGHT_UP && is_delicate(says.version) {
@@ -154,7 +154,7 @@ pub fn defragment(
 
 /// Leaves out the followers that a peer has `lost`, if another healthy follower can lead.
 pub fn avoid_lost(members: &mut Vec<Member>, leader: u64, lost: &BTreeSet<u64>) {
-    let is_fit = |one: &Member| one.voter && one.id != leader && one.says.is_some() && !lost.contains(&one.id);
+    let is_fit = |one: &Member| one.voter && one.id != leader && one.status.is_some() && !lost.contains(&one.id);
     if members.iter().any(is_fit) {
         members.retain(is_fit);
     }
@@ -181,7 +181,7 @@ pub fn successor(
             one if !one.voter => Err(format!(
                 "the member on {name} is a learner: it has no vote, so it cannot become the leader. Name a server that has a voting member"
             )),
-            one if one.says.is_none() => Err(Unsafe::Unresponsive(name.to_owned()).to_string()),
+            one if one.status.is_none() => Err(Unsafe::Unresponsive(name.to_owned()).to_string()),
             one => Ok(Some(one.id)),
         };
     }
@@ -190,7 +190,7 @@ pub fn successor(
         Some(Candidate {
             id: one.id,
             server: &one.name,
-            applied: one.says.as_ref()?.applied,
+            applied: one.status.as_ref()?.applied,
         })
     });
     match preference.successor(fit.collect()) {
@@ -281,7 +281,7 @@ mod tests {
             id,
             name: format!("s{id}"),
             voter,
-            says: version.map(|version| Says {
+            status: version.map(|version| VersionAndProgress {
                 version,
                 applied: 10_000,
                 committed: 10_000,
@@ -340,11 +340,11 @@ mod tests {
         let wanted = ["s2".to_owned()].into();
         let next = |members: &[Member]| defragment(members, 1, &wanted, &BTreeSet::new(), false);
         assert_eq!(next(&members), Next::Defragment(2));
-        if let Some(says) = &mut members[1].says {
+        if let Some(says) = &mut members[1].status {
             says.applied = 100;
         }
         assert!(matches!(next(&members), Next::Refuse(Unsafe::Behind { by: 9900, .. })));
-        if let Some(says) = &mut members[1].says {
+        if let Some(says) = &mut members[1].status {
             says.version = (3, 5, 23);
         }
         assert_eq!(next(&members), Next::Defragment(2));
@@ -358,7 +358,7 @@ mod tests {
             member(3, false, NEW),
             member(4, true, None),
         ];
-        if let Some(says) = &mut members[0].says {
+        if let Some(says) = &mut members[0].status {
             says.applied = 9;
         }
         let successor = |members, leader, wanted| successor(members, leader, wanted, &Preference::default());
@@ -394,7 +394,7 @@ mod tests {
             let members: Vec<Member> = (0..voters)
                 .map(|id| member(id, true, NEW.filter(|_| !down.contains(&id) || id == leader)))
                 .collect();
-            let healthy = |without: u64| members.iter().filter(|one| one.id != without && one.says.is_some()).count();
+            let healthy = |without: u64| members.iter().filter(|one| one.id != without && one.status.is_some()).count();
             let mut done = BTreeSet::new();
             loop {
                 match defragment(&members, leader, &all(&members), &done, true) {

@@ -6,7 +6,7 @@ use super::quorum;
 
 /// What a member says of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Says {
+pub enum MembershipReport {
     /// It is a learner itself. A learner gives no list.
     Learner,
     /// It has applied no entry of the log, so it was never promoted. It does not know whether it is a learner or a founder.
@@ -19,10 +19,10 @@ pub enum Says {
 pub fn count(
     servers: BTreeSet<String>,
     with_data: &BTreeSet<String>,
-    said: &BTreeMap<String, Says>,
+    said: &BTreeMap<String, MembershipReport>,
 ) -> BTreeSet<String> {
-    let may_vote = |server: &String| said.get(server) != Some(&Says::Learner);
-    let mut lists: Vec<BTreeSet<String>> = said.values().filter_map(Says::voters).cloned().collect();
+    let may_vote = |server: &String| said.get(server) != Some(&MembershipReport::Learner);
+    let mut lists: Vec<BTreeSet<String>> = said.values().filter_map(MembershipReport::voters).cloned().collect();
     lists.sort_by_key(BTreeSet::len);
     // A member with data may have been added or promoted since a list was current.
     let since: BTreeSet<String> = with_data
@@ -48,7 +48,7 @@ pub fn count(
         .unwrap_or_else(|| servers.into_iter().filter(may_vote).collect())
 }
 
-impl Says {
+impl MembershipReport {
     pub fn voters(&self) -> Option<&BTreeSet<String>> {
         match self {
             Self::Learner | Self::NothingApplied => None,
@@ -64,14 +64,14 @@ mod tests {
     #[test]
     fn a_doubt_counts_for_the_quorum() {
         let set = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
-        let lists = |names| Some(Says::Voters(set(names)));
+        let lists = |names| Some(MembershipReport::Voters(set(names)));
         for (servers, a, c, voters) in [
-            ("abc", lists("ab"), Some(Says::Learner), "ab"),
-            ("abc", None, Some(Says::Learner), "ab"),
-            ("abc", lists("ab"), Some(Says::NothingApplied), "ab"),
-            ("abc", None, Some(Says::NothingApplied), "abc"),
+            ("abc", lists("ab"), Some(MembershipReport::Learner), "ab"),
+            ("abc", None, Some(MembershipReport::Learner), "ab"),
+            ("abc", lists("ab"), Some(MembershipReport::NothingApplied), "ab"),
+            ("abc", None, Some(MembershipReport::NothingApplied), "abc"),
             ("abc", lists("ab"), None, "abc"),
-            ("abc", lists("abc"), Some(Says::Learner), "abc"),
+            ("abc", lists("abc"), Some(MembershipReport::Learner), "abc"),
             ("abcd", lists("abcd"), lists("abc"), "abc"),
             ("ac", lists("abcde"), lists("abcde"), "abcde"),
             ("ac", lists("abcde"), None, "ac"),

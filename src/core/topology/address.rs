@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_with_something_around_it_is_told_what_to_be() {
+    fn an_address_with_extra_characters_gets_a_suggested_correction() {
         for (text, bare) in [
             ("[2001:db8::1]", "2001:db8::1"),
             ("[2001:db8::1]:2380", "2001:db8::1"),

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_majority_is_critical_and_said_once() {
+    fn a_network_with_the_majority_is_critical_and_reported_once() {
         let d = domains("aab");
         assert_eq!(d.critical, [NetworkName::parse("a").unwrap()]);
         assert_eq!(d.warnings.len(), 1);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn half_is_critical_too_and_even_is_said() {
+    fn a_network_with_half_is_critical_and_even_voters_are_reported() {
         let d = domains("aabb");
         assert_eq!(d.critical.len(), 2);
         assert_eq!(d.warnings.len(), 3);

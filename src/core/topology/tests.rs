@@ -34,7 +34,7 @@ fn name(text: &str) -> ServerName {
     ServerName::parse(text).unwrap()
 }
 
-fn said(servers: Vec<Server>) -> Vec<String> {
+fn error_messages(servers: Vec<Server>) -> Vec<String> {
     let errors = topology(servers).unwrap_err();
     errors.iter().map(ToString::to_string).collect()
 }
@@ -100,7 +100,7 @@ fn one_public_address_with_several_ports_is_fine() {
 }
 
 #[test]
-fn all_problems_are_said_at_once() {
+fn all_problems_are_reported_at_once() {
     let mut b1 = server("b1", "b", "127.0.0.1", "");
     b1.client_port = 2380;
     b1.egress_addresses = vec!["203.0.113.9".parse().unwrap(), "::".parse().unwrap()];
@@ -111,8 +111,8 @@ fn all_problems_are_said_at_once() {
         server("a3", "a", "169.254.1.1", "224.0.0.1"),
         b1,
     ];
-    insta::assert_snapshot!(said(servers).join("\n"));
-    assert_eq!(said(vec![]), ["a cluster needs at least one server"]);
+    insta::assert_snapshot!(error_messages(servers).join("\n"));
+    assert_eq!(error_messages(vec![]), ["a cluster needs at least one server"]);
 }
 
 #[test]
@@ -139,9 +139,9 @@ fn an_address_that_changes_is_in_views_by_its_name() {
 
     let mut same = servers;
     same.push(server("c1", "c", "10.0.0.1", "home.example.net"));
-    let errors = said(same);
+    let errors = error_messages(same);
     assert!(errors[0].contains("are both at home.example.net:2380"), "{errors:?}");
-    let own = said(vec![server("a1", "a", "10.0.0.1", "a1.main.etcd.internal")]);
+    let own = error_messages(vec![server("a1", "a", "10.0.0.1", "a1.main.etcd.internal")]);
     assert!(
         own[0].contains("a name that the cluster gives to its own members"),
         "{own:?}"

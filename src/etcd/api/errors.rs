@@ -7,7 +7,7 @@ use etcd_client::Error;
 use super::bounds;
 use super::reason::Reason;
 use super::transport::{Objection, tls_reason};
-use crate::host::said;
+use crate::host::remote_text;
 
 /// Why a member did not do what it was asked.
 #[derive(Debug, thiserror::Error)]
@@ -109,7 +109,7 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     while let Some(source) = cause.source() {
         cause = source;
     }
-    said::one_line(&cause.to_string())
+    remote_text::one_line(&cause.to_string())
 }
 
 /// An error of tonic's in connecting.
@@ -129,7 +129,7 @@ pub(super) fn of_call(member: String, call: &str, waited: Duration, error: &Erro
     let Error::GRpcStatus(status) = error else {
         return ApiError::Unreachable {
             member,
-            detail: said::one_line(&error.to_string()),
+            detail: remote_text::one_line(&error.to_string()),
         };
     };
     if bounds::is_too_much(status) {
@@ -139,7 +139,7 @@ pub(super) fn of_call(member: String, call: &str, waited: Duration, error: &Erro
             most: None,
         };
     }
-    let message = said::one_line(status.message());
+    let message = remote_text::one_line(status.message());
     let reason = Reason::of(&message);
     if reason == Some(Reason::NoLeader) {
         return ApiError::NoLeader { member };

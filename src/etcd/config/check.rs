@@ -45,7 +45,7 @@ mod tests {
     use crate::host::PRIVILEGE;
 
     #[test]
-    fn a_program_that_can_not_be_run_is_told_from_one_that_refuses() {
+    fn a_binary_that_cannot_run_differs_from_a_refused_configuration() {
         let folder = tempfile::tempdir().expect("a folder");
         let program = folder.path().join("etcd");
         std::fs::write(&program, "no program").expect("written");
@@ -74,7 +74,7 @@ mod tests {
 
     /// Runs each version of etcd that `tests/setup` has downloaded.
     #[test]
-    fn each_etcd_says_what_it_refuses() {
+    fn each_etcd_version_reports_a_refused_configuration() {
         let versions = std::fs::read_dir(etcd_lab::cache_folder().join("etcd"));
         let versions: Vec<_> = versions.into_iter().flatten().flatten().collect();
         etcd_lab::needs::has("etcd", !versions.is_empty());

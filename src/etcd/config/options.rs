@@ -141,14 +141,14 @@ mod tests {
         Version::parse(text).unwrap()
     }
 
-    fn said(key: &str, value: &str, version: &str) -> String {
+    fn option_error_message(key: &str, value: &str, version: &str) -> String {
         check_option(key, value, &v(version)).unwrap_err().to_string()
     }
 
     #[test]
     fn options_of_ours_name_the_attribute() {
         assert_eq!(
-            said("heartbeat-interval", "100", "3.5.33"),
+            option_error_message("heartbeat-interval", "100", "3.5.33"),
             "the option heartbeat-interval can't be set in `config`: the heartbeat interval must be the same on all members; use heartbeat_interval of the cluster"
         );
         for key in [
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn removed_and_misspelt_options_are_refused_with_a_hint() {
         let hint = |key, version| {
-            let text = said(key, "true", version);
+            let text = option_error_message(key, "true", version);
             text.split_once("silently").unwrap().1.to_owned()
         };
         assert_eq!(hint("enable-v2", "3.6.14"), "; the option was removed in 3.6");
@@ -206,9 +206,9 @@ mod tests {
             typed("log-outputs", "stderr, /x"),
             Value::Array(vec!["stderr".into(), "/x".into()])
         );
-        assert!(said("grpc-keepalive-min-time", "5", "3.6.14").contains("a duration with a unit"));
-        assert!(said("pre-vote", "yes", "3.6.14").contains("true or false"));
-        assert!(said("snapshot-count", "-1", "3.6.14").contains("whole number"));
+        assert!(option_error_message("grpc-keepalive-min-time", "5", "3.6.14").contains("a duration with a unit"));
+        assert!(option_error_message("pre-vote", "yes", "3.6.14").contains("true or false"));
+        assert!(option_error_message("snapshot-count", "-1", "3.6.14").contains("whole number"));
         assert_eq!(check_option("brand-new", "3", &v("3.9.0")), Ok(Value::from(3)));
     }
 }

@@ -333,7 +333,7 @@ fn a_server_fetches_checks_and_unpacks() {
 }
 
 #[test]
-fn wget_does_as_well_and_neither_is_said() {
+fn wget_works_too_and_having_no_downloader_is_reported() {
     let files = Files::start();
     let good = archive(THREE);
     files.put("/etcd.tar.gz", &good);

@@ -221,7 +221,7 @@ mod tests {
 
     /// RFC 4231, tests 2 and 6.
     #[test]
-    fn the_shell_signs_as_the_standard_says() {
+    fn the_shell_computes_hmac_as_in_rfc_4231() {
         let short = "printf 'what do ya want for nothing?' | hmac \"$(printf Jefe | hexadecimal)\"";
         assert_eq!(
             runs(short).trim(),

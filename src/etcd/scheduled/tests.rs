@@ -72,7 +72,7 @@ impl Server {
         for folder in ["snapshots", "tools"] {
             fs::create_dir(server.path(folder)).unwrap();
         }
-        server.says(FIT);
+        server.set_endpoint_status(FIT);
         let mut snapshot = vec![7; 1024];
         snapshot.extend_from_slice(&Sha256::digest(&snapshot));
         fs::write(server.path("sent"), snapshot).unwrap();
@@ -122,7 +122,7 @@ impl Server {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    fn says(&self, status: &str) {
+    fn set_endpoint_status(&self, status: &str) {
         fs::write(self.path("status"), status).unwrap();
     }
 
@@ -238,7 +238,7 @@ fn data_that_may_be_old_is_not_taken() {
     let server = Server::new(1);
     server.put("main-20250101T000000Z-r5.db");
     let refused = |status: &str, words: &str| {
-        server.says(status);
+        server.set_endpoint_status(status);
         let (code, said) = server.refuses();
         assert!(code == 75 && said.contains(words), "{code}: {said}");
     };

@@ -59,7 +59,7 @@ impl fmt::Display for Name {
 mod tests {
     use super::*;
 
-    fn shell_says(call: &str, name: &str) -> Vec<String> {
+    fn output_in_each_shell(call: &str, name: &str) -> Vec<String> {
         let said = crate::host::shells().map(|shell| {
             let ran = std::process::Command::new(shell[0])
                 .args(&shell[1..])
@@ -87,11 +87,11 @@ mod tests {
             "main-*.db",
         ] {
             let time = Name::parse("main", name).map_or("", |_| "20260131235959");
-            for said in shell_says("if is_snapshot main \"$1\"; then snapshot_time main \"$1\"; fi", name) {
+            for said in output_in_each_shell("if is_snapshot main \"$1\"; then snapshot_time main \"$1\"; fi", name) {
                 assert_eq!(said, time, "{name}");
             }
         }
-        for name in shell_says("snapshot_name main \"$(snapshot_stamp)\" 7", "") {
+        for name in output_in_each_shell("snapshot_name main \"$(snapshot_stamp)\" 7", "") {
             assert_eq!(Name::parse("main", &name).map(|name| name.revision), Some(7), "{name}");
         }
     }

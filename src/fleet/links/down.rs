@@ -68,7 +68,7 @@ impl Linking<'_> {
         if missing.is_empty() {
             return without_ssh;
         }
-        let said = &self.said(&missing).await;
+        let said = &self.last_ssh_log_lines(&missing).await;
         for one in &mut missing {
             let failed = |name: &str| {
                 let keys = keys.get(name)?;
@@ -115,7 +115,7 @@ impl Linking<'_> {
     }
 
     /// The last message of ssh for each link, by the server that keeps it and its unit.
-    async fn said(&self, missing: &[Down]) -> BTreeMap<(String, String), String> {
+    async fn last_ssh_log_lines(&self, missing: &[Down]) -> BTreeMap<(String, String), String> {
         let mut units: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for one in missing {
             units.entry(&one.keeper).or_default().push(self.unit_of(one));

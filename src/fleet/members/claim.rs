@@ -129,7 +129,7 @@ impl InCluster<'_> {
         )
     }
 
-    pub async fn tell(&self, api: &Api, id: u64, object: &Incarnation) {
+    pub async fn record_owner(&self, api: &Api, id: u64, object: &Incarnation) {
         // An election may be under way.
         for _ in 0..3 {
             match api

@@ -15,7 +15,7 @@ use crate::config::model::server::ServerModel;
 use crate::core::membership::damage::{Damage, copied};
 use crate::core::membership::remedy::Remedy;
 use crate::core::membership::standing::{Cause, Standing};
-use crate::core::membership::voters::{self, Says};
+use crate::core::membership::voters::{self, MembershipReport};
 use crate::core::membership::{ObservedVoters, quorum};
 use crate::etcd::api::{Alarm, Api, Status};
 use crate::fleet::servers::clock::FarOff;
@@ -157,7 +157,7 @@ impl Standings {
     }
 
     /// The standings if no member knows a leader.
-    fn leaderless(servers: BTreeSet<String>, said: &BTreeMap<String, Says>, mut down: Vec<Down>) -> Self {
+    fn leaderless(servers: BTreeSet<String>, said: &BTreeMap<String, MembershipReport>, mut down: Vec<Down>) -> Self {
         let has_data = |name: &&String| down.iter().all(|one| one.server != **name || one.standing.has_vote());
         let voters = voters::count(
             servers.clone(),
@@ -353,7 +353,7 @@ async fn observe_member_states_once(
                 one.server.clone(),
                 own_list::query_local_member_list(etcd_client?, &one.server, answers)
                     .await?
-                    .says,
+                    .report,
             ))
         });
         let said = join_all(asked).await.into_iter().flatten().collect();

@@ -15,7 +15,7 @@ use crate::etcd::foreign::{ForeignMember, Obstacle, StartedWith};
 use crate::etcd::program;
 use crate::etcd::version::Version;
 use crate::fleet::scripts::PROCESS_FILE;
-use crate::host::{Fragment, Host, Output, PACKAGED, RunError, Script, ServiceState, by_hand, said};
+use crate::host::{Fragment, Host, Output, PACKAGED, RunError, Script, ServiceState, by_hand, remote_text};
 
 const FOREIGN: Fragment = Fragment::steps(
     include_str!("foreign.sh"),
@@ -112,7 +112,7 @@ fn parse_observation(output: &Output) -> ObservedForeignService {
         chosen: text("chosen"),
         package: output.value("package").is_some(),
         etc: output.value("etc").and_then(EtcFolder::parse),
-        extras: output.values("extra").map(said::one_line).collect(),
+        extras: output.values("extra").map(remote_text::one_line).collect(),
         shared_folder: None,
         tied: output.values("tied").map(str::to_owned).collect(),
         ours: output.value("ours").is_some(),
@@ -283,7 +283,7 @@ mod tests {
         }
     }
 
-    fn said(sight: &ObservedForeignService, server: &ServerModel) -> String {
+    fn refusal_reasons(sight: &ObservedForeignService, server: &ServerModel) -> String {
         sight.member("etcd.service", server).unwrap_err().why
     }
 
@@ -292,27 +292,29 @@ mod tests {
         let (foreign_member, version) = adoptable_observation().member("etcd.service", &server()).unwrap();
         assert!(!foreign_member.tls && version.to_string() == "3.5.30");
         let none = ObservedForeignService::default();
-        assert!(said(&none, &server()).starts_with("there is no service etcd.service. "));
+        assert!(refusal_reasons(&none, &server()).starts_with("there is no service etcd.service. "));
         let stopped = ObservedForeignService { loaded: true, ..none };
-        assert!(said(&stopped, &server()).starts_with("the service etcd.service does not run. "));
+        assert!(refusal_reasons(&stopped, &server()).starts_with("the service etcd.service does not run. "));
         let other = ObservedForeignService {
             version: String::new(),
             ..adoptable_observation()
         };
-        assert!(said(&other, &server()).contains("runs /usr/bin/etcd, which does not identify itself as etcd"));
+        assert!(
+            refusal_reasons(&other, &server()).contains("runs /usr/bin/etcd, which does not identify itself as etcd")
+        );
         let old = ObservedForeignService {
             version: "3.3.27".into(),
             ..adoptable_observation()
         };
-        assert!(said(&old, &server()).contains("too old"));
+        assert!(refusal_reasons(&old, &server()).contains("too old"));
         let tied = ObservedForeignService {
             tied: vec!["kube-apiserver.service".into()],
             ..adoptable_observation()
         };
-        assert!(said(&tied, &server()).contains("systemd would stop kube-apiserver.service with it"));
+        assert!(refusal_reasons(&tied, &server()).contains("systemd would stop kube-apiserver.service with it"));
         let shared_folder = Some("/etc/etcd/main/".to_owned());
         assert!(
-            said(
+            refusal_reasons(
                 &ObservedForeignService {
                     shared_folder,
                     ..adoptable_observation()
@@ -326,7 +328,7 @@ mod tests {
             private_address: "10.0.0.12".into(),
             ..server()
         };
-        let said = said(&adoptable_observation(), &elsewhere);
+        let said = refusal_reasons(&adoptable_observation(), &elsewhere);
         assert!(
             said.contains("for clients on port 2379, but the server's client_port is 4001"),
             "{said}"

@@ -134,7 +134,7 @@ mod tests {
     const KILLED: &str = "u.service: Main process exited, code=killed, status=9/KILL";
 
     #[test]
-    fn only_the_last_end_says_why_a_member_can_not_start() {
+    fn only_the_last_exit_explains_why_a_member_cannot_start() {
         let script = format!(
             r#"service_values() {{ printf '%s\n' MainPID=0 "ActiveState=$given" NRestarts=4; }}
             file_setting() {{ sed -n "s/^$1=//p" "$2"; }}

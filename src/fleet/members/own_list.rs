@@ -6,15 +6,15 @@ use serde::Deserialize;
 
 use super::etcd_client::EtcdClient;
 use super::survey::QUERY_TIMEOUT;
-use crate::core::membership::voters::Says;
+use crate::core::membership::voters::MembershipReport;
 use crate::etcd::api::{Api, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
-use crate::host::{Fragment, Script, said};
+use crate::host::{Fragment, Script, remote_text};
 
 const AT_PEER_PORT: Fragment = Fragment::steps(include_str!("own_list.sh"), &[CONFIG_VALUE]);
 
-pub(crate) struct Told {
-    pub says: Says,
+pub(crate) struct LocalMemberList {
+    pub report: MembershipReport,
     /// Of the voters in its list.
     pub peer_ports: BTreeMap<String, u16>,
 }
@@ -24,21 +24,21 @@ pub(crate) async fn query_local_member_list(
     etcd_client: &EtcdClient<'_>,
     server: &str,
     answers: &[(String, Api, Status)],
-) -> Option<Told> {
-    let without_list = |says| {
-        Some(Told {
-            says,
+) -> Option<LocalMemberList> {
+    let without_list = |report| {
+        Some(LocalMemberList {
+            report,
             peer_ports: BTreeMap::new(),
         })
     };
     let members = match answers.iter().find(|(name, ..)| name == server) {
-        Some((.., status)) if status.is_learner => return without_list(Says::Learner),
+        Some((.., status)) if status.is_learner => return without_list(MembershipReport::Learner),
         Some((_, api, _)) => api.members(QUERY_TIMEOUT).await.ok()?,
         None => at_peer_port(etcd_client, server).await?,
     };
     // Client URLs come through the log. Until then, the list is the member's `initial-cluster`, which shows no learner.
     if members.iter().all(|one| one.client_urls.is_empty()) {
-        return without_list(Says::NothingApplied);
+        return without_list(MembershipReport::NothingApplied);
     }
     let (names, mut peer_ports) = (etcd_client.names_of(&members), BTreeMap::new());
     for one in &members {
@@ -51,11 +51,11 @@ pub(crate) async fn query_local_member_list(
                 .find_map(|url| url.rsplit_once(':')?.1.parse().ok());
             peer_ports.insert(name, port.unwrap_or_default());
         } else if name == server {
-            return without_list(Says::Learner);
+            return without_list(MembershipReport::Learner);
         }
     }
-    let says = Says::Voters(peer_ports.keys().cloned().collect());
-    (!peer_ports.is_empty()).then_some(Told { says, peer_ports })
+    let report = MembershipReport::Voters(peer_ports.keys().cloned().collect());
+    (!peer_ports.is_empty()).then_some(LocalMemberList { report, peer_ports })
 }
 
 /// A member that has had no leader since its start serves no client, but it answers its peers.
@@ -83,7 +83,7 @@ async fn at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) -> Option<Vec<
     let listed: Vec<Listed> = serde_json::from_str(output.text("members")?).ok()?;
     let members = listed.into_iter().map(|one| Member {
         id: one.id,
-        name: said::name(&one.name),
+        name: remote_text::name(&one.name),
         peer_urls: one.peer_urls,
         client_urls: one.client_urls,
         is_learner: one.is_learner,

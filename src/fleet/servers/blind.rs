@@ -47,7 +47,10 @@ impl<'a> Unseen<'a> {
     /// A warning, once for a server and run, or once if the provider's configuration is not known yet. Each block asks the same server, and the first one to ask says it. An error, once for a run,
     /// if the provider's own configuration is at fault.
     pub fn explain(self, error: &ConnectionError) -> Diagnostics {
-        if self.server.is_some_and(|server| !self.connections.says_first(server)) {
+        if self
+            .server
+            .is_some_and(|server| !self.connections.should_report_unreachable(server))
+        {
             return Diagnostics::new();
         }
         if let ConnectionError::Config(error) = error {
@@ -93,7 +96,7 @@ pub fn refuse_refusing(
         if !prior.contains_key(name) && matches!(denied, Denied::Access(_)) {
             return None;
         }
-        connections.says_refusal_first(&model).then(|| match denied {
+        connections.should_report_denial(&model).then(|| match denied {
             Denied::Access(error) => Diagnostic::from(SharedRefusal::ServerAccessDenied { name, error: &error }),
             Denied::Tunnels => Diagnostic::from(SharedRefusal::NoTunnels { name }),
         })

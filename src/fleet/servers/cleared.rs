@@ -2,14 +2,14 @@
 
 use super::mounted;
 use crate::core::reconcile::clear::Cleared;
-use crate::host::{Output, missing_mount, said};
+use crate::host::{Output, missing_mount, remote_text};
 
 pub fn read(output: &Output) -> Cleared {
     Cleared {
         runs: output.value("runs").is_some(),
         holds: output.value("holds").map(str::to_owned),
         other: output.value("other").map(str::to_owned),
-        anothers: output.value("anothers").map(said::name),
+        anothers: output.value("anothers").map(remote_text::name),
         data_left_at: output.value("kept").map(str::to_owned),
         mounted: mounted::read(output),
         unmounted: missing_mount::read(output),

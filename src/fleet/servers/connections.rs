@@ -29,7 +29,7 @@ use crate::store::stores::Stores;
 pub struct Connections {
     configured: RwLock<Option<Arc<Configured>>>,
     /// Whether it was said that the configuration is not known yet.
-    said_unknown: AtomicBool,
+    reported_unknown_config: AtomicBool,
     /// By the token of each cluster. The plan of a new k3s cluster has none, and uses its name and addresses.
     coordinations: Mutex<HashMap<String, Coordination>>,
     stores: RwLock<Stores>,
@@ -50,7 +50,7 @@ struct Configured {
     pinned_keys: Mutex<BTreeMap<String, HostKey>>,
     newest: Arc<Newest>,
     /// Whether this run has reported that the SSH configuration is of no use.
-    said_unusable: AtomicBool,
+    reported_invalid_ssh_config: AtomicBool,
     allow_unreachable: bool,
 }
 
@@ -107,7 +107,7 @@ impl Connections {
             clusters: Mutex::default(),
             pinned_keys: Mutex::default(),
             newest: Arc::default(),
-            said_unusable: AtomicBool::new(false),
+            reported_invalid_ssh_config: AtomicBool::new(false),
             allow_unreachable,
         };
         locked(&self.coordinations).clear();
@@ -164,7 +164,7 @@ impl Connections {
             configured.newest.new_run();
             locked(&configured.clusters).values_mut().for_each(Clusters::forget);
             locked(&configured.contacts).values_mut().for_each(Contact::new_run);
-            configured.said_unusable.store(false, Ordering::Relaxed);
+            configured.reported_invalid_ssh_config.store(false, Ordering::Relaxed);
         }
     }
 
@@ -310,18 +310,18 @@ impl Connections {
     }
 
     /// Whether it was not said yet in this run that this server refuses the login. The caller says it.
-    pub fn says_refusal_first(&self, server: &ServerModel) -> bool {
-        let said = self.contact(server, |contact| replace(&mut contact.said_denied, true));
+    pub fn should_report_denial(&self, server: &ServerModel) -> bool {
+        let said = self.contact(server, |contact| replace(&mut contact.reported_denial, true));
         !said.unwrap_or(false)
     }
 
     /// Whether it was not said yet in this run that this server can't be reached, or why no server can. The caller says it.
-    pub fn says_first(&self, server: &ServerModel) -> bool {
+    pub fn should_report_unreachable(&self, server: &ServerModel) -> bool {
         let Ok(configured) = self.configured() else {
-            return !self.said_unknown.swap(true, Ordering::Relaxed);
+            return !self.reported_unknown_config.swap(true, Ordering::Relaxed);
         };
-        let said = self.contact(server, |contact| replace(&mut contact.said_unreached, true));
-        !said.unwrap_or_else(|| configured.said_unusable.swap(true, Ordering::Relaxed))
+        let said = self.contact(server, |contact| replace(&mut contact.reported_unreachable, true));
+        !said.unwrap_or_else(|| configured.reported_invalid_ssh_config.swap(true, Ordering::Relaxed))
     }
 
     /// Whether a refresh may go on where no server of a cluster is reached.

@@ -37,13 +37,13 @@ pub(super) struct Contact {
     unreached: Option<(Instant, ConnectError)>,
     pub denied: Option<Denied>,
     /// A problem is reported once in a run, by the first block that sees it.
-    pub said_unreached: bool,
-    pub said_denied: bool,
+    pub reported_unreachable: bool,
+    pub reported_denial: bool,
 }
 
 impl Contact {
     pub(super) fn new_run(&mut self) {
-        (self.denied, self.said_unreached, self.said_denied) = (None, false, false);
+        (self.denied, self.reported_unreachable, self.reported_denial) = (None, false, false);
         self.ahead.clear();
     }
 

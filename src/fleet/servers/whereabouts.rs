@@ -9,7 +9,7 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::whereabouts::{Machine, Misplaced, Server};
 use crate::core::reconcile::cluster::Obstacle;
 use crate::core::topology::Topology;
-use crate::host::{Output, interface_addresses, said};
+use crate::host::{Output, interface_addresses, remote_text};
 use crate::plugin::diagnostics::Diagnostic;
 
 /// Asks a machine who it is. Its answers are for [`machine`]. Given: `member_name`.
@@ -83,7 +83,7 @@ pub fn refusal(
             let _ = writeln!(text, "Server {name} ({place}) {one}.");
             match one {
                 Misplaced::OtherMember(member) if !shares => {
-                    right.insert(said::name(member), place.clone());
+                    right.insert(remote_text::name(member), place.clone());
                 }
                 Misplaced::PrivateOf(address, other) => {
                     right.insert(other.clone(), format!("private_address = \"{address}\""));

@@ -134,7 +134,7 @@ fn a_revocation_that_cannot_be_read_is_an_error() {
 }
 
 #[test]
-fn lines_that_cannot_be_used_are_told_if_no_key_is_known() {
+fn unusable_lines_are_reported_if_no_key_is_known() {
     let key = HostKey::from_line(ED).expect("a key");
     let lines = format!("@cert-authority * x\nh nonsense\n|2|x|y {ED}\nother nonsense\n@cert-authority *.org x\nh");
     let Verdict::Unknown { unused } = known(&lines, "h", 22).judge(&key) else {

@@ -19,7 +19,7 @@ impl Progress {
     }
 
     /// Shows the user a line. If Terraform no longer listens, the action continues.
-    pub fn say(&self, line: impl Into<String>) {
+    pub fn report(&self, line: impl Into<String>) {
         let _ = self.0.send(line.into());
     }
 }

@@ -131,7 +131,7 @@ fn a_revision_is_for_people() {
 }
 
 #[test]
-fn two_values_with_one_text_are_told_apart() {
+fn values_with_the_same_short_digest_get_different_revisions() {
     let place = |name: &str| Value::object([("name", name.into())]);
     let mut other = state_of(place("b"));
     revise(&schema(), &mut other, &[]);

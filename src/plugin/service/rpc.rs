@@ -12,7 +12,7 @@ use crate::plugin::wire;
 type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Both ways of a check are diagnostics.
-fn said(result: Result<Diagnostics, Diagnostics>) -> Vec<pb::Diagnostic> {
+fn encode_validation_result(result: Result<Diagnostics, Diagnostics>) -> Vec<pb::Diagnostic> {
     wire::diagnostics(result.unwrap_or_else(|failed| failed))
 }
 
@@ -48,7 +48,7 @@ impl Provider for Service {
         &self,
         request: Request<validate_provider_config::Request>,
     ) -> RpcResult<validate_provider_config::Response> {
-        let diagnostics = said(self.validate_own(request.into_inner()).await);
+        let diagnostics = encode_validation_result(self.validate_own(request.into_inner()).await);
         respond(validate_provider_config::Response { diagnostics })
     }
 
@@ -56,7 +56,7 @@ impl Provider for Service {
         &self,
         request: Request<configure_provider::Request>,
     ) -> RpcResult<configure_provider::Response> {
-        let diagnostics = said(self.configure(request.into_inner()).await);
+        let diagnostics = encode_validation_result(self.configure(request.into_inner()).await);
         respond(configure_provider::Response { diagnostics })
     }
 
@@ -70,7 +70,7 @@ impl Provider for Service {
         &self,
         request: Request<validate_resource_config::Request>,
     ) -> RpcResult<validate_resource_config::Response> {
-        let diagnostics = said(self.validate_resource(request.into_inner()).await);
+        let diagnostics = encode_validation_result(self.validate_resource(request.into_inner()).await);
         respond(validate_resource_config::Response { diagnostics })
     }
 
@@ -201,7 +201,7 @@ impl Provider for Service {
         &self,
         request: Request<validate_data_resource_config::Request>,
     ) -> RpcResult<validate_data_resource_config::Response> {
-        let diagnostics = said(self.validate_data_source(request.into_inner()).await);
+        let diagnostics = encode_validation_result(self.validate_data_source(request.into_inner()).await);
         respond(validate_data_resource_config::Response { diagnostics })
     }
 
@@ -220,7 +220,7 @@ impl Provider for Service {
         &self,
         request: Request<validate_ephemeral_resource_config::Request>,
     ) -> RpcResult<validate_ephemeral_resource_config::Response> {
-        let diagnostics = said(self.validate_ephemeral(request.into_inner()).await);
+        let diagnostics = encode_validation_result(self.validate_ephemeral(request.into_inner()).await);
         respond(validate_ephemeral_resource_config::Response { diagnostics })
     }
 
@@ -250,7 +250,7 @@ impl Provider for Service {
         &self,
         request: Request<close_ephemeral_resource::Request>,
     ) -> RpcResult<close_ephemeral_resource::Response> {
-        let diagnostics = said(self.close(request.into_inner()).await);
+        let diagnostics = encode_validation_result(self.close(request.into_inner()).await);
         respond(close_ephemeral_resource::Response { diagnostics })
     }
 
@@ -264,7 +264,7 @@ impl Provider for Service {
         &self,
         request: Request<validate_list_resource_config::Request>,
     ) -> RpcResult<validate_list_resource_config::Response> {
-        let diagnostics = said(self.validate_list(request.into_inner()).await);
+        let diagnostics = encode_validation_result(self.validate_list(request.into_inner()).await);
         respond(validate_list_resource_config::Response { diagnostics })
     }
 
@@ -272,7 +272,7 @@ impl Provider for Service {
         &self,
         request: Request<validate_action_config::Request>,
     ) -> RpcResult<validate_action_config::Response> {
-        let diagnostics = said(self.validate_action(request.into_inner()).await);
+        let diagnostics = encode_validation_result(self.validate_action(request.into_inner()).await);
         respond(validate_action_config::Response { diagnostics })
     }
 

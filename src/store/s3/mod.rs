@@ -15,7 +15,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
-use crate::host::{Secret, said};
+use crate::host::{Secret, remote_text};
 pub use location::Location;
 
 /// Bytes of one request. S3 takes 10,000 parts of 5 MiB or more.
@@ -64,7 +64,7 @@ pub enum S3Error {
 
 impl From<object_store::Error> for S3Error {
     fn from(error: object_store::Error) -> Self {
-        Self::Request(said::one_line(&http::cause(&error)))
+        Self::Request(remote_text::one_line(&http::cause(&error)))
     }
 }
 

@@ -162,7 +162,7 @@ fn an_archive_that_the_server_fetches_and_a_folder_that_is_uploaded() -> Result<
 /// A mirror's archive of a known version must match the known checksum. An unknown version needs the user's checksum.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_known_release_is_told_from_another_archive() -> Result<()> {
+fn a_known_version_must_match_its_official_checksum() -> Result<()> {
     let lab = Builder::standard(&prefix("sums")).only(&["a1"]).up()?;
     // An archive of the same version, built by others.
     let server = FileServer::start(&lab, "a1", KNOWN)?;

@@ -106,7 +106,7 @@ fn a_nat_with_another_egress_address_is_detected_and_works() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn etcd_3_4_is_told_of_the_address_that_it_would_reject() -> Result<()> {
+fn an_egress_address_that_etcd_3_4_would_reject_is_reported() -> Result<()> {
     let mut lab = Builder::standard(&prefix("pre-egress34")).only(&THREE).up()?;
     lab.egress("b1", Some([203, 0, 113, 29].into()))?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -150,7 +150,7 @@ fn the_first_key_of_a_bastion_is_pinned_and_a_revoked_key_is_refused() -> Result
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_line_about_a_server_that_cannot_be_used_is_told() -> Result<()> {
+fn an_unusable_known_hosts_line_is_reported() -> Result<()> {
     let lab = Builder::standard(&prefix("unused-line")).only(&["a1"]).up()?;
     let known_hosts = lab.known_hosts_file().with_file_name("own-known");
     std::fs::write(&known_hosts, "* nonsense\n")?;

@@ -252,7 +252,7 @@ fn counted(lab: &Lab, machines: &[&str], names: Option<&[&str]>) -> Result<Strin
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_first_of_a_count_is_taken_out_as_the_refusal_says() -> Result<()> {
+fn the_advice_on_removing_the_first_counted_server_works() -> Result<()> {
     let lab = Builder::standard(&prefix("names-count")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(&counted(&lab, &THREE, None)?)?;
@@ -456,7 +456,7 @@ pub(crate) fn moved_from_count(block: &str, stay: &[&str]) -> String {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_first_of_a_list_is_taken_out_as_the_refusal_says() -> Result<()> {
+fn the_advice_on_removing_the_first_counted_member_works() -> Result<()> {
     let lab = Builder::standard(&prefix("names-list")).only(&THREE).up()?;
     let text = Configuration::new(&lab, &THREE, VERSION)?.render();
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -13,7 +13,7 @@ const THREE: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_swap_that_stops_halfway_says_how_small_the_cluster_is() -> Result<()> {
+fn a_swap_that_stops_halfway_reports_how_small_the_cluster_is() -> Result<()> {
     let builder = Builder::standard(&prefix("swap-two"));
     let lab = builder.two_interfaces(&["a1", "a2", "b1", "b2"]).up()?;
     let mut scene = Scene::bootstrap(&lab, &THREE)?;

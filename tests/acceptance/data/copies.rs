@@ -7,7 +7,7 @@ use etcd_lab::{Builder, Lab};
 use crate::harness::configuration::Configuration;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::outside::{ctl, eventually, member_list, one_cluster, status};
-use crate::harness::printed::{has, said};
+use crate::harness::printed::{flat_output_and_exit_code, has};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
 
@@ -47,10 +47,10 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     service(&lab, "b1", "stop")?;
     service(&lab, "a2", "stop")?;
     copy(&lab, "a2", "b1")?;
-    let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
     has(&text, &["is that of the member on a2, whose data was copied"])?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
     has(
         &text,
@@ -58,7 +58,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     )?;
     let runs = lab.exec("b1", "systemctl is-active etcd-main")?.success();
     ensure!(!runs, "two processes have one ID by our doing");
-    let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
     has(
         &text,
@@ -68,7 +68,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
         ],
     )?;
     // The advice, word by word.
-    let (text, code) = said(&terraform, &["apply", "-auto-approve", REPLACE])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE])?;
     ensure!(code == 0, "the advice did not help: {text}");
     terraform.nothing_to_do()?;
 
@@ -79,7 +79,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     service(&lab, "b1", "start")?;
     eventually("b1 answers as a2", || member_responds(&lab, "b1"))?;
     ctl(&lab, "a1", "put written-through the-copy")?;
-    let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
     has(
         &text,
@@ -90,11 +90,11 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
         ],
     )?;
     // Taken for a2, it would be removed as b1, and one of two would be left.
-    let (text, code) = said(&terraform, &["apply", "-auto-approve", REPLACE])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE])?;
     ensure!(code == 1, "b1 was taken for a2: {text}");
     ensure!(member_list(&lab, "a1")?.len() == 3, "a member was removed: {text}");
     has(&text, &["voting members would be healthy"])?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
     has(
         &text,
@@ -112,7 +112,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     lab.exec("b1", "rm -r /var/lib/etcd/main/member")?.ok()?;
     service(&lab, "a2", "start")?;
     eventually("a2 answers", || member_responds(&lab, "a2"))?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 0, "the advice did not help: {text}");
     terraform.nothing_to_do()?;
     let kept = ctl(&lab, "b1", "get written-through --print-value-only")?;
@@ -139,11 +139,11 @@ fn a_running_copy_is_named_without_a_quorum() -> Result<()> {
             Ok(!lab.exec(host, "ss -Hltn 'sport = 2379'")?.ok()?.is_empty())
         })?;
     }
-    let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
     let warning = "The member on server b1 has damaged or wrong data";
     has(&text, &[warning, "is a copy of the data of a1", "Disaster recovery"])?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
     has(&text, &["Member b1 was not changed", "is a copy of the data of a1"])
 }
@@ -178,10 +178,10 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
             let restarts = lab.exec("b1", "systemctl show -p NRestarts --value etcd-main")?.stdout;
             Ok(restarts.trim().parse::<u32>().unwrap_or_default() >= times)
         })?;
-        let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+        let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
         ensure!(code == 2, "after {times} restarts the plan shows nothing to do: {text}");
     }
-    let (text, _) = said(&terraform, &["plan"])?;
+    let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
     has(
         &text,
         &[
@@ -198,12 +198,12 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
         let holds = "grep -q sleep /proc/$(systemctl show -p ControlPID --value etcd-main)/comm";
         Ok(lab.exec("b1", holds)?.success())
     })?;
-    let (text, _) = said(&terraform, &["plan"])?;
+    let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
     has(&text, &["Warning: The member on server b1 is in a crash loop"])?;
     lab.exec("b1", &format!("rm -r {folder} && systemctl daemon-reload"))?
         .ok()?;
 
-    let (text, code) = said(&terraform, &["apply", "-auto-approve", REPLACE])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE])?;
     ensure!(code == 0, "the advice did not help: {text}");
     terraform.nothing_to_do().context("after the replacement")?;
     one_cluster(&lab, &HOSTS).map(drop)
@@ -221,12 +221,12 @@ fn a_member_joins_again_if_its_data_is_of_no_use() -> Result<()> {
     // The machine comes back from a backup that is older than its member's replacement. etcd ends at once with that data.
     service(&lab, "b1", "stop")?;
     lab.exec("b1", "cp -a /var/lib/etcd/main/member /root/backup")?.ok()?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve", REPLACE])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE])?;
     ensure!(code == 0, "{text}");
     service(&lab, "b1", "stop")?;
     let back = "cd /var/lib/etcd/main && rm -r member && cp -a /root/backup member";
     lab.exec("b1", back)?.ok()?;
-    let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
     terraform.apply().context("with data from before the replacement")?;
     terraform.nothing_to_do()?;
@@ -239,7 +239,7 @@ fn a_member_joins_again_if_its_data_is_of_no_use() -> Result<()> {
     copy(&lab, "a2", "b1")?;
     service(&lab, "a2", "start")?;
     eventually("a2 answers", || member_responds(&lab, "a2"))?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "two processes have one ID by our doing: {text}");
     has(
         &text,
@@ -252,7 +252,7 @@ fn a_member_joins_again_if_its_data_is_of_no_use() -> Result<()> {
     // The advice, word by word.
     service(&lab, "b1", "stop")?;
     lab.exec("b1", "mv /var/lib/etcd/main/member /root/of-a2")?.ok()?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 0, "the advice did not help: {text}");
     terraform.nothing_to_do()?;
     one_cluster(&lab, &HOSTS).map(drop)

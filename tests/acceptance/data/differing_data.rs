@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use etcd_lab::{Builder, Lab};
 use serde_json::Value;
 
-use crate::disasters::snapshots::{resource, said_by_etcd};
+use crate::disasters::snapshots::{etcdutl_status, resource};
 use crate::harness::codes::Coded;
 use crate::harness::configuration::{Configuration, STATUS, quoted};
 use crate::harness::outside::{ctl, eventually, on, started, to_lead};
@@ -170,7 +170,7 @@ fn a_member_that_skipped_writes_is_reported_and_gives_no_snapshot() -> Result<()
         status["problem_codes"].to_string().contains("data-differs"),
         "{status:#}"
     );
-    let (taken, right) = (said_by_etcd(&file)?, ctl(&lab, "c1", "get skipped/9 -w json")?);
+    let (taken, right) = (etcdutl_status(&file)?, ctl(&lab, "c1", "get skipped/9 -w json")?);
     let right: Value = serde_json::from_str(&right)?;
     ensure!(
         taken["revision"].as_u64() >= right["kvs"][0]["mod_revision"].as_u64(),

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::harness::configuration::Configuration;
 use crate::harness::outside::{ctl, eventually, member_list, started};
-use crate::harness::printed::{has, said};
+use crate::harness::printed::{flat_output_and_exit_code, has};
 use crate::harness::scene::{Scene, VERSION};
 use crate::harness::writer::Writer;
 use crate::messages::advice::Night;
@@ -79,7 +79,7 @@ fn a_full_database_is_reported_and_repaired() -> Result<()> {
 
     // It is seen.
     write(&scene, base(&THREE, SMALL)?)?;
-    let (text, _) = said(&scene.terraform, &["plan"])?;
+    let (text, _) = flat_output_and_exit_code(&scene.terraform, &["plan"])?;
     has(&text, &["The cluster main has an alarm", "NOSPACE"])?;
     let full = read_status(&scene)?;
     ensure!(full["healthy"] == false && full["has_quorum"] == true, "{full:#}");

@@ -14,7 +14,7 @@ pub(crate) const FILL: &str = "version; head -c 1000000 /dev/urandom >/tmp/value
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_join_that_outlasts_its_timeout_says_how_far_it_is() -> Result<()> {
+fn a_join_that_outlasts_its_timeout_reports_its_progress() -> Result<()> {
     let lab = Builder::standard(&prefix("slow-join")).only(&["a1", "b1"]).up()?;
     let of =
         |hosts: &[&str]| Ok::<_, anyhow::Error>(Configuration::new(&lab, hosts, VERSION)?.member("config", SHORT_LOG));
@@ -39,7 +39,7 @@ fn a_join_that_outlasts_its_timeout_says_how_far_it_is() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_plan_says_that_a_member_receives_the_database() -> Result<()> {
+fn a_plan_reports_that_a_member_receives_the_database() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("slow-return")).only(&hosts).up()?;
     let configuration = Configuration::new(&lab, &hosts, VERSION)?.member("config", SHORT_LOG);

@@ -13,7 +13,7 @@ use etcd_lab::{Builder, Lab, Output};
 
 use crate::disasters::lost_quorum::{FORGET, recovery};
 use crate::disasters::restore::{restore, with_snapshot};
-use crate::disasters::snapshots::{resource, said_by_etcd};
+use crate::disasters::snapshots::{etcdutl_status, resource};
 use crate::harness::chance::Chance;
 use crate::harness::configuration::{Configuration, quoted};
 use crate::harness::etcd_version::CHOSEN;
@@ -203,12 +203,12 @@ impl<'a> Trials<'a> {
         let what = || self.words("snapshot", &killed);
         // Whole, or not there.
         if path.exists() {
-            said_by_etcd(&path).with_context(what)?;
+            etcdutl_status(&path).with_context(what)?;
         }
         if killed.is_some() {
             self.terraform.apply().with_context(what)?;
         }
-        said_by_etcd(&path).with_context(what)?;
+        etcdutl_status(&path).with_context(what)?;
         self.terraform.nothing_to_do().with_context(what)?;
         let left = fs::read_dir(self.terraform.work())?
             .flatten()

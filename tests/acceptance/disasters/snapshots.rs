@@ -26,7 +26,7 @@ pub(crate) fn resource(arguments: &str) -> String {
 }
 
 /// The status of a snapshot file according to etcdutl.
-pub(crate) fn said_by_etcd(file: &Path) -> Result<Value> {
+pub(crate) fn etcdutl_status(file: &Path) -> Result<Value> {
     let tool = cache_folder().join("etcd/3.6.16/etcdutl");
     let output = std::process::Command::new(tool)
         .args(["snapshot", "status", "-w", "json"])
@@ -70,7 +70,7 @@ fn taken_under_load(test: &str, terraform: &str, etcd: &str, hosts: &[&str]) -> 
         terraform.apply()?;
         let taken = terraform.attributes("etcd_snapshot.main")?;
         let file = PathBuf::from(taken["file"].as_str().context("no file")?);
-        let said = said_by_etcd(&file)?;
+        let said = etcdutl_status(&file)?;
         ensure!(said["revision"] == taken["revision"], "{said} and {taken:#}");
         let revision = taken["revision"].as_u64().context("no revision")?;
         ensure!(
@@ -221,7 +221,7 @@ resource "terraform_data" "version" {{
     ensure!(said.contains("taking the snapshot from the member on"), "{said}");
     let one = files(&folder)?;
     ensure!(one.len() == 1, "{one:?}");
-    said_by_etcd(&one[0])?;
+    etcdutl_status(&one[0])?;
     ensure!(status(&lab, "a1")?.version == "3.6.16", "not upgraded");
     // By hand, and the one before goes.
     let invoke = [
@@ -339,7 +339,7 @@ fn how_long_a_gibibyte_takes() -> Result<()> {
         );
         table.push((theirs, ours, peak));
     }
-    said_by_etcd(&path)?;
+    etcdutl_status(&path)?;
     let best = |all: Vec<Duration>| all.into_iter().min().unwrap_or_default();
     let theirs = best(table.iter().map(|row| row.0).collect());
     let ours = best(table.iter().map(|row| row.1).collect());

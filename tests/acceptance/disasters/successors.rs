@@ -199,7 +199,7 @@ fn new_cas_shut_out_the_quorum_that_a_recovery_left_behind() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn one_member_gets_another_data_directory_as_the_refusal_says() -> Result<()> {
+fn the_advice_on_changing_a_members_data_directory_works() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = Builder::standard(&prefix("other-directory")).only(&hosts).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -25,7 +25,7 @@ fn plans(terraform: &Terraform<'_>, text: &str, code: &str, is_due: bool) -> Res
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_plan_says_what_a_misspelled_name_leads_to() -> Result<()> {
+fn a_plan_warns_of_the_effect_of_a_misspelled_name() -> Result<()> {
     let lab = Builder::standard(&prefix("misspelled")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let base = Configuration::new(&lab, &["a1"], CHOSEN)?;

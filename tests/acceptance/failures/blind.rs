@@ -22,19 +22,23 @@ fn plan(terraform: &Terraform) -> Result<(String, i32)> {
     Ok((format!("{}{}", output.stdout, output.stderr), output.code))
 }
 
-fn said(text: &str, what: &str) -> usize {
+fn count_occurrences(text: &str, what: &str) -> usize {
     text.matches(what).count()
 }
 
 /// Without the advice against an old etcd.
 fn warnings(text: &str) -> usize {
-    said(text, "Warning:") - said(text, "Warning: This version of etcd")
+    count_occurrences(text, "Warning:") - count_occurrences(text, "Warning: This version of etcd")
 }
 
 fn fails_once(terraform: &Terraform, what: &str) -> Result<String> {
     let (text, code) = plan(terraform)?;
     ensure!(code == 1, "the plan ended with {code}: {text}");
-    ensure!(said(&text, what) == 1, "it is said {} times: {text}", said(&text, what));
+    ensure!(
+        count_occurrences(&text, what) == 1,
+        "it is said {} times: {text}",
+        count_occurrences(&text, what)
+    );
     ensure!(!text.contains("No changes"), "{text}");
     Ok(text)
 }
@@ -58,14 +62,14 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
     // A user that no server lets in.
     write(&terraform, &configuration.clone().ssh("user", quoted("stranger")))?;
     let text = fails_once(&terraform, "Error: No server of the cluster main could be reached")?;
-    ensure!(said(&text, "Error:") == 1, "{text}");
+    ensure!(count_occurrences(&text, "Error:") == 1, "{text}");
     for host in HOSTS {
         ensure!(
             text.contains(&format!("{host}: stranger@")),
             "{host} is not named: {text}"
         );
         ensure!(
-            said(&text, &format!("Warning: Server {host} can't be reached")) == 1,
+            count_occurrences(&text, &format!("Warning: Server {host} can't be reached")) == 1,
             "{text}"
         );
     }
@@ -110,7 +114,7 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
     lab.exec("c1", &format!("mv {keys} {keys}.away"))?.ok()?;
     let text = fails_once(&terraform, "Error: No access to server c1")?;
     ensure!(
-        said(&text, "Error:") == 1 && text.contains("ETCD_ALLOW_UNREACHABLE=true"),
+        count_occurrences(&text, "Error:") == 1 && text.contains("ETCD_ALLOW_UNREACHABLE=true"),
         "{text}"
     );
     // For changes of the others meanwhile.

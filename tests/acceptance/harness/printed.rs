@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use crate::harness::terraform::Terraform;
 
 /// Terraform's output on one line, since its line breaks vary.
-pub(crate) fn said(terraform: &Terraform, arguments: &[&str]) -> Result<(String, i32)> {
+pub(crate) fn flat_output_and_exit_code(terraform: &Terraform, arguments: &[&str]) -> Result<(String, i32)> {
     let output = terraform.run(&[arguments, &["-no-color", "-input=false"]].concat())?;
     let text = format!("{} {}", output.stdout, output.stderr);
     Ok((text.split_whitespace().collect::<Vec<_>>().join(" "), output.code))

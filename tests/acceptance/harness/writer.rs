@@ -121,7 +121,7 @@ async fn write(prefix: &str, mut orders: mpsc::UnboundedReceiver<Order>, count: 
                     number: Arc::clone(&number),
                     count: Arc::clone(&count),
                     begun,
-                    told: told.clone(),
+                    acknowledgments: told.clone(),
                 };
                 all.spawn(stream.run(watched, end.clone()));
                 streams.insert(host, alive);
@@ -164,7 +164,7 @@ struct Stream {
     number: Arc<AtomicU64>,
     count: Arc<AtomicU64>,
     begun: Instant,
-    told: mpsc::UnboundedSender<Acknowledged>,
+    acknowledgments: mpsc::UnboundedSender<Acknowledged>,
 }
 
 impl Stream {
@@ -181,7 +181,7 @@ impl Stream {
                     host: self.client.host().to_owned(),
                     at: self.begun.elapsed(),
                 };
-                self.told.send(one).ok();
+                self.acknowledgments.send(one).ok();
             }
             tokio::select! {
                 _ = end.changed() => return,

@@ -264,7 +264,7 @@ fn serve(arguments: &[String]) -> Result<()> {
                     }
                 });
             }
-            say_ready()?;
+            notify_ready()?;
             start_flannel(&options)?;
         }
         rounds += 1;
@@ -364,14 +364,14 @@ fn with_datastore(options: &Options, endpoint: &str) -> Result<()> {
     fs::write(format!("{SERVER}/tls/serving.crt"), serving.cert.pem())?;
     fs::write(format!("{SERVER}/tls/serving.key"), serving.signing_key.serialize_pem())?;
     supervisor::start(options, None)?;
-    say_ready()?;
+    notify_ready()?;
     loop {
         std::thread::sleep(Duration::from_secs(60));
     }
 }
 
 /// As `sd_notify` does.
-fn say_ready() -> Result<()> {
+fn notify_ready() -> Result<()> {
     let Ok(path) = std::env::var("NOTIFY_SOCKET") else {
         return Ok(());
     };

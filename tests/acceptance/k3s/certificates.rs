@@ -1,7 +1,7 @@
 //! Certificates of k3s' etcd that have ended. k3s issues others when it starts.
 
 use super::*;
-use crate::harness::printed::{has, said};
+use crate::harness::printed::{flat_output_and_exit_code, has};
 use crate::security::certificates::aged;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
@@ -54,7 +54,7 @@ fn one_apply_renews_certificates_that_have_ended() -> Result<()> {
             }
         }
         terraform.write("main.tf", &configuration.render())?;
-        let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+        let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
         ensure!(code == 2, "{what}: the plan shows nothing to do: {text}");
         has(
             &text,
@@ -122,7 +122,7 @@ fn certificates_near_their_end_and_triggers_give_rolling_restarts() -> Result<()
     lab.power_off("b1")?;
     end(&lab, "a1", 1)?;
     let before = processes(&lab, &HOSTS[..2])?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1 && text.contains("quorum loss"), "{text}");
     ensure!(processes(&lab, &HOSTS[..2])? == before, "k3s was restarted");
     Ok(())

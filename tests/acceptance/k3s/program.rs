@@ -3,7 +3,7 @@
 use super::*;
 use crate::harness::extent::Extent;
 use crate::harness::outside::on;
-use crate::harness::printed::{has, said};
+use crate::harness::printed::{flat_output_and_exit_code, has};
 
 /// Puts another file in the place of a program, which still is k3s.
 fn replace(lab: &Lab, program: &str) -> Result<()> {
@@ -56,7 +56,7 @@ fn is_mended(name: &str, extent: Extent) -> Result<()> {
         let (path, installed, before) = (path.trim(), sum(&lab, path.trim())?, process(&lab)?);
 
         replace(&lab, path)?;
-        let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+        let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
         ensure!(code == 2, "{next}: the plan shows nothing to do: {text}");
         has(
             &text,
@@ -84,7 +84,7 @@ fn is_mended(name: &str, extent: Extent) -> Result<()> {
     terraform.apply()?;
     let before = process(&lab)?;
     replace(&lab, PROGRAM)?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1 && text.contains("has the SHA-256"), "{code}: {text}");
     ensure!(
         process(&lab)? == before,

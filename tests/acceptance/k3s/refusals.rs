@@ -4,13 +4,13 @@ use super::*;
 use crate::bootstrap::preflight::set_clock;
 use crate::changes::names::{by_count, moved_from_count};
 use crate::harness::outside::on;
-use crate::harness::printed::{has, said};
+use crate::harness::printed::{flat_output_and_exit_code, has};
 use crate::systems::clocks::CODE;
 
 const APPLY: [&str; 2] = ["apply", "-auto-approve"];
 
 fn refused(terraform: &Terraform, words: &[&str]) -> Result<()> {
-    let (text, code) = said(terraform, &APPLY)?;
+    let (text, code) = flat_output_and_exit_code(terraform, &APPLY)?;
     ensure!(code == 1, "{text}");
     has(&text, words)
 }
@@ -42,9 +42,9 @@ fn the_advice_of_each_refusal_leads_out() -> Result<()> {
 
     // The right to found it is gone, and it has never run.
     let cluster = ["-target=etcd_k3s_cluster.main"];
-    said(&terraform, &[&APPLY[..], &cluster].concat())?;
+    flat_output_and_exit_code(&terraform, &[&APPLY[..], &cluster].concat())?;
     on("rm /etc/etcd-k3s/main/founding-permit")?;
-    let (text, code) = said(&terraform, &[&APPLY[..], &["-refresh=false"]].concat())?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &[&APPLY[..], &["-refresh=false"]].concat())?;
     if code != 0 {
         has(&text, &["Code: k3s-no-permit", "apply again"])?;
     }
@@ -53,7 +53,7 @@ fn the_advice_of_each_refusal_leads_out() -> Result<()> {
 
     // No server at all is reached: nothing is claimed of it.
     lab.stop_sshd("a1")?;
-    let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 1 && !text.contains("No changes"), "{code}: {text}");
     has(&text, &["Error: No server of the cluster main could be reached"])?;
     lab.start_sshd("a1")?;
@@ -63,7 +63,7 @@ fn the_advice_of_each_refusal_leads_out() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_refused_restart_says_who_is_down_and_why() -> Result<()> {
+fn a_refused_restart_reports_which_server_is_down_and_why() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
     const FOUR: [&str; 4] = ["a1", "a2", "b1", "b2"];
     let lab = lab("k3s-down", &FOUR)?;
@@ -84,7 +84,7 @@ fn a_refused_restart_says_who_is_down_and_why() -> Result<()> {
     // Another server can't join now. The one that is down is a warning, not an error.
     terraform.write("main.tf", &K3s::new(&lab, &FOUR)?.render())?;
     refused(&terraform, &["Server a2 was not reached", "no member can be added"])?;
-    let (text, _) = said(&terraform, &APPLY)?;
+    let (text, _) = flat_output_and_exit_code(&terraform, &APPLY)?;
     ensure!(!text.contains("k3s on server a2 is not up"), "{text}");
     lab.start_sshd("a2")?;
     terraform.apply()?;
@@ -95,7 +95,7 @@ fn a_refused_restart_says_who_is_down_and_why() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_first_of_a_list_is_taken_out_as_the_refusal_says() -> Result<()> {
+fn the_advice_on_removing_the_first_counted_server_works() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
     let lab = lab("k3s-list", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::harness::extent::Extent;
-use crate::harness::printed::{has, said};
+use crate::harness::printed::{flat_output_and_exit_code, has};
 
 const ETCD_DATA: &str = "/var/lib/rancher/k3s/server/db/etcd";
 
@@ -52,18 +52,18 @@ fn a_server_with_the_data_of_another_one_is_never_taken_for_it() -> Result<()> {
     }
     copy(&lab, "a2", "b1")?;
     // It is not started: two processes would have one ID.
-    let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
     lab.exec("a2", "systemctl start k3s")?.ok()?;
     eventually("a2 answers", || Ok(ctl(&lab, "a2", "get x").is_ok()))?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
     has(&text, &["is a copy of the data of a2", "That is safe now"])?;
     let runs = lab.exec("b1", "systemctl is-active k3s")?.success();
     ensure!(!runs, "two processes have one ID by our doing");
     // The advice, word by word.
     let replace = ["apply", "-auto-approve", "-replace=etcd_k3s_server.this[\"b1\"]"];
-    let (text, code) = said(&terraform, &replace)?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &replace)?;
     ensure!(code == 0, "the advice did not help: {text}");
     terraform.nothing_to_do()?;
     one_cluster(&lab, &HOSTS)?;
@@ -75,11 +75,11 @@ fn a_server_with_the_data_of_another_one_is_never_taken_for_it() -> Result<()> {
     copy(&lab, "a2", "b1")?;
     lab.exec("b1", "systemctl start --no-block k3s")?.ok()?;
     eventually("the plan shows it", || {
-        let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+        let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
         Ok(code == 2 && text.contains("\"copied\" -> \"running\"") && text.contains("is a copy of the data of a2"))
     })?;
     ctl(&lab, "a1", "put written-through the-copy")?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
     has(
         &text,

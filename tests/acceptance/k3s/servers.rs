@@ -4,7 +4,7 @@ use super::*;
 use crate::failures::dead_server::command;
 use crate::harness::complaint::Complaint;
 use crate::harness::extent::Extent;
-use crate::harness::printed::{has, said};
+use crate::harness::printed::{flat_output_and_exit_code, has};
 use crate::scripts::flows::{K3S, Recording};
 
 const HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];
@@ -195,7 +195,7 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
         let times = lab.exec("b1", "systemctl show -p NRestarts --value k3s")?.ok()?;
         Ok(times.trim().parse::<u32>()? >= 3)
     })?;
-    let (text, _) = said(&terraform, &["plan"])?;
+    let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
     has(
         &text,
         &[
@@ -206,7 +206,7 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
     )?;
     // So does an apply that starts it.
     lab.exec("b1", "systemctl stop k3s")?.ok()?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
     has(
         &text,
@@ -237,7 +237,7 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
     let folder = NEXT.trim_end_matches("/k3s");
     lab.exec("b1", &format!("chmod o+w {folder}; systemctl start k3s || true"))?
         .ok()?;
-    let (text, _) = said(&terraform, &["plan"])?;
+    let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
     has(
         &text,
         &[

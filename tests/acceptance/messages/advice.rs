@@ -59,7 +59,7 @@ impl<'a> Night<'a> {
     }
 
     /// Writes the import blocks that an error has.
-    pub(crate) fn import_as_said(&self, said: &str) -> Result<()> {
+    pub(crate) fn write_advised_imports(&self, said: &str) -> Result<()> {
         self.terraform.write("import.tf", &import_blocks(said)?)
     }
 
@@ -329,7 +329,7 @@ fn advice_for_a_refused_bootstrap_works() -> Result<()> {
             "state was lost, import the cluster",
         ],
     )?;
-    night.import_as_said(&said)?;
+    night.write_advised_imports(&said)?;
     night.leads_out(&usual, &THREE).context("imported")?;
     std::fs::remove_file(night.terraform.work().join("import.tf"))?;
     night.is_whole(&THREE).context("without the import blocks")?;

@@ -136,7 +136,7 @@ fn of_refusals_about_a_token() -> Result<()> {
             "state was lost, import the cluster",
         ],
     )?;
-    night.import_as_said(&said)?;
+    night.write_advised_imports(&said)?;
     night.leads_out(&usual, &THREE).context("imported")?;
     fs::remove_file(night.terraform.work().join("import.tf"))?;
 

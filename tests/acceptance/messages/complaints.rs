@@ -8,7 +8,7 @@ use etcd_lab::{Builder, Lab};
 use crate::harness::configuration::Configuration;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::outside::{eventually, one_cluster, started};
-use crate::harness::printed::{has, said};
+use crate::harness::printed::{flat_output_and_exit_code, has};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
 
@@ -23,7 +23,7 @@ fn once(text: &str, what: &str) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_plan_says_what_is_wrong_with_the_cluster() -> Result<()> {
+fn a_plan_reports_what_is_wrong_with_the_cluster() -> Result<()> {
     let lab = Builder::standard(&prefix("complaints")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
@@ -34,7 +34,7 @@ fn a_plan_says_what_is_wrong_with_the_cluster() -> Result<()> {
     for host in ["a2", "b1"] {
         lab.exec(host, "systemctl stop etcd-main")?.ok()?;
     }
-    let (text, _) = said(&terraform, &["plan"])?;
+    let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
     once(&text, "Warning: The cluster main has no quorum")?;
     has(
         &text,
@@ -67,7 +67,7 @@ fn a_plan_says_what_is_wrong_with_the_cluster() -> Result<()> {
         .member("config", "{ \"snapshot-count\" = \"20001\" }");
     terraform.write("main.tf", &other.render())?;
     let begun = Instant::now();
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
     ensure!(
         begun.elapsed() < Duration::from_secs(50),
@@ -103,7 +103,7 @@ fn spoil(lab: &Lab) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn what_ends_a_member_is_said_with_the_way_out() -> Result<()> {
+fn the_cause_of_a_members_exit_is_reported_with_a_remedy() -> Result<()> {
     let lab = Builder::standard(&prefix("endings")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
     let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
@@ -116,7 +116,7 @@ fn what_ends_a_member_is_said_with_the_way_out() -> Result<()> {
         .clone()
         .member("config", "{ \"auto-compaction-retention\" = \"never\" }");
     terraform.write("main.tf", &refused.render())?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
     has(
         &text,
@@ -137,7 +137,7 @@ fn what_ends_a_member_is_said_with_the_way_out() -> Result<()> {
         .clone()
         .member("config", "{ \"snapshot-count\" = \"20001\" }");
     terraform.write("main.tf", &other.render())?;
-    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
     has(
         &text,
@@ -159,7 +159,7 @@ fn what_ends_a_member_is_said_with_the_way_out() -> Result<()> {
         let times = lab.exec("b1", "systemctl show -p NRestarts --value etcd-main")?.stdout;
         Ok(times.trim().parse::<u32>().unwrap_or_default() >= 3)
     })?;
-    let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
     once(&text, "Warning: The member on server b1 is in a crash loop")?;
     has(
@@ -173,7 +173,7 @@ fn what_ends_a_member_is_said_with_the_way_out() -> Result<()> {
     )?;
     // The advice, word by word.
     let replace = "-replace=etcd_member.this[\"b1\"]";
-    let (text, code) = said(&terraform, &["apply", "-auto-approve", replace])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", replace])?;
     ensure!(code == 0, "the advice did not help: {text}");
     terraform.nothing_to_do()?;
     one_cluster(&lab, &HOSTS).map(drop)?;

@@ -49,7 +49,7 @@ fn has_names(lab: &Lab, host: &str) -> Result<bool> {
 }
 
 #[test]
-fn what_is_in_the_way_on_a_server_is_said() -> Result<()> {
+fn a_conflicting_hosts_line_and_a_closed_directory_are_reported() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = Builder::standard(&prefix("hosts-odd")).only(&hosts).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -299,7 +299,7 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_rejected_connection_is_told_with_its_address_and_reason() -> Result<()> {
+fn a_rejected_connection_is_reported_with_its_address_and_reason() -> Result<()> {
     // etcd 3.4 compares the address of a peer with its certificate, and has no certificate without addresses.
     let lab = Builder::standard(&prefix("status-egress")).only(&HOSTS).up()?;
     let terraform = formed(&lab, "3.4.23", "1.15")?;

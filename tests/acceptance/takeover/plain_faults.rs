@@ -214,7 +214,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_member_that_was_imported_and_has_lost_its_data_is_replaced_as_the_refusal_says() -> Result<()> {
+fn the_advice_on_an_imported_member_that_lost_its_data_works() -> Result<()> {
     let lab = Builder::standard(&prefix("plain-lost")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work())?;

@@ -58,7 +58,7 @@ fn a_client_in_a_third_network_follows_public_addresses() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn data_below_the_folder_of_a_package_moves_as_the_warning_says() -> Result<()> {
+fn the_advice_on_data_below_a_packages_directory_works() -> Result<()> {
     let lab = Builder::standard(&prefix("beside-package")).only(&TWO).up()?;
     let scene = Scene::bootstrap(&lab, &TWO)?;
     let terraform = &scene.terraform;

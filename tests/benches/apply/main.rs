@@ -80,11 +80,11 @@ fn measure(arguments: &Arguments) -> Result<()> {
     );
     let bench = Bench::new(&lab, arguments)?;
     let mut slow = Vec::new();
-    say(&table::head(hosts.len(), &arguments.etcd, &arguments.provider))?;
+    print_and_flush(&table::head(hosts.len(), &arguments.etcd, &arguments.provider))?;
     for rtt in &arguments.rtt {
         lab.wan_everywhere(Delay::ms(rtt / 2.0))?;
         let times = bench.measure(arguments.rounds)?;
-        say(&times.render(*rtt))?;
+        print_and_flush(&times.render(*rtt))?;
         if let Some(limit) = arguments.at_most
             && times.ratio() > limit
         {
@@ -206,7 +206,7 @@ fn public_address(lab: &Lab, host: &str) -> Result<String> {
         .to_string())
 }
 
-fn say(text: &str) -> Result<()> {
+fn print_and_flush(text: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     out.write_all(text.as_bytes())?;
     Ok(out.flush()?)

@@ -8,7 +8,7 @@ use etcd_lab::{Builder, Delay, HostSpec, Lab};
 use crate::pushed::{self, Gathered};
 use crate::table::{median, provider_name};
 use crate::terraform::Terraform;
-use crate::{Arguments, say, variables};
+use crate::{Arguments, print_and_flush, variables};
 
 /// Each cluster needs ports of its own, so every host has a public address.
 fn lab() -> Result<Lab> {
@@ -35,7 +35,7 @@ pub(crate) fn measure(arguments: &Arguments, clusters: usize) -> Result<()> {
         script: include_str!("look.sh").to_owned(),
     };
     let looks: Vec<Gathered> = lab.hosts().into_iter().map(look).collect();
-    say(&format!(
+    print_and_flush(&format!(
         "a plan without changes: {} members in {clusters} clusters; seconds\n{:>8}  {:<14} {:>8} {:>8} {:>8} {:>10} {:>12} {:>8}\n",
         clusters * looks.len(),
         "RTT",
@@ -73,7 +73,7 @@ pub(crate) fn measure(arguments: &Arguments, clusters: usize) -> Result<()> {
             };
             let [least, most] =
                 [times.iter().min(), times.iter().max()].map(|time| time.map_or(f64::NAN, Duration::as_secs_f64));
-            say(&format!(
+            print_and_flush(&format!(
                 "{rtt:>5} ms  {way:<14} {least:>8.2} {:>8.2} {most:>8.2} {:>10.2} {:>12} {memory:>8}\n",
                 medians[index],
                 medians[index] / medians[0],

@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_told_from_another() {
+    fn a_process_stamp_identifies_one_process() {
         let mine = process_stamp(std::process::id()).unwrap();
         assert_eq!(process_stamp(std::process::id()).unwrap(), mine);
         assert_ne!(process_stamp(1).unwrap(), mine);

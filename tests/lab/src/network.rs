@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_with_its_own_address_goes_out_by_it_unless_told_otherwise() {
+    fn a_host_with_its_own_address_uses_it_for_egress_by_default() {
         let mut lab = Builder::standard("t");
         assert!(rules(&lab, "A").contains("oifname wan ip saddr 10.0.0.11 snat to 203.0.113.11;"));
         lab.hosts[0].egress = Some(Ipv4Addr::new(203, 0, 113, 19));

@@ -28,7 +28,7 @@ impl Cost {
         Self { grew, took, error }
     }
 
-    fn tell(&self) {
+    fn print(&self) {
         let error = self.error.replace('\n', "⏎");
         eprintln!("cost {} {} {error}", self.grew, self.took.as_millis());
     }

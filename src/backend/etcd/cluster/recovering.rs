@@ -19,7 +19,7 @@ use crate::etcd::layout::unit_name;
 use crate::etcd::restoring;
 use crate::etcd::restoring::MADE_FOR;
 use crate::fleet::members::borrowing::borrow;
-use crate::fleet::members::own_list::{self, Told};
+use crate::fleet::members::own_list::{self, LocalMemberList};
 use crate::fleet::members::{foreign, observe_service};
 use crate::fleet::servers::dialling::{Target, dial_peers};
 use crate::fleet::servers::each::{on_each, root_file, stamp};
@@ -31,7 +31,7 @@ const DATA_FACTS: Fragment = Fragment::steps(include_str!("data_facts.sh"), &[CO
 
 impl Recovering<'_> {
     /// Each member's status, and what it says of the membership.
-    async fn query_members(&self) -> BTreeMap<String, (Option<Status>, Option<Told>)> {
+    async fn query_members(&self) -> BTreeMap<String, (Option<Status>, Option<LocalMemberList>)> {
         let Ok(etcd_client) = &borrow(self.connections, self.before, self.topology, QUERY_TIMEOUT * 2).await else {
             return BTreeMap::new();
         };
@@ -123,7 +123,7 @@ impl Recovering<'_> {
                         disk_inside: mounted::disk_inside(&of_data),
                         revision: None,
                         is_unadopted: old.is_unfinished(self.known.adopted.contains(name)),
-                        says: None,
+                        membership_report: None,
                     },
                     observed.addresses,
                 ))
@@ -152,7 +152,7 @@ impl Recovering<'_> {
                         let (status, told) = answers.remove(&name).unwrap_or_default();
                         holding.member.has_leader = status.as_ref().is_some_and(Status::has_leader);
                         holding.revision = status.map(|status| status.revision);
-                        holding.says = told.map(|told| told.says);
+                        holding.membership_report = told.map(|told| told.report);
                         ObservedServer::Reached(holding)
                     }
                 },

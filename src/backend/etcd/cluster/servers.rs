@@ -23,7 +23,9 @@ use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, REMOVE_MEMBER, STOPPED, T
 use crate::fleet::servers::each::{Each, root_file, stamp};
 use crate::fleet::servers::{cleared, ports, whereabouts};
 use crate::host::hosts_file::{self, look_up};
-use crate::host::{ClockOffset, Fragment, Host, MOUNTS, Output, RunError, Script, ServiceState, missing_mount, said};
+use crate::host::{
+    ClockOffset, Fragment, Host, MOUNTS, Output, RunError, Script, ServiceState, missing_mount, remote_text,
+};
 
 const OBSERVE: Fragment = Fragment::steps(
     include_str!("observe.sh"),
@@ -110,7 +112,7 @@ async fn observe_with(
     script = script.set("cluster", cluster.as_str()).set("ports", ports);
     script = hosts_file::with_marks(script, cluster)
         .include(OBSERVE)
-        .line(hosts_file::TELL)
+        .line(hosts_file::REPORT_BLOCK_SCRIPT)
         .line(whereabouts::SCRIPT);
     let units = finding(topology, server);
     if !units.is_empty() {
@@ -165,7 +167,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         unmounted: missing_mount::read(output),
         token_damaged: output.value("token-damaged").is_some(),
     };
-    let machine = whereabouts::machine(output, |name| Some(said::name(name)));
+    let machine = whereabouts::machine(output, |name| Some(remote_text::name(name)));
     let runs = ServiceState::of(output).process().is_some();
     Observation {
         holding,
@@ -181,7 +183,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         trusted_ca_digests: ["peer-ca", "client-ca"]
             .map(|name| unexpired_ca_digests(output.text(name).unwrap_or_default(), clock::now())),
         keys_due: output.value("link-keys-due").is_some(),
-        stopped: output.values("stopped").map(said::name).collect(),
+        stopped: output.values("stopped").map(remote_text::name).collect(),
     }
 }
 

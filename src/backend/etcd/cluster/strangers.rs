@@ -46,8 +46,8 @@ pub(super) async fn lines(
     before: &Before,
     within: Duration,
 ) -> BTreeMap<String, Vec<String>> {
-    let script =
-        &hosts_file::with_marks(Script::new("reading the cluster's names"), topology.cluster()).line(hosts_file::TELL);
+    let script = &hosts_file::with_marks(Script::new("reading the cluster's names"), topology.cluster())
+        .line(hosts_file::REPORT_BLOCK_SCRIPT);
     let told = on_each(connections, &cluster.servers, within, false, |_, host| async move {
         host.run_checked(script).await
     })

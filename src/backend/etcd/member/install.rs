@@ -21,7 +21,7 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::scripts::{BINARIES, START};
 use crate::fleet::servers::each::root_file;
 use crate::host::hosts_file::watcher;
-use crate::host::{Fragment, Host, MOUNTS, Output, PRIVILEGE, RunError, Script, said};
+use crate::host::{Fragment, Host, MOUNTS, Output, PRIVILEGE, RunError, Script, remote_text};
 
 /// How much longer a process may take to start on one server than on another.
 const LEEWAY: Duration = Duration::from_millis(50);
@@ -110,7 +110,7 @@ impl BringUp<'_> {
         if let Some(closed) = &seen.closed {
             return Err(BringUpError::Closed {
                 server: self.member.server.clone(),
-                closed: said::one_line(closed),
+                closed: remote_text::one_line(closed),
             });
         }
         binary::is_roots(self.member, self.version, seen)?;
@@ -400,13 +400,13 @@ impl BringUp<'_> {
                 server: self.member.server.clone(),
                 user: self.layout.user().to_owned(),
                 path: binary::path(self.member, self.version),
-                why: said::one_line(&why),
+                why: remote_text::one_line(&why),
             }));
         }
         let refused = |cause: String| BringUpError::Configuration {
             server: self.member.server.clone(),
             version: self.version.to_string(),
-            cause: said::one_line(&cause),
+            cause: remote_text::one_line(&cause),
         };
         check::refused(output).map_or(Ok(()), |cause| Err(refused(cause)))
     }

@@ -15,7 +15,7 @@ use crate::fleet::members::certificates;
 use crate::fleet::members::etcd_client::Lent;
 use crate::fleet::members::leaving::was_left_running;
 use crate::fleet::servers::{mounted, ports};
-use crate::host::{Output, ServiceState, missing_mount, said, tmpfiles};
+use crate::host::{Output, ServiceState, missing_mount, remote_text, tmpfiles};
 
 /// After several restarts, a process may end once more until it is so many seconds old.
 const YOUNG: f64 = 60.0;
@@ -238,7 +238,8 @@ impl ObservedSnapshotSchedule {
         Self {
             timer_fault: timer_fault(ServiceState::of_timer(output)),
             directory: output.value("snapshots") == Some("there"),
-            unmounted: (output.value("snapshots.unmounted").filter(|point| !point.is_empty())).map(said::one_line),
+            unmounted: (output.value("snapshots.unmounted").filter(|point| !point.is_empty()))
+                .map(remote_text::one_line),
             wrong,
         }
     }

@@ -9,7 +9,7 @@ use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::{Layout, other_binaries_dir};
 use crate::etcd::restoring::MADE_FOR;
 use crate::etcd::version::Version;
-use crate::etcd::wal::{self, HAS_LOG, TELL_HEAD};
+use crate::etcd::wal::{self, HAS_LOG, REPORT_WAL_HEAD_FUNCTION};
 use crate::etcd::{command, program};
 use crate::fleet::members::certificates;
 use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, TOKEN};
@@ -30,7 +30,7 @@ const OBSERVE: Fragment = Fragment::steps(
         program::SCRIPT,
         MADE_FOR,
         HAS_LOG,
-        TELL_HEAD,
+        REPORT_WAL_HEAD_FUNCTION,
         certificates::SCRIPT,
         AWAIT_START,
         PERMIT,

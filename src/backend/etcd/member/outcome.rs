@@ -70,7 +70,7 @@ impl BringUp<'_> {
     }
 
     /// Has the cluster know to which object the member belongs, for a time when its server can't be asked.
-    pub(super) async fn tell_cluster(&self, status: Option<&Status>) {
+    pub(super) async fn record_owner_in_cluster(&self, status: Option<&Status>) {
         let Ok(etcd_client) = self.etcd_client() else { return };
         let id = match status {
             Some(status) => Some(status.member_id),
@@ -81,7 +81,7 @@ impl BringUp<'_> {
             server: &self.member.server,
         };
         if let (Some(id), Ok(api)) = (id, etcd_client.to(&self.member.server, QUERY_TIMEOUT).await) {
-            in_cluster.tell(&api, id, self.claim.object()).await;
+            in_cluster.record_owner(&api, id, self.claim.object()).await;
         }
     }
 }

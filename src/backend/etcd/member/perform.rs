@@ -311,7 +311,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn record_owner_in_cluster(&self, status: Option<&Status>) {
-        self.member.tell_cluster(status).await;
+        self.member.record_owner_in_cluster(status).await;
     }
 
     async fn restore_owner(&self, before: Option<&Incarnation>) {

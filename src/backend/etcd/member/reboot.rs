@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::backend::etcd::member::RESTART;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::reboot::Machine;
-use crate::host::{Host, RunError, Script, said};
+use crate::host::{Host, RunError, Script, remote_text};
 
 fn script(title: &str, cluster: &ClusterModel) -> Script {
     Script::new(title)
@@ -17,9 +17,9 @@ fn script(title: &str, cluster: &ClusterModel) -> Script {
 pub(crate) async fn observe_before_reboot(host: &Host, cluster: &ClusterModel) -> Result<Machine, RunError> {
     let script = script("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
     let output = host.run_checked(&script).await?;
-    let shares: BTreeSet<String> = output.values("shares").take(20).map(said::one_line).collect();
+    let shares: BTreeSet<String> = output.values("shares").take(20).map(remote_text::one_line).collect();
     Ok(Machine {
-        boot: said::name(output.value("boot").unwrap_or_default()),
+        boot: remote_text::name(output.value("boot").unwrap_or_default()),
         shares,
         starts_at_boot: output.value("not-enabled").is_none(),
         has_data_in_memory: output.value("in-memory").is_some(),

@@ -7,7 +7,7 @@ use etcd_client::DowngradeOptions;
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::observation::ObservedMemberServer;
-use crate::core::membership::member::{Says, Versions};
+use crate::core::membership::member::{MemberVersionReport, Versions};
 use crate::core::topology::Topology;
 use crate::etcd::api::Status;
 use crate::etcd::layout::Layout;
@@ -39,8 +39,8 @@ pub(crate) enum OldApi {
     Keys,
 }
 
-pub(crate) fn says(own: bool, status: &Status) -> Option<Says> {
-    Some(Says {
+pub(crate) fn version_report(own: bool, status: &Status) -> Option<MemberVersionReport> {
+    Some(MemberVersionReport {
         own,
         runs: Version::parse(&status.version).ok()?.number().1,
         storage: status.storage_minor,
@@ -64,9 +64,9 @@ impl Examined<'_> {
             Some(etcd_client) => etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await,
             None => Vec::new(),
         };
-        let reports: Vec<Says> = reports
+        let reports: Vec<MemberVersionReport> = reports
             .iter()
-            .filter_map(|(name, _, status)| says(name == self.server, status))
+            .filter_map(|(name, _, status)| version_report(name == self.server, status))
             .collect();
         let data_is_newer = match from.filter(|_| !reports.iter().any(|says| says.own)) {
             Some(from) => {

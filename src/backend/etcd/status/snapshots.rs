@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_not_in_the_bucket_is_said() {
+    fn a_snapshot_that_was_not_copied_to_the_bucket_is_reported() {
         let stdout = "snapshots.directory=/snapshots\ntimer.ActiveState=active\nsnapshots.copied=main-20260102T030405Z-r9.db\n\
             snapshots.uncopied=the store answers 403 AccessDenied\n";
         let seen = parse_status(stdout).unwrap();
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timer_that_does_not_run_is_said() {
+    fn a_stopped_snapshot_timer_is_reported() {
         let seen = parse_status("snapshots.directory=/snapshots\ntimer.ActiveState=inactive\n").unwrap();
         assert_eq!((seen.count, seen.newest), (0, None));
         assert_eq!(seen.error.unwrap(), "the snapshot timer is not running");

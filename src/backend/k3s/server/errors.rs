@@ -79,7 +79,7 @@ pub(crate) enum BringUpError {
         "server {server} did not join, because its options differ: {}, which is the value on server {other}. k3s refuses a server whose \
          options differ from the cluster's. If the other servers have restarted with the new options by now, apply again. If not, revert that \
          change and apply, so that this server joins. Then make the change in a second apply",
-        said(.differences)
+        format_differences(.differences)
     )]
     Differs {
         server: String,
@@ -128,7 +128,7 @@ pub(crate) enum BringUpError {
     Unplugged(Vec<String>),
 }
 
-fn said(differences: &[Difference]) -> String {
+fn format_differences(differences: &[Difference]) -> String {
     let all: Vec<String> = differences.iter().map(ToString::to_string).collect();
     all.join(", ")
 }

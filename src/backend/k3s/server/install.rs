@@ -15,7 +15,7 @@ use crate::core::membership::k3s::flannel::Interfaces;
 use crate::core::membership::k3s::renewal::{Expiring, expiring};
 use crate::etcd::certificates::{ended, parse};
 use crate::etcd::wal;
-use crate::etcd::wal::{HAS_LOG, TELL_HEAD};
+use crate::etcd::wal::{HAS_LOG, REPORT_WAL_HEAD_FUNCTION};
 use crate::fleet::scripts::AWAIT_START;
 use crate::fleet::servers::each::stamp;
 use crate::host::{FileSpec, Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, ServiceState};
@@ -23,7 +23,15 @@ use crate::host::{FileSpec, Fragment, Host, Output, PLACES, PRIVILEGE, RunError,
 pub(super) const PLACE_OF: Fragment = Fragment::functions(include_str!("place.sh"), &[PLACES, INSTALLED]);
 const OBSERVE_SCRIPT: Fragment = Fragment::steps(
     include_str!("look.sh"),
-    &[AWAIT_START, PRIVILEGE, TELL_HEAD, PROBES, PROGRAM, PLACE_OF, TRUST],
+    &[
+        AWAIT_START,
+        PRIVILEGE,
+        REPORT_WAL_HEAD_FUNCTION,
+        PROBES,
+        PROGRAM,
+        PLACE_OF,
+        TRUST,
+    ],
 );
 const MOVE_OLD_CAS_ASIDE_SCRIPT: Fragment = Fragment::steps(include_str!("old_authorities.sh"), &[HAS_LOG]);
 const STOP_JOINING: Fragment = Fragment::steps(include_str!("stop_joining.sh"), &[HAS_LOG]);

@@ -291,7 +291,7 @@ impl Backend for Reached<'_, '_> {
                 cluster: &self.up.server.cluster.name,
                 server: self.name(),
             };
-            in_cluster.tell(&survey.api, id, self.up.claim.object()).await;
+            in_cluster.record_owner(&survey.api, id, self.up.claim.object()).await;
         }
     }
 

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::config::kind::Kind;
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::upkeep::{Member, Says};
+use crate::core::membership::upkeep::{Member, VersionAndProgress};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
 use crate::core::reconcile::session::Session;
@@ -111,7 +111,7 @@ impl Members<'_> {
 /// The member list as decisions need it.
 pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<Member> {
     let says = |status: &Status| {
-        Some(Says {
+        Some(VersionAndProgress {
             version: Version::parse(&status.version).ok()?.triple(),
             applied: status.raft_applied_index,
             committed: status.raft_index,
@@ -121,7 +121,7 @@ pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<Member> {
         id: member.id,
         name: name_of(survey, member.id),
         voter: !member.is_learner,
-        says: survey.healthy.get(&member.id).and_then(says),
+        status: survey.healthy.get(&member.id).and_then(says),
     };
     survey.members.iter().map(one).collect()
 }

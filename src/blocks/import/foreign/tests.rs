@@ -29,47 +29,50 @@ fn member(id: u64, name: &str) -> Member {
     }
 }
 
-fn said(statuses: [Status; 2], members: &[Member]) -> String {
+fn problems_text(statuses: [Status; 2], members: &[Member]) -> String {
     let servers = ["a1".to_owned(), "b1".to_owned()];
     problems(&servers.into_iter().zip(statuses).collect(), members).join(" ")
 }
 
 #[test]
 fn a_cluster_that_is_well_and_known_whole_is_taken() {
-    assert_eq!(said([status(1), status(2)], &[member(1, "x"), member(2, "y")]), "");
+    assert_eq!(
+        problems_text([status(1), status(2)], &[member(1, "x"), member(2, "y")]),
+        ""
+    );
 }
 
 #[test]
 fn unhealthy_and_unlisted_members_are_named() {
     let members = [member(1, "x"), member(2, "y"), member(3, "")];
-    let unknown = said([status(1), status(2)], &members);
+    let unknown = problems_text([status(1), status(2)], &members);
     assert!(
         unknown.contains("a member 3 (never started, http://10.0.0.3:2380) that runs on none"),
         "{unknown}"
     );
-    let same = said([status(1), status(1)], &members[..1]);
+    let same = problems_text([status(1), status(1)], &members[..1]);
     assert!(same.contains("Two of these servers are the same member"), "{same}");
     let learner = Status {
         is_learner: true,
         ..status(2)
     };
-    assert!(said([status(1), learner], &members[..2]).contains("server b1 is a learner"));
+    assert!(problems_text([status(1), learner], &members[..2]).contains("server b1 is a learner"));
     let alone = Status { leader: 0, ..status(2) };
-    assert!(said([status(1), alone], &members[..2]).contains("server b1 has no leader"));
+    assert!(problems_text([status(1), alone], &members[..2]).contains("server b1 has no leader"));
     let full = Status {
         errors: vec!["NOSPACE".into()],
         ..status(2)
     };
-    assert!(said([status(1), full], &members[..2]).contains("server b1 reports: NOSPACE"));
+    assert!(problems_text([status(1), full], &members[..2]).contains("server b1 reports: NOSPACE"));
     let other = Status {
         cluster_id: 0xd,
         ..status(2)
     };
-    assert!(said([status(1), other], &members[..2]).contains("a1 is in c, b1 is in d"));
+    assert!(problems_text([status(1), other], &members[..2]).contains("a1 is in c, b1 is in d"));
 }
 
 #[test]
-fn the_want_of_a_user_is_told_from_the_want_of_a_quorum() {
+fn a_missing_user_is_distinguished_from_a_missing_quorum() {
     use crate::etcd::api::ApiError;
     let (member, call) = (|| "a1".to_owned(), || "status".to_owned());
     let not_root = ApiError::NotRoot {

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn one_is_issued_again_before_its_end_and_when_it_is_to_say_something_else() {
+    fn a_certificate_is_reissued_before_expiry_or_when_arguments_change() {
         // 1 700 000 000 is 2023-11-14T22:13:20Z.
         let fresh = state("2023-11-20T00:00:00Z");
         assert!(due(&Value::Null, &fresh));

@@ -100,7 +100,7 @@ impl ClusterResource {
     fn intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> Intent {
         let recovery = recovering::of(prior, planned);
         let asked = RequestedOperations {
-            destroy: command::is_told_to_destroy(),
+            destroy: command::is_destroy(),
             recovery: recovery.is_some(),
             rollback: recovery.is_some_and(|recovery| recovery.rolls_back()),
             snapshot: !planned.get(CLUSTER.restore()).is_null(),

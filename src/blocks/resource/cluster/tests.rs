@@ -50,7 +50,7 @@ fn given(peer: &str, client: &str) -> Value {
 }
 
 /// The summaries, and whether one is an error.
-fn said(prior: &Value, planned: &Value) -> (Vec<String>, bool) {
+fn ca_check_messages(prior: &Value, planned: &Value) -> (Vec<String>, bool) {
     let diagnostics = check(prior, planned, OffsetDateTime::now_utc());
     let texts = diagnostics
         .iter()
@@ -62,13 +62,19 @@ fn said(prior: &Value, planned: &Value) -> (Vec<String>, bool) {
 #[test]
 fn two_unrelated_cas_are_accepted() {
     let (one, other) = (root("one"), root("other"));
-    assert_eq!(said(&Value::Null, &given(&one.pem, &other.pem)), (vec![], false));
+    assert_eq!(
+        ca_check_messages(&Value::Null, &given(&one.pem, &other.pem)),
+        (vec![], false)
+    );
     // Two intermediate ones of one root, without the root: each is trusted as it is, and no more.
     let (peers, clients) = (
         made("peers", Some(&one), true, 900),
         made("clients", Some(&one), true, 900),
     );
-    assert_eq!(said(&Value::Null, &given(&peers.pem, &clients.pem)), (vec![], false));
+    assert_eq!(
+        ca_check_messages(&Value::Null, &given(&peers.pem, &clients.pem)),
+        (vec![], false)
+    );
 }
 
 #[test]
@@ -103,13 +109,13 @@ fn peer_and_client_cas_with_a_common_issuer_are_refused() {
         ),
     ] {
         let planned = given(&peer, &client);
-        let (texts, refused) = said(&Value::Null, &planned);
+        let (texts, refused) = ca_check_messages(&Value::Null, &planned);
         assert!(
             refused && texts.len() == 1 && texts[0].contains(word),
             "{word}: {texts:?}"
         );
         // A cluster that has them already is not kept from everything else.
-        let (texts, refused) = said(&planned, &planned);
+        let (texts, refused) = ca_check_messages(&planned, &planned);
         assert!(!refused && texts[0].contains(word), "{word}: {texts:?}");
     }
 }
@@ -119,17 +125,23 @@ fn an_issuer_that_the_plan_does_not_see_is_named() {
     let (one, other) = (root("one"), root("other"));
     let between = made("between", Some(&one), true, 900);
     let clients = made("clients", Some(&between), true, 900);
-    let (texts, refused) = said(&Value::Null, &given(&one.pem, &clients.pem));
+    let (texts, refused) = ca_check_messages(&Value::Null, &given(&one.pem, &clients.pem));
     assert!(!refused && texts.len() == 1, "{texts:?}");
     assert!(texts[0].contains("CN=between signed CN=clients"), "{texts:?}");
     // Its whole chain leads to another root.
     let chain = format!("{}{}{}", clients.pem, between.pem, one.pem);
-    assert_eq!(said(&Value::Null, &given(&other.pem, &chain)), (vec![], false));
+    assert_eq!(
+        ca_check_messages(&Value::Null, &given(&other.pem, &chain)),
+        (vec![], false)
+    );
     // An authority for peers that can sign no others.
     let mut last = root("last");
     last.params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     let last = last.params.self_signed(&last.key).unwrap().pem();
-    assert_eq!(said(&Value::Null, &given(&last, &clients.pem)), (vec![], false));
+    assert_eq!(
+        ca_check_messages(&Value::Null, &given(&last, &clients.pem)),
+        (vec![], false)
+    );
 }
 
 #[test]
@@ -143,7 +155,7 @@ fn an_invalid_or_expiring_ca_is_reported() {
         (made("soon", None, true, 20).pem, "expires at", false),
     ] {
         for planned in [given(&pem, &good.pem), given(&good.pem, &pem)] {
-            let (texts, is_refused) = said(&Value::Null, &planned);
+            let (texts, is_refused) = ca_check_messages(&Value::Null, &planned);
             assert!(texts.len() == 1 && texts[0].contains(word), "{word}: {texts:?}");
             assert_eq!(is_refused, refused, "{word}");
         }
@@ -156,13 +168,13 @@ fn an_invalid_or_expiring_ca_is_reported() {
             Value::object([("peer", kind("p")), ("client", kind("c"))]),
         )])
     };
-    let (texts, refused) = said(&made_by_cluster(20), &Value::object([("tls", Value::Null)]));
+    let (texts, refused) = ca_check_messages(&made_by_cluster(20), &Value::object([("tls", Value::Null)]));
     assert!(
         texts.len() == 2 && texts[0].contains("ca_rotation") && !refused,
         "{texts:?}"
     );
     assert_eq!(
-        said(&made_by_cluster(100), &Value::object([("tls", Value::Null)]))
+        ca_check_messages(&made_by_cluster(100), &Value::object([("tls", Value::Null)]))
             .0
             .len(),
         0
@@ -263,13 +275,16 @@ fn the_client_ca_is_refused_as_the_new_peer_ca() {
         "certificate_authorities",
         Value::object([("peer", authority(&peers)), ("client", authority(&clients))]),
     );
-    let (texts, refused) = said(&prior, &given(&clients.pem, &new.pem));
+    let (texts, refused) = ca_check_messages(&prior, &given(&clients.pem, &new.pem));
     assert!(
         refused && texts[0].contains("CN=clients is a CA of this cluster already"),
         "{texts:?}"
     );
-    assert!(said(&prior, &given(&new.pem, &peers.pem)).1);
-    assert_eq!(said(&prior, &given(&new.pem, &clients.pem)), (vec![], false));
+    assert!(ca_check_messages(&prior, &given(&new.pem, &peers.pem)).1);
+    assert_eq!(
+        ca_check_messages(&prior, &given(&new.pem, &clients.pem)),
+        (vec![], false)
+    );
 }
 
 fn stored(planned: &Value) -> Value {

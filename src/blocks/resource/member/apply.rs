@@ -160,7 +160,7 @@ impl<'a> Change<'a> {
     fn succeeded(&self, bring_up: &BringUp<'_>, up: &Up, mut diagnostics: Diagnostics) -> ApplyResponse {
         let member = self.member();
         if let Some(file) = bring_up.earlier_snapshot.get()
-            && self.is_first_to_say("earlier snapshots")
+            && self.should_report_once("earlier snapshots")
         {
             let cluster = &member.cluster.name;
             diagnostics.push(Warning::BootstrappedEmptyDespiteSnapshots { cluster, file }.into());
@@ -236,7 +236,7 @@ impl<'a> Change<'a> {
             .with_if(self.had_quorum() || answered, Note::HadQuorum)
     }
 
-    fn is_first_to_say(&self, message: &str) -> bool {
+    fn should_report_once(&self, message: &str) -> bool {
         let session = self.request.connections.session(self.member().cluster.token());
         session.once.claim_message(message)
     }

@@ -5,12 +5,12 @@ use std::cmp::Ordering;
 use super::warnings::Warning;
 use super::{Decoded, ETCD_QUERY_TIMEOUT, READ, decoded};
 use crate::backend::etcd::member::parts::configuration::COMPACTION;
-use crate::backend::etcd::member::versions::says;
+use crate::backend::etcd::member::versions::version_report;
 use crate::blocks::ownership::ordering::{leaves_too_few, refuse_join, refuse_swap};
 use crate::blocks::snapshot::planned::restore_of;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::member::{Says, joins_without_restart};
+use crate::core::membership::member::{MemberVersionReport, joins_without_restart};
 use crate::etcd::restoring::can_bump;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrowing::borrow;
@@ -70,7 +70,11 @@ async fn of_order(connections: &Connections, prior: &Value, planned: &Value) -> 
 }
 
 /// A member's plan does not get the states of the others, and the apply of a saved plan has no refresh.
-async fn query_remaining_members(connections: &Connections, prior: &Value, planned: &Value) -> Option<Vec<Says>> {
+async fn query_remaining_members(
+    connections: &Connections,
+    prior: &Value,
+    planned: &Value,
+) -> Option<Vec<MemberVersionReport>> {
     let Decoded {
         mut member, topology, ..
     } = decoded(prior).ok()?;
@@ -81,7 +85,7 @@ async fn query_remaining_members(connections: &Connections, prior: &Value, plann
     let answers = etcd_client.query_statuses(&staying, ETCD_QUERY_TIMEOUT).await;
     answers
         .iter()
-        .map(|(name, _, status)| says(*name == member.server, status))
+        .map(|(name, _, status)| version_report(*name == member.server, status))
         .collect()
 }
 

@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_change_with_what_they_say() {
+    fn certificates_are_reissued_only_if_their_contents_change() {
         let member = |public: &str, other: &str, heartbeat: i64, authority: &str| {
             let server = |name: &str, public: &str| {
                 Value::object([

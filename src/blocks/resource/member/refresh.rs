@@ -28,7 +28,7 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::warnings::Finding;
 use crate::fleet::servers;
 use crate::fleet::servers::blind;
-use crate::host::{Host, said};
+use crate::host::{Host, remote_text};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -114,7 +114,7 @@ impl MemberResource {
             .closed
             .iter()
             .chain(&seen.other_owner)
-            .map(|why| said::one_line(why));
+            .map(|why| remote_text::one_line(why));
         let locked_out: Vec<Diagnostic> = locked_out
             .map(|why| Warning::MemberLockedOut { server, why }.into())
             .collect();

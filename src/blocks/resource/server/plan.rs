@@ -89,7 +89,7 @@ impl ServerResource {
         };
         let wait = |default| Some(timeouts::get(prior, FACTS.timeouts().create(), default));
         // The protocol does not say whether this plan is part of an apply. One with `-refresh=false` must not wait for a dead server.
-        let patience = match command::is_told_not_to_refresh() {
+        let patience = match command::has_refresh_false_option() {
             Some(true) => None,
             None if run_notes::none_refreshed() => wait(KNOWN),
             _ => wait(CREATE),

@@ -13,7 +13,7 @@ fn healthy_members(layout: &[(&str, &str)]) -> BTreeMap<String, ObservedMemberHe
         .collect()
 }
 
-fn said(health: &Health) -> Vec<String> {
+fn problem_messages(health: &Health) -> Vec<String> {
     health.problems.iter().map(ToString::to_string).collect()
 }
 
@@ -24,7 +24,7 @@ fn a_healthy_cluster_has_no_problems() {
         &[],
         &Elsewhere::default(),
     );
-    assert_eq!(said(&health), Vec::<String>::new());
+    assert_eq!(problem_messages(&health), Vec::<String>::new());
     assert_eq!((health.voters, health.quorum, health.failures_tolerated), (3, 2, 1));
     assert_eq!(health.expendable_networks, ["a", "b", "c"]);
 }
@@ -37,15 +37,18 @@ fn one_dead_server_leaves_a_quorum_that_tolerates_no_failure() {
     assert_eq!(health.has_quorum(), Some(true));
     assert_eq!(health.failures_tolerated, 0);
     assert_eq!(health.expendable_networks, ["c"], "it is lost already");
-    assert_eq!(said(&health), ["c1: its server can't be reached: no answer"]);
+    assert_eq!(
+        problem_messages(&health),
+        ["c1: its server can't be reached: no answer"]
+    );
     looks.get_mut("b1").unwrap().service = Some("failed".to_owned());
     let health = judge(&looks, &[], &Elsewhere::default());
     assert_eq!(health.has_quorum(), None, "c1 may be well");
-    assert!(said(&health)[0].starts_with("it is unknown whether there is a quorum. 1 of 3"));
+    assert!(problem_messages(&health)[0].starts_with("it is unknown whether there is a quorum. 1 of 3"));
     looks.get_mut("a1").unwrap().unhealthy = Some("no quorum confirms a read through it".to_owned());
     let health = judge(&looks, &[], &Elsewhere::default());
     assert_eq!(health.has_quorum(), Some(false));
-    assert!(said(&health)[0].starts_with("no quorum: 0 of 3 voting members healthy, 2 needed"));
+    assert!(problem_messages(&health)[0].starts_with("no quorum: 0 of 3 voting members healthy, 2 needed"));
 }
 
 /// Three members, of which a1 leads, and through b1 no write passes.
@@ -64,13 +67,13 @@ fn stalled_writes_are_a_problem_although_there_is_a_quorum() {
     assert_eq!(health.has_quorum(), Some(true));
     assert!(matches!(health.problems[..], [Problem::WritesStalled(_)]));
     for named in ["MTU", "disk", "`stop a1` as root on a1"] {
-        assert!(said(&health)[0].contains(named), "{named}");
+        assert!(problem_messages(&health)[0].contains(named), "{named}");
     }
 }
 
 #[test]
 fn a_stalled_leader_is_to_be_stopped_only_if_the_others_are_a_quorum() {
-    let advises_stop = |looks| said(&judge(&looks, &[], &Elsewhere::default()))[0].contains("`stop a1`");
+    let advises_stop = |looks| problem_messages(&judge(&looks, &[], &Elsewhere::default()))[0].contains("`stop a1`");
     let mut looks = stalled();
     looks.get_mut("a1").unwrap().unreached = Some("no answer".to_owned());
     assert!(advises_stop(looks));
@@ -116,7 +119,7 @@ fn a_dead_direction_names_both_ends_and_the_rejection() {
     let looks = healthy_members(&[("a1", "a"), ("b1", "b")]);
     let health = judge(&looks, std::slice::from_ref(&pair), &Elsewhere::default());
     assert_eq!(
-        said(&health),
+        problem_messages(&health),
         [
             "b1 does not reach a1, which it dials at 203.0.113.11 port 2380: no answer within 3 s. Allow TCP from b1 to that address and port"
         ]
@@ -124,7 +127,8 @@ fn a_dead_direction_names_both_ends_and_the_rejection() {
     pair.rejected = Some((14, "203.0.113.29".to_owned(), "tls: bad".to_owned()));
     let health = judge(&looks, std::slice::from_ref(&pair), &Elsewhere::default());
     assert!(
-        said(&health)[0].ends_with("a1 rejected 14 connections from 203.0.113.29 in the last few minutes: tls: bad")
+        problem_messages(&health)[0]
+            .ends_with("a1 rejected 14 connections from 203.0.113.29 in the last few minutes: tls: bad")
     );
     let mut looks = looks;
     looks.get_mut("a1").unwrap().service = Some("failed".to_owned());
@@ -141,11 +145,11 @@ fn clocks_count_only_as_far_as_they_are_known() {
     assert!(judge(&looks, &[], &Elsewhere::default()).problems.is_empty());
     looks.get_mut("b1").unwrap().clock = Some((20_000, 150));
     let health = judge(&looks, &[], &Elsewhere::default());
-    assert!(said(&health)[0].starts_with("the clocks of a1 and b1 differ by 20.0 s or more"));
+    assert!(problem_messages(&health)[0].starts_with("the clocks of a1 and b1 differ by 20.0 s or more"));
 }
 
 #[test]
-fn a_line_that_became_long_or_poor_is_said_once() {
+fn a_slow_or_lossy_path_is_reported_once() {
     let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
     for look in looks.values_mut() {
         look.election_timeout_ms = Some(1000);
@@ -161,7 +165,7 @@ fn a_line_that_became_long_or_poor_is_said_once() {
     // One direction alone may be a moment's delay.
     let pairs = [pair("a1", "b1", 400.0, 3), pair("b1", "a1", 30.0, 0)];
     assert_eq!(
-        said(&judge(&looks, &pairs, &Elsewhere::default())),
+        problem_messages(&judge(&looks, &pairs, &Elsewhere::default())),
         Vec::<String>::new()
     );
     let pairs = [
@@ -170,7 +174,7 @@ fn a_line_that_became_long_or_poor_is_said_once() {
         pair("b1", "c1", 199.0, 22),
         pair("c1", "b1", 199.0, 0),
     ];
-    let said = said(&judge(&looks, &pairs, &Elsewhere::default()));
+    let said = problem_messages(&judge(&looks, &pairs, &Elsewhere::default()));
     assert_eq!(said.len(), 2, "{said:?}");
     assert!(
         said[0].contains("takes 200 ms. That is too long for an election timeout of 1000 ms"),
@@ -192,7 +196,7 @@ fn a_line_that_became_long_or_poor_is_said_once() {
 }
 
 #[test]
-fn a_slow_disk_and_a_taken_port_are_said() {
+fn a_slow_disk_and_a_port_in_use_are_reported() {
     let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
     looks.get_mut("a1").unwrap().fsyncs = Some(Fsyncs::from((3, 150.0, 2)));
     assert_eq!(
@@ -204,7 +208,7 @@ fn a_slow_disk_and_a_taken_port_are_said() {
     let c1 = looks.get_mut("c1").unwrap();
     c1.service = Some("failed".to_owned());
     c1.ports_taken = vec![(2380, "nc (process 7)".to_owned())];
-    let said = said(&judge(&looks, &[], &Elsewhere::default()));
+    let said = problem_messages(&judge(&looks, &[], &Elsewhere::default()));
     assert!(
         said[0].starts_with("a1: its disk takes 150 ms for a synchronous write"),
         "{said:?}"
@@ -250,18 +254,18 @@ fn an_alarm_outlives_its_member() {
     };
     let health = judge(&healthy_members(&[("a1", "a")]), &[], &elsewhere);
     assert_eq!(health.voters, 1, "it has left");
-    assert!(said(&health)[0].contains("a member that has left (ID 1)"));
+    assert!(problem_messages(&health)[0].contains("a member that has left (ID 1)"));
 }
 
 #[test]
-fn alarms_full_databases_and_ends_of_certificates_are_said() {
+fn alarms_full_databases_and_expiring_certificates_are_reported() {
     let mut looks = healthy_members(&[("a1", "a")]);
     let look = looks.get_mut("a1").unwrap();
     look.alarms.insert("NOSPACE".to_owned());
     look.size = Some((90, 100));
     look.certificate_days = BTreeMap::from([("peers".to_owned(), -1), ("clients".to_owned(), 300)]);
     look.snapshots = Some("its timer does not run".to_owned());
-    let said = said(&judge(&looks, &[], &Elsewhere::default()));
+    let said = problem_messages(&judge(&looks, &[], &Elsewhere::default()));
     assert_eq!(said.len(), 4, "{said:?}");
     assert!(said[3].ends_with("its timer does not run"));
     assert!(said[2].contains("peers has expired"));

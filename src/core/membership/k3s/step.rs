@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_set_aside_only_if_a_quorum_says_twice_that_its_member_was_removed() {
+    fn data_is_moved_aside_only_if_a_quorum_confirms_the_removal_twice() {
         let step = |unlisted, locked| {
             step(
                 lives(Listed::Not, 2),

@@ -5,7 +5,7 @@
 
 /// What a member says about versions. All are minor versions: 5 for etcd 3.5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Says {
+pub struct MemberVersionReport {
     /// Whether it is the member that is to change.
     pub own: bool,
     pub runs: u64,
@@ -17,7 +17,7 @@ pub struct Says {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Versions {
-    pub reports: Vec<Says>,
+    pub reports: Vec<MemberVersionReport>,
     /// How many servers have no member that answers.
     pub silent: usize,
     /// Whether the database of a member that does not answer shows that the cluster once had the newer version.
@@ -76,7 +76,7 @@ impl Versions {
 }
 
 /// Whether a member of this minor version can join before any of the `staying` members restarts, as after half an upgrade.
-pub fn joins_without_restart(minor: u64, staying: &[Says]) -> bool {
+pub fn joins_without_restart(minor: u64, staying: &[MemberVersionReport]) -> bool {
     staying.iter().any(|says| says.runs == minor) && staying.iter().all(|says| says.downgrade.is_none())
 }
 
@@ -88,7 +88,7 @@ mod tests {
     fn versions(members: &str) -> Versions {
         let says = |(at, member): (usize, &str)| {
             let (runs, storage) = member.trim_end_matches('!').split_once('/')?;
-            Some(Says {
+            Some(MemberVersionReport {
                 own: at == 0,
                 runs: runs.parse().ok()?,
                 storage: storage.parse().ok(),

@@ -160,7 +160,7 @@ fn a_clock_that_is_off_is_named_and_not_the_others() {
 }
 
 #[test]
-fn slow_and_full_disks_are_told_from_those_that_will_do() {
+fn only_slow_or_full_disks_are_reported() {
     let disk = |writes_ms: Vec<f64>, free_mib: u64| {
         let mut findings = findings(Vec::new());
         if let Some(server) = findings.servers.get_mut("b1") {
@@ -260,7 +260,7 @@ fn findings_have_codes() {
 }
 
 #[test]
-fn two_sites_in_one_network_are_told_to_use_two() {
+fn two_sites_in_one_network_get_the_advice_to_split_it() {
     let codes = |may_be_apart| {
         let closed = pair("a1", "b1", Outcome::Closed("no answer".to_owned()));
         let pairs = vec![Pair { may_be_apart, ..closed }];
@@ -282,7 +282,7 @@ fn closed_from(source: &str) -> Verdict {
 }
 
 #[test]
-fn servers_without_a_common_family_are_not_told_to_open_a_port() {
+fn servers_without_a_common_ip_family_get_no_firewall_advice() {
     let verdict = closed_from("2001:db8::1");
     assert_eq!(
         verdict.codes(Severity::Error),

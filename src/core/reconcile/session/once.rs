@@ -14,7 +14,7 @@ pub struct Once {
 struct Facts {
     /// The first member that was not changed because others were missing.
     refused: Option<String>,
-    said: BTreeSet<String>,
+    reported_messages: BTreeSet<String>,
     /// The servers on which this run has left the mark that the cluster was founded, or does.
     marked: BTreeSet<String>,
 }
@@ -33,7 +33,7 @@ impl Once {
 
     /// Takes the right to say this of the cluster. Returns `false` if another call has it.
     pub fn claim_message(&self, what: &str) -> bool {
-        locked(&self.facts).said.insert(what.to_owned())
+        locked(&self.facts).reported_messages.insert(what.to_owned())
     }
 
     /// Takes the task of marking the server as one of a founded cluster. Returns `false` if another call has it.

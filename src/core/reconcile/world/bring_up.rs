@@ -63,7 +63,7 @@ pub(super) struct Member<'a> {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Says {
+pub(super) struct MemberStatus {
     id: Id,
     reported_role: ReportedRole,
 }
@@ -166,7 +166,7 @@ impl RemoveMember for Member<'_> {
             self.world.lock().stop_joining(self.plan.server);
         }
         self.until_listed(|world| {
-            world.tell(|| format!("s{} has {id} removed from {:?}", self.plan.server, survey.list.keys()));
+            world.log_event(|| format!("s{} has {id} removed from {:?}", self.plan.server, survey.list.keys()));
             let locked = self.is_locked(world, survey);
             world.may_remove(history, id, survey, locked)?;
             Ok(world.remove(history, id))
@@ -184,7 +184,7 @@ impl Fleet for Member<'_> {
     async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
         self.world.moment().await;
         let mut world = self.world.lock();
-        world.tell(|| format!("s{} waits: {refusal:?}", self.plan.server));
+        world.log_event(|| format!("s{} waits: {refusal:?}", self.plan.server));
         let takes_part = |machine: &Machine| machine.up && machine.runs() && machine.knows_leader;
         let stays_down = |server: &Server| {
             let machine = &world.machines[*server];
@@ -214,7 +214,7 @@ impl Fleet for Member<'_> {
 #[async_trait]
 impl Backend for Member<'_> {
     type ServerObservation = Machine;
-    type Status = Says;
+    type Status = MemberStatus;
     type NotReadyReason = ();
     type Verified = ();
     type MissingPairs = ();
@@ -283,7 +283,7 @@ impl Backend for Member<'_> {
         .await
     }
 
-    async fn record_owner_in_cluster(&self, _: Option<&Says>) {
+    async fn record_owner_in_cluster(&self, _: Option<&MemberStatus>) {
         self.world.moment().await;
         let mut world = self.world.lock();
         if let Some(log) = world.machines[self.plan.server].log
@@ -352,7 +352,7 @@ impl Backend for Member<'_> {
     async fn install(&self, seen: &Machine, start: Start, survey: Option<&Survey>) -> Result<Machine, Why> {
         let server = self.plan.server;
         self.script(|world| {
-            world.tell(|| format!("s{server}: {start:?}"));
+            world.log_event(|| format!("s{server}: {start:?}"));
             if !matches!(start, Start::No | Start::Bootstrap | Start::Join)
                 && let Err(violation) = world.may_start(server, self.last.lock().unwrap().as_ref())
             {
@@ -410,7 +410,7 @@ impl Backend for Member<'_> {
         .await
     }
 
-    async fn query_status(&self, caught_up: bool) -> Result<Result<Says, ()>, Why> {
+    async fn query_status(&self, caught_up: bool) -> Result<Result<MemberStatus, ()>, Why> {
         self.world.moment().await;
         let world = self.world.lock();
         let machine = &world.machines[self.plan.server];
@@ -422,11 +422,11 @@ impl Backend for Member<'_> {
         Ok(answer.ok_or(()))
     }
 
-    fn reported_role(&self, status: &Says) -> ReportedRole {
+    fn reported_role(&self, status: &MemberStatus) -> ReportedRole {
         status.reported_role
     }
 
-    async fn detect_wrong_identity(&self, status: &Says) -> Option<Damage> {
+    async fn detect_wrong_identity(&self, status: &MemberStatus) -> Option<Damage> {
         self.world.moment().await;
         let survey = self.world.lock().survey(&self.plan.servers, self.plan.server)?;
         copied(&name(self.plan.server), status.id.into(), &survey.names())

@@ -130,7 +130,7 @@ fn a_member_is_not_removed_for_the_object_before_it() {
         );
         let mut stage = Stage::new(&story);
         if let Err(violation) = stage.play(&story) {
-            panic!("killed at {step}: {violation}\n{}", Stage::told(&story));
+            panic!("killed at {step}: {violation}\n{}", Stage::replay_with_log(&story));
         }
         let world = stage.world.lock();
         left += world
@@ -158,7 +158,12 @@ fn members_go_on_in_a_block_with_another_name() {
         };
         let story = story(seed as u64, 3, vec![founds, renames]);
         let mut stage = Stage::new(&story);
-        assert_eq!(stage.play(&story), Ok(End::Converged), "{}", Stage::told(&story));
+        assert_eq!(
+            stage.play(&story),
+            Ok(End::Converged),
+            "{}",
+            Stage::replay_with_log(&story)
+        );
         let seen = std::mem::take(&mut stage.world.lock().event_counts);
         left_running += seen.get("left running").copied().unwrap_or_default();
     }
@@ -289,9 +294,14 @@ fn a_cluster_leaves_its_first_network() {
         (acts[1].servers, acts[1].leaves_network) = (0b11000, true);
         let story = story(seed, founders, acts);
         let mut stage = Stage::new(&story);
-        stage.world.lock().told = Some(Vec::new());
-        assert_eq!(stage.play(&story), Ok(End::Converged), "{}", Stage::told(&story));
-        let told = stage.world.lock().told.take().unwrap();
+        stage.world.lock().event_log = Some(Vec::new());
+        assert_eq!(
+            stage.play(&story),
+            Ok(End::Converged),
+            "{}",
+            Stage::replay_with_log(&story)
+        );
+        let told = stage.world.lock().event_log.take().unwrap();
         let failed: Vec<_> = told.iter().filter(|line| line.contains("Failed(")).collect();
         let are_expected = failed.iter().all(|line| line.contains("RestartFirst"));
         assert!(are_expected && failed.len() <= 2 * (applies - 1), "{told:#?}");

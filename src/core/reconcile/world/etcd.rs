@@ -66,7 +66,7 @@ pub(super) struct World {
     /// How often each thing was seen, so that it is known that the stories are about something.
     pub event_counts: BTreeMap<&'static str, usize>,
     /// The log of events, to explain a story that failed.
-    pub told: Option<Vec<String>>,
+    pub event_log: Option<Vec<String>>,
     /// The first thing that happened and must never be.
     pub violation: Option<Violation>,
 }
@@ -115,7 +115,7 @@ impl World {
             killed: Vec::new(),
             next_id: 1000,
             event_counts: BTreeMap::new(),
-            told: None,
+            event_log: None,
             violation: None,
         }
     }
@@ -167,8 +167,8 @@ impl World {
     }
 
     /// Logs an event, if logging is on.
-    pub(super) fn tell(&mut self, what: impl FnOnce() -> String) {
-        if let Some(told) = &mut self.told {
+    pub(super) fn log_event(&mut self, what: impl FnOnce() -> String) {
+        if let Some(told) = &mut self.event_log {
             let what = what();
             // A waiting call says the same again and again.
             let recent = &told[told.len().saturating_sub(16)..];
@@ -345,7 +345,7 @@ impl World {
         }
         let elected = best.map(|(_, log)| log.id);
         if let Some((server, log)) = best {
-            self.tell(|| format!("s{server} leads cluster {history} with {} entries", log.length));
+            self.log_event(|| format!("s{server} leads cluster {history} with {} entries", log.length));
         }
         self.histories[history].leader = elected;
         if elected.is_some() && !self.histories[history].led {

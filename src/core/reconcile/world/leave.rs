@@ -197,7 +197,7 @@ impl RemoveMember for Leave<'_> {
         let id = u32::try_from(id).unwrap_or(u32::MAX);
         self.world.lock().stop_joining(self.server);
         let remove = |world: &mut World| {
-            world.tell(|| format!("s{} has {id} removed from {:?}", self.server, survey.list.keys()));
+            world.log_event(|| format!("s{} has {id} removed from {:?}", self.server, survey.list.keys()));
             let locked = world.has_lock(survey.history, self.process.number);
             if let Err(violation) = world.may_remove(survey.history, id, survey, locked) {
                 world.violated(violation);
@@ -248,7 +248,7 @@ impl Backend for Leave<'_> {
 
     fn report_wait(&self, refusal: &LeavingRefusal) {
         let mut world = self.world.lock();
-        world.tell(|| format!("s{} waits: {refusal:?}", self.server));
+        world.log_event(|| format!("s{} waits: {refusal:?}", self.server));
         if matches!(refusal, LeavingRefusal::Awaited { .. }) {
             world.note("waited for a successor");
         }
@@ -280,7 +280,7 @@ impl Backend for Leave<'_> {
     async fn remove_from_server(&self, how: &Leaving) -> Result<(), Why> {
         self.world.moment().await;
         let mut world = self.world.lock();
-        world.tell(|| format!("s{} off its server: {how:?}", self.server));
+        world.log_event(|| format!("s{} off its server: {how:?}", self.server));
         if *how == Leaving::LeaveRunning && world.machines[self.server].runs() {
             world.note("left running");
             world.machines[self.server].give_to(None);

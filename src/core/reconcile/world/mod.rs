@@ -125,7 +125,7 @@ const CIRCLES: &[&str] = &[
 /// The sum of the stories so far.
 #[derive(Debug, Default)]
 struct Tally {
-    told: usize,
+    scenarios_run: usize,
     converged: usize,
     circles: Vec<String>,
     event_counts: BTreeMap<&'static str, usize>,
@@ -139,7 +139,7 @@ impl Tally {
             Err(name) if CIRCLES.contains(&name.as_str()) => self.circles.push(name),
             Err(violation) => return Err(violation),
         }
-        self.told += 1;
+        self.scenarios_run += 1;
         for (what, times) in std::mem::take(&mut stage.world.lock().event_counts) {
             *self.event_counts.entry(what).or_default() += times;
         }
@@ -147,7 +147,7 @@ impl Tally {
     }
 
     fn has_few_circles(&self) {
-        assert!(self.circles.len() <= 4 + self.told / 400, "{:?}", self.circles);
+        assert!(self.circles.len() <= 4 + self.scenarios_run / 400, "{:?}", self.circles);
     }
 
     fn missing(&self) -> Vec<&'static str> {
@@ -169,16 +169,19 @@ fn no_story_ends_badly() {
     }
     // Rare cases may need more stories.
     let mut runner = TestRunner::deterministic();
-    let most = tally.told + 10_000;
-    while tally.told < 400 || (tally.told < most && !tally.missing().is_empty()) {
+    let most = tally.scenarios_run + 10_000;
+    while tally.scenarios_run < 400 || (tally.scenarios_run < most && !tally.missing().is_empty()) {
         let story = any.new_tree(&mut runner).unwrap().current();
         if let Err(violation) = tally.play(&story) {
-            panic!("{violation}\n{story:#?}\n{}", Stage::told(&story));
+            panic!("{violation}\n{story:#?}\n{}", Stage::replay_with_log(&story));
         }
     }
     assert!(tally.missing().is_empty(), "{:?}: {tally:?}", tally.missing());
     tally.has_few_circles();
-    assert!(tally.converged * 8 > tally.told * 5, "too few converged: {tally:?}");
+    assert!(
+        tally.converged * 8 > tally.scenarios_run * 5,
+        "too few converged: {tally:?}"
+    );
 }
 
 #[test]
@@ -286,7 +289,12 @@ fn members_go_on_with_their_own_data() {
                 ..story(seed, 3, vec![applies.clone(), happens])
             };
             let mut stage = Stage::new(&story);
-            assert_eq!(stage.play(&story), Ok(End::Converged), "{}", Stage::told(&story));
+            assert_eq!(
+                stage.play(&story),
+                Ok(End::Converged),
+                "{}",
+                Stage::replay_with_log(&story)
+            );
             assert!(stage.world.lock().event_counts.contains_key(note), "{story:?}");
         }
     }
@@ -317,7 +325,7 @@ fn play(any: &impl Strategy<Value = Story>, cases: u32) -> Tally {
             tally.borrow().has_few_circles();
             tally.into_inner()
         }
-        Err(TestError::Fail(violation, story)) => panic!("{violation}\n{story:#?}\n{}", Stage::told(&story)),
+        Err(TestError::Fail(violation, story)) => panic!("{violation}\n{story:#?}\n{}", Stage::replay_with_log(&story)),
         Err(failed) => panic!("{failed}"),
     }
 }

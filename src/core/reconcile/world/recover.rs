@@ -11,7 +11,7 @@ use super::machine::{Log, Process, Server, Servers};
 use super::shared::Shared;
 use super::turn::{name, servers};
 use crate::core::membership::recovery::{Holding, ObservedServer, RecoveryRequest};
-use crate::core::membership::voters::Says;
+use crate::core::membership::voters::MembershipReport;
 use crate::core::reconcile::clear::{Cause, Failure};
 use crate::core::reconcile::recover::Backend;
 
@@ -27,15 +27,15 @@ pub(super) struct Recovering<'a> {
 
 impl World {
     /// `ask` of `fleet/members/own_list.rs`.
-    pub(super) fn says(&self, server: Server) -> Option<Says> {
+    pub(super) fn query_membership_report(&self, server: Server) -> Option<MembershipReport> {
         let log = self.machines[server].running_log()?;
         if log.length == 0 {
-            return Some(Says::NothingApplied);
+            return Some(MembershipReport::NothingApplied);
         }
         let list = self.histories[log.history].list_at(log.length);
         Some(match list.get(&log.id).is_none_or(|own| own.voter) {
-            true => Says::Voters(voters(list).map(|(_, one)| name(one.server)).collect()),
-            false => Says::Learner,
+            true => MembershipReport::Voters(voters(list).map(|(_, one)| name(one.server)).collect()),
+            false => MembershipReport::Learner,
         })
     }
 }
@@ -59,15 +59,19 @@ impl Recovering<'_> {
             machine if self.servers.contains(&server) && machine.up => ObservedServer::Reached(Holding {
                 is_unadopted: machine.foreign || machine.adopting,
                 member: machine.observe_member(),
-                says: world.says(server),
+                membership_report: world.query_membership_report(server),
                 revision: None,
                 disk_inside: None,
                 recovered: machine.log.is_some_and(|log| log.history != self.history),
             }),
             _ => ObservedServer::Unreached("down".to_owned()),
         };
-        let said: Vec<Says> = self.servers.iter().filter_map(|server| world.says(*server)).collect();
-        (&self.servers | &servers(said.iter().filter_map(Says::voters).flatten()))
+        let said: Vec<MembershipReport> = self
+            .servers
+            .iter()
+            .filter_map(|server| world.query_membership_report(*server))
+            .collect();
+        (&self.servers | &servers(said.iter().filter_map(MembershipReport::voters).flatten()))
             .iter()
             .map(|server| (name(*server), seen(*server)))
             .collect()

@@ -251,7 +251,7 @@ impl World {
 
     /// Notes what came of a change of the cluster.
     pub(super) fn cluster_changed(&mut self, done: &ClusterOutcome<()>) {
-        self.tell(|| format!("cluster: {:?}, not written: {:?}", done.obstacle, done.failed));
+        self.log_event(|| format!("cluster: {:?}, not written: {:?}", done.obstacle, done.failed));
         match &done.obstacle {
             Some(Obstacle::Vacating(_)) => self.note("kept in the map"),
             Some(Obstacle::Misplaced(_)) => self.note("misplaced"),

@@ -156,9 +156,9 @@ impl Stage {
                 self.configure(act, number == 0);
                 self.act(act).await?;
             }
-            self.tell(|| "all faults are gone".to_owned());
+            self.log_event(|| "all faults are gone".to_owned());
             let end = self.bring_to_its_end().await?;
-            self.tell(|| format!("{end:?}; all of it is to go"));
+            self.log_event(|| format!("{end:?}; all of it is to go"));
             self.take_down().await?;
             Ok(end)
         })
@@ -168,16 +168,16 @@ impl Stage {
         self.world.lock()
     }
 
-    fn tell(&self, what: impl FnOnce() -> String) {
-        self.world().tell(what);
+    fn log_event(&self, what: impl FnOnce() -> String) {
+        self.world().log_event(what);
     }
 
     /// Replays a story and returns its log.
-    pub(super) fn told(story: &Story) -> String {
+    pub(super) fn replay_with_log(story: &Story) -> String {
         let mut stage = Self::new(story);
-        stage.world().told = Some(Vec::new());
+        stage.world().event_log = Some(Vec::new());
         let _ = stage.play(story);
-        let told = stage.world().told.take().unwrap_or_default();
+        let told = stage.world().event_log.take().unwrap_or_default();
         let last = told.len().saturating_sub(120);
         told[last..].join("\n")
     }
@@ -267,7 +267,7 @@ impl Stage {
 
     async fn act(&mut self, act: &Act) -> Result<(), Violation> {
         let before = self.config.clone();
-        self.tell(|| format!("{before:?}"));
+        self.log_event(|| format!("{before:?}"));
         let replace = Replace {
             members: bits(act.replace),
             creates_first: act.creates_first,
@@ -429,7 +429,7 @@ impl Stage {
             }
         };
         self.until_done(cut).await?;
-        self.tell(|| format!("killed after {steps} steps"));
+        self.log_event(|| format!("killed after {steps} steps"));
         Ok(run.into_inner().kill(&mut self.world()))
     }
 

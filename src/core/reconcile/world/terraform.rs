@@ -482,7 +482,7 @@ impl Run {
                     Outcome::Failed(Why::Unreached) if views_only && !world.machines[server].up => {
                         planned.unreached = true;
                         self.state.members.insert(server, planned);
-                        world.tell(|| format!("s{server} can't be reached, and only its view is to change"));
+                        world.log_event(|| format!("s{server} can't be reached, and only its view is to change"));
                         return;
                     }
                     // Terraform keeps the object before it.
@@ -494,7 +494,7 @@ impl Run {
                 }
             }
         }
-        world.tell(|| {
+        world.log_event(|| {
             format!(
                 "{}: {outcome:?}",
                 server.map_or("cluster".to_owned(), |server| format!("s{server}"))

@@ -12,7 +12,7 @@ use super::machine::{Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, own_server, server};
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::upkeep::{Member, Says};
+use crate::core::membership::upkeep::{Member, VersionAndProgress};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::{Admin, Fleet};
 use crate::core::reconcile::upkeep::{defragment, restart};
@@ -34,7 +34,7 @@ impl Action<'_> {
         if !world.machines[server].up {
             return Err(Why::Unreached);
         }
-        world.tell(|| format!("s{server} is paused by an action"));
+        world.log_event(|| format!("s{server} is paused by an action"));
         let locked = world.has_lock(survey.history, self.process.number);
         let allowed = world.may_restart(server, Some(survey), self.process.number, locked);
         world.survives(server)?;
@@ -118,7 +118,7 @@ impl defragment::Backend for Action<'_> {
             id: (*id).into(),
             name: name(one.server),
             voter: one.voter,
-            says: survey.healthy.get(id).map(|minor| Says {
+            status: survey.healthy.get(id).map(|minor| VersionAndProgress {
                 version: (3, *minor, 0),
                 applied: 0,
                 committed: 0,

@@ -75,7 +75,7 @@ fn given_addresses_stay_when_servers_come_and_go_and_move() {
 }
 
 #[test]
-fn all_problems_are_said() {
+fn all_problems_are_reported() {
     let mut servers = overlapping();
     servers[1].peer_port = 2390;
     servers[3].private_address = "fd00::1".parse().unwrap();

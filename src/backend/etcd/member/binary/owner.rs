@@ -79,7 +79,7 @@ pub(super) async fn check_replaceable(
         Some(name) => Err(BinaryError::NotOurs {
             server: member.server.clone(),
             folder: folder.to_string(),
-            name: crate::host::said::name(name),
+            name: crate::host::remote_text::name(name),
         }),
     }
 }

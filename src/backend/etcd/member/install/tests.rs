@@ -55,7 +55,7 @@ impl Taken {
     }
 }
 
-fn said(output: &Output) -> String {
+fn stdout_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -81,11 +81,11 @@ fn the_log_is_read_without_links_and_pipes() {
     let script = include_str!("../old_entries.sh");
     let ran = taken.run("", script);
     assert!(ran.status.success(), "{ran:?}");
-    assert_eq!(said(&ran), "");
+    assert_eq!(stdout_text(&ran), "");
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
     fs::write(wal.join("a.wal"), "..../0/members/8e9e05c52164694d").expect("written");
     chown(wal.join("a.wal"), OTHER_USER, OTHER_USER).expect("root may");
-    assert_eq!(said(&taken.run("", script)), "old-entries=yes\n");
+    assert_eq!(stdout_text(&taken.run("", script)), "old-entries=yes\n");
 }
 
 const GIVEN: &str = "name=a1 peer_url=https://a1:2380 initial_cluster=a1=https://a1:2380 token=the-token bump=";

@@ -204,7 +204,7 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
         }),
         None => Ok(output
             .value("earlier")
-            .map(|key| format!("s3://{}/{}", s3.bucket, crate::host::said::one_line(key)))),
+            .map(|key| format!("s3://{}/{}", s3.bucket, crate::host::remote_text::one_line(key)))),
     }
 }
 

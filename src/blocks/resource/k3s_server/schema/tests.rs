@@ -62,7 +62,7 @@ fn an_import_finds_the_options_that_were_set() {
 }
 
 #[test]
-fn the_file_has_what_the_recipe_says() {
+fn the_k3s_config_file_matches_its_snapshot() {
     let (server, topology) = server(&[
         ("disable", r#"["traefik","servicelb"]"#),
         ("tls-san", "k3s.example.org"),

@@ -108,7 +108,7 @@ fn a_token_that_an_interrupted_create_left_is_no_obstacle() {
 }
 
 #[test]
-fn data_without_a_token_is_said_to_be_that() {
+fn data_without_a_token_gets_its_own_refusal() {
     let observed = |token: Option<&str>| Case {
         permit: None,
         token: token.map(str::to_owned),

@@ -49,7 +49,7 @@ fn a_whole_probe_is_read() {
 }
 
 #[test]
-fn failures_are_told_apart() {
+fn each_kind_of_failure_has_its_own_outcome() {
     assert!(matches!(lines("code 7 odd", "b1"), Some(Outcome::Closed(why)) if why == "7 odd"));
     assert!(matches!(lines("open 1.0\nstranger", "b1"), Some(Outcome::Stranger)));
     assert!(matches!(lines("open 1.0\nhello c1 x y", "b1"), Some(Outcome::Other(name)) if name == "c1"));

@@ -123,7 +123,7 @@ impl bring_up::etcd::Backend for Member<'_> {
     async fn adopt(&self, seen: &Machine, survey: Option<&Survey>) -> Result<Machine, Why> {
         let server = self.plan.server;
         self.script(|world| {
-            world.tell(|| format!("s{server} is adopted"));
+            world.log_event(|| format!("s{server} is adopted"));
             let locked = survey.is_some_and(|survey| self.is_locked(world, survey));
             if seen.runs()
                 && let Err(violation) = world.may_restart(server, survey, self.process.number, locked)

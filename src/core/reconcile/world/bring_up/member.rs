@@ -123,7 +123,7 @@ impl Member<'_> {
     }
 
     /// The member's status, if it answers and knows a leader.
-    pub(super) fn current_status(&self, world: &World) -> Option<Says> {
+    pub(super) fn current_status(&self, world: &World) -> Option<MemberStatus> {
         let machine = &world.machines[self.plan.server];
         let log = machine.running_log().filter(|_| machine.up && machine.knows_leader)?;
         let own = world.histories[log.history].list_at(log.length).get(&log.id)?;
@@ -132,7 +132,7 @@ impl Member<'_> {
         } else {
             ReportedRole::Learner
         };
-        Some(Says {
+        Some(MemberStatus {
             id: log.id,
             reported_role,
         })

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::super::call::Why;
 use super::super::machine::{Process, Server};
 use super::World;
-use crate::core::membership::member::{Says, Versions};
+use crate::core::membership::member::{MemberVersionReport, Versions};
 
 impl World {
     /// The leader sets the cluster's version, and the members that it reaches convert their data.
@@ -58,14 +58,14 @@ impl World {
                 return None;
             };
             let tells = files.minor >= 6;
-            Some(Says {
+            Some(MemberVersionReport {
                 own: *server == own,
                 runs: files.minor,
                 storage: tells.then_some(log.minor),
                 downgrade: self.histories[log.history].downgrade.filter(|_| tells),
             })
         };
-        let reports: Vec<Says> = servers.iter().filter_map(says).collect();
+        let reports: Vec<MemberVersionReport> = servers.iter().filter_map(says).collect();
         Versions {
             silent: servers.len() - reports.len(),
             reports,

@@ -50,11 +50,11 @@ pub(super) fn of_plan(refused: PlanRefused) -> Vec<Deed> {
 pub(super) fn of_apply(why: &Why) -> Vec<Deed> {
     match why {
         Why::Join(refusal) => vec![Deed::Follow(refusal.remedy())],
-        Why::Member(refusal) => said(refusal, of_member(refusal)),
-        Why::Leaving(refusal) => said(refusal, of_leaving(refusal)),
+        Why::Member(refusal) => actions_advised_by(refusal, of_member(refusal)),
+        Why::Leaving(refusal) => actions_advised_by(refusal, of_leaving(refusal)),
         Why::BootstrapRefused(all) => all
             .iter()
-            .flat_map(|one| said(one, bootstrap_refusal_advice(one)))
+            .flat_map(|one| actions_advised_by(one, bootstrap_refusal_advice(one)))
             .collect(),
         Why::Vacating(_) | Why::StillInUse | Why::HoldsData => vec![Deed::KeepServers],
         Why::NotStarted | Why::EndedWhileStarting => vec![Deed::MendData],
@@ -65,7 +65,7 @@ pub(super) fn of_apply(why: &Why) -> Vec<Deed> {
 
 type Quotes = Vec<(&'static str, Deed)>;
 
-fn said(refusal: &impl ToString, quotes: Quotes) -> Vec<Deed> {
+fn actions_advised_by(refusal: &impl ToString, quotes: Quotes) -> Vec<Deed> {
     let text = refusal.to_string();
     let found = quotes.into_iter().filter(|(words, _)| text.contains(words));
     let remedies = [Remedy::PostponeRemoval, Remedy::DeclareMembers].into_iter();

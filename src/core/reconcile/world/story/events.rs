@@ -43,7 +43,7 @@ pub(crate) enum Event {
 impl Stage {
     pub(super) async fn event(&mut self, event: Event, act: &Act) -> Result<(), Violation> {
         if let Event::Reinstall(mask) = event {
-            self.tell(|| format!("{event:?}"));
+            self.log_event(|| format!("{event:?}"));
             bits(mask)
                 .into_iter()
                 .for_each(|server| reinstall(&mut self.world(), server));
@@ -56,7 +56,7 @@ impl Stage {
         let Some(history) = lives.filter(|_| end == End::Converged && all_vote) else {
             return Ok(());
         };
-        self.tell(|| format!("{event:?}"));
+        self.log_event(|| format!("{event:?}"));
         match event {
             Event::Damage(member) => return self.damage(member, act).await,
             Event::OlderState { rotates } => return self.older_state(rotates, act).await,
@@ -229,7 +229,7 @@ impl Stage {
             self.applies.set(self.applies.get() + 1);
             outcome = self.until_done(recover(&backend, &wanted)).await?;
         }
-        self.tell(|| format!("recovery from s{survivor}: {outcome:?}"));
+        self.log_event(|| format!("recovery from s{survivor}: {outcome:?}"));
         if outcome.is_ok() {
             self.world().note("recovered as advised");
             // The same apply goes on with the members.

@@ -33,7 +33,7 @@ pub(crate) enum Fault {
 impl Stage {
     pub(super) fn happen(&self, fault: Fault) {
         let world = &mut *self.world();
-        world.tell(|| format!("{fault:?}"));
+        world.log_event(|| format!("{fault:?}"));
         world.faults += 1;
         world.unsettled = true;
         match fault {

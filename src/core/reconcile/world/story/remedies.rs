@@ -43,7 +43,7 @@ impl Stage {
             if self.applies.get() > until {
                 break;
             }
-            self.tell(|| format!("the user reads {end:?}"));
+            self.log_event(|| format!("the user reads {end:?}"));
             let deeds = match &end {
                 End::Converged | End::ConvergedAfter(_) => {
                     return Ok(first.or((token != self.state.token()).then_some(End::Refused(Vec::new()))));
@@ -209,7 +209,7 @@ impl Stage {
     }
 
     async fn follow(&mut self, remedy: &Remedy) -> Result<(), Violation> {
-        self.tell(|| format!("the user follows {remedy:?}"));
+        self.log_event(|| format!("the user follows {remedy:?}"));
         match remedy {
             Remedy::Repair {
                 server,

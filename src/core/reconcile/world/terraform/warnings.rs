@@ -20,7 +20,7 @@ impl State {
         if standings.values().any(|standing| *standing == Standing::Serves) {
             return None;
         }
-        let says = |server: Server| Some((name(server), world.says(server)?));
+        let says = |server: Server| Some((name(server), world.query_membership_report(server)?));
         let said = self.servers().into_iter().filter_map(says).collect();
         let all = || standings.keys().cloned();
         let with_data = all().filter(|name| standings[name].has_vote()).collect();
