@@ -385,7 +385,7 @@ impl Api {
                     call,
                     timeout,
                     &error,
-                    &self.dialler.objection,
+                    &self.dialler.last_tls_error,
                 )),
                 Err(_) => Err(self.late(call, timeout)),
             }

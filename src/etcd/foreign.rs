@@ -89,7 +89,7 @@ impl Endpoint {
 /// A reason why a member can't be adopted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(prefix = "adoption-")]
-pub enum Obstacle {
+pub enum AdoptionBlocker {
     /// It is not said, or not said well, where it listens.
     #[error(
         "{option} is {value:?}, which is not a list of URLs with ports that are all http or all https. Correct that option in the member's current \
@@ -176,7 +176,7 @@ impl ForeignMember {
     ///
     /// # Errors
     /// All obstacles to adopting it.
-    pub fn of(options: &Options, version: &Version) -> Result<Self, Vec<Obstacle>> {
+    pub fn of(options: &Options, version: &Version) -> Result<Self, Vec<AdoptionBlocker>> {
         let mut obstacles = Vec::new();
         let option = |key: &str, default: &str| options.get(key).cloned().unwrap_or_else(|| default.to_owned());
         let mut urls = |key: &'static str, default: &str| {
@@ -186,13 +186,13 @@ impl ForeignMember {
                 Some(urls) if urls.iter().all(|url| url.tls == urls[0].tls) => urls,
                 Some(_) if key == "listen-client-urls" => {
                     let plain: Vec<&str> = value.split(',').filter(|url| url.trim().starts_with("http:")).collect();
-                    obstacles.push(Obstacle::PlainClientUrl {
+                    obstacles.push(AdoptionBlocker::PlainClientUrl {
                         plain: plain.join(", "),
                     });
                     Vec::new()
                 }
                 _ => {
-                    obstacles.push(Obstacle::Urls { option: key, value });
+                    obstacles.push(AdoptionBlocker::Urls { option: key, value });
                     Vec::new()
                 }
             }
@@ -202,7 +202,7 @@ impl ForeignMember {
         let mut milliseconds = |key: &'static str, default: &str| {
             let value = option(key, default);
             value.parse().unwrap_or_else(|_| {
-                obstacles.push(Obstacle::Milliseconds { option: key, value });
+                obstacles.push(AdoptionBlocker::Milliseconds { option: key, value });
                 0
             })
         };
@@ -216,14 +216,14 @@ impl ForeignMember {
             } else {
                 ("clients", "peers")
             };
-            obstacles.push(Obstacle::HalfSecured { with, without });
+            obstacles.push(AdoptionBlocker::HalfSecured { with, without });
         }
         let mut certificates = CertificateFiles::default();
         if tls {
             // With a trusted CA, etcd demands client certificates even if client-cert-auth is off.
             let mut file = |key: &'static str| {
                 if !options.contains_key(key) {
-                    obstacles.push(Obstacle::Tls { option: key });
+                    obstacles.push(AdoptionBlocker::Tls { option: key });
                 }
                 option(key, "")
             };
@@ -259,7 +259,11 @@ impl ForeignMember {
 }
 
 /// The options for the attribute `config`, and the names of those that became a feature gate which the provider sets anyway.
-fn further_options(options: &Options, version: &Version, obstacles: &mut Vec<Obstacle>) -> (Options, Vec<String>) {
+fn further_options(
+    options: &Options,
+    version: &Version,
+    obstacles: &mut Vec<AdoptionBlocker>,
+) -> (Options, Vec<String>) {
     let (mut config, mut dropped, mut gates) = (Options::new(), Vec::new(), Vec::new());
     let our_gates = default_option(FEATURE_GATES, version).unwrap_or_default();
     for (key, value) in options {
@@ -287,7 +291,7 @@ fn further_options(options: &Options, version: &Version, obstacles: &mut Vec<Obs
             None => check_option(key, value, version).map_err(|error| error.to_string()),
         };
         match checked {
-            Err(why) => obstacles.push(Obstacle::Option {
+            Err(why) => obstacles.push(AdoptionBlocker::Option {
                 option: key.clone(),
                 value: value.clone(),
                 why,
@@ -387,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn obstacles_are_named() {
+    fn each_adoption_blocker_is_reported() {
         let said = |text: &str| of(text).unwrap_err().join("\n");
         assert!(said("wal-dir=/fast/wal").contains("wal-dir=/fast/wal, which can't be adopted: the write-ahead log"));
         assert!(said("discovery=https://d/1").contains("discovery=https://d/1"));

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn other_lines_of_fstab_are_no_obstacle() {
+    fn unrelated_fstab_lines_are_ignored() {
         let fstab = "LABEL=r / ext4 defaults\n#LABEL=x @/data xfs\nLABEL=s none swap sw\n\nLABEL=y @/dat xfs\nLABEL=z @/data/backup xfs\n";
         assert_eq!(missing("mkdir data", fstab, ""), "");
         if cfg!(target_os = "linux") {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::refusals::Code;
 use crate::config::schema::timeouts;
-use crate::core::reconcile::upkeep::Obstacle;
+use crate::core::reconcile::upkeep::MaintenanceError;
 use crate::core::topology::Topology;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -87,7 +87,7 @@ impl<'a> Invocation<'a> {
     /// If there is no quorum.
     pub(super) async fn survey(&self, etcd_client: &EtcdClient<'_>) -> Result<Survey, Diagnostic> {
         let survey = survey_as(etcd_client, "", None, &self.topology).await;
-        survey.ok_or_else(|| self.explain(Obstacle::NoQuorum))
+        survey.ok_or_else(|| self.explain(MaintenanceError::NoQuorum))
     }
 
     /// Connects to the members, for the loops of [`crate::core::reconcile::upkeep`].
@@ -105,18 +105,18 @@ impl<'a> Invocation<'a> {
     }
 
     /// The error for an action that ended early.
-    pub(super) fn explain(&self, obstacle: Obstacle<Diagnostic>) -> Diagnostic {
+    pub(super) fn explain(&self, obstacle: MaintenanceError<Diagnostic>) -> Diagnostic {
         let code = obstacle.code();
         let error = match obstacle {
-            Obstacle::NoQuorum => self.trouble(
+            MaintenanceError::NoQuorum => self.trouble(
                 "has no quorum",
                 "No member of a quorum answers, so this step changed nothing. `data \"etcd_cluster_status\"` shows the state of each member. Bring a majority \
                  of the members back, and invoke the action again.",
             ),
-            Obstacle::Late(error) => self.busy(&error),
-            Obstacle::Timeout => self.timed_out("The action was asking the members"),
-            Obstacle::Stopped => self.stopped(),
-            Obstacle::Refused { server, refusal, down } => {
+            MaintenanceError::Late(error) => self.busy(&error),
+            MaintenanceError::Timeout => self.timed_out("The action was asking the members"),
+            MaintenanceError::Stopped => self.stopped(),
+            MaintenanceError::Refused { server, refusal, down } => {
                 let mut detail = format!("The member on {server} was not restarted: {refusal}.");
                 if !down.is_empty() {
                     detail += &format!("\n\nThe members on these servers are down: {}. Bring these members back, and invoke the action \
@@ -124,15 +124,15 @@ impl<'a> Invocation<'a> {
                 }
                 self.trouble("was not restarted completely", detail)
             }
-            Obstacle::Unfinished(name) => {
+            MaintenanceError::Unfinished(name) => {
                 let detail = format!(
                     "An earlier change of the cluster was interrupted, and has to be finished before {name} is restarted. Run `terraform apply`, and \
                      then this action."
                 );
                 self.trouble("was not restarted completely", detail)
             }
-            Obstacle::Unsafe(why) => self.trouble("was not defragmented completely", format!("{why}.")),
-            Obstacle::NoRoom { server, free, needed } => {
+            MaintenanceError::Unsafe(why) => self.trouble("was not defragmented completely", format!("{why}.")),
+            MaintenanceError::NoRoom { server, free, needed } => {
                 let detail = format!(
                     "The member on {server} was not defragmented: its disk has {} free, but needs {}, for a new copy of the database and a \
                      reserve of 61 MiB for the next WAL file. etcd would exit \
@@ -143,7 +143,7 @@ impl<'a> Invocation<'a> {
                 );
                 self.trouble("was not defragmented completely", detail)
             }
-            Obstacle::Step(error) => error,
+            MaintenanceError::Step(error) => error,
         };
         error.coded(Some(code))
     }
@@ -175,7 +175,7 @@ impl<'a> Invocation<'a> {
              member. Otherwise raise `timeout`. Then invoke the action again."
         );
         self.trouble("has an unfinished action", detail)
-            .coded(Some(Obstacle::<Diagnostic>::Timeout.code()))
+            .coded(Some(MaintenanceError::<Diagnostic>::Timeout.code()))
     }
 
     pub(super) fn stopped(&self) -> Diagnostic {
@@ -183,6 +183,6 @@ impl<'a> Invocation<'a> {
             "has an unfinished action",
             "The action was stopped on request. Completed steps are not undone. Invoke the action again.",
         )
-        .coded(Some(Obstacle::<Diagnostic>::Stopped.code()))
+        .coded(Some(MaintenanceError::<Diagnostic>::Stopped.code()))
     }
 }

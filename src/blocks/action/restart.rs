@@ -18,7 +18,7 @@ use crate::core::membership::member_list::MemberList;
 use crate::core::membership::pairs;
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::{Admin, Fleet};
-use crate::core::reconcile::upkeep::Obstacle;
+use crate::core::reconcile::upkeep::MaintenanceError;
 use crate::core::reconcile::upkeep::restart::{Backend, restart};
 use crate::core::topology::Dialled;
 use crate::etcd::layout::unit_name;
@@ -175,7 +175,7 @@ impl Backend for Restarting<'_> {
         .await;
         let sight = seen.map_err(|error| failed(invocation, name, &error))?.member;
         if sight.runs && !sight.data {
-            return Err(invocation.explain(Obstacle::Refused {
+            return Err(invocation.explain(MaintenanceError::Refused {
                 server: name.to_owned(),
                 refusal: MemberRefusal::WalDeleted,
                 down: Vec::new(),

@@ -7,7 +7,7 @@ use crate::config::kind::Kind;
 use crate::config::model::server::{ServerModel, place_of};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::preflight::{Severity, Verdict, table};
-use crate::core::reconcile::cluster::Obstacle;
+use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::plugin::diagnostics::Diagnostic;
 
 type Servers = BTreeMap<String, ServerModel>;
@@ -15,19 +15,19 @@ type Servers = BTreeMap<String, ServerModel>;
 /// The error for an obstacle that is about new addresses. `before` and `after` are the servers of the state and of the plan.
 pub(crate) fn refusal(
     (kind, cluster): (Kind, &str),
-    obstacle: &Obstacle,
+    obstacle: &ReconcileClusterError,
     (before, after): (&Servers, &Servers),
 ) -> Option<Diagnostic> {
     let (summary, detail) = match obstacle {
-        Obstacle::NewPathClosed(verdict) => (
+        ReconcileClusterError::NewPathClosed(verdict) => (
             format!("The members of cluster {cluster} would not reach each other"),
             closed_paths(kind, verdict),
         ),
-        Obstacle::ListenersFirst(late) => (
+        ReconcileClusterError::ListenersFirst(late) => (
             format!("The new addresses of cluster {cluster} need more than one apply"),
             listeners_first(late, after),
         ),
-        Obstacle::QuorumOnOldMachines(old) => (
+        ReconcileClusterError::QuorumOnOldMachines(old) => (
             format!("The quorum of cluster {cluster} is on the old machines"),
             old_machines(old, before),
         ),

@@ -67,7 +67,7 @@ pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, ObservedServer>)
     for (name, seen) in servers {
         let reasons = match seen {
             ObservedServer::Unreached(why) => vec![BootstrapRefusal::Unreached(why.clone())],
-            ObservedServer::Reached(holding) => obstacles(token, holding),
+            ObservedServer::Reached(holding) => refusals_for_server(token, holding),
         };
         if !reasons.is_empty() {
             refused.insert(name.clone(), reasons);
@@ -221,7 +221,7 @@ fn is_bootstrapped_with_other_members<'a>(
     })
 }
 
-fn obstacles(token: &str, holding: &Holding) -> Vec<BootstrapRefusal> {
+fn refusals_for_server(token: &str, holding: &Holding) -> Vec<BootstrapRefusal> {
     let mut reasons = Vec::from_iter(holding.unmounted.clone().map(BootstrapRefusal::Unmounted));
     // A token without data is what an interrupted run leaves behind, and harmless; with data it is a cluster.
     match (&holding.token, &holding.data) {

@@ -57,7 +57,7 @@ impl fmt::Display for JoinRefusal {
     }
 }
 
-pub fn obstacle(facts: &JoinFacts) -> Option<JoinRefusal> {
+pub fn join_refusal(facts: &JoinFacts) -> Option<JoinRefusal> {
     if facts.has_ca_keys == Some(false) {
         return Some(JoinRefusal::NoCaKeys);
     }
@@ -68,7 +68,7 @@ pub fn obstacle(facts: &JoinFacts) -> Option<JoinRefusal> {
 
 #[cfg(test)]
 mod tests {
-    use super::{JoinFacts, JoinRefusal, Remedy, obstacle};
+    use super::{JoinFacts, JoinRefusal, Remedy, join_refusal};
 
     fn with(quota: u64, database: u64, others: u64) -> JoinFacts {
         JoinFacts {
@@ -81,20 +81,20 @@ mod tests {
 
     #[test]
     fn a_quota_stops_a_join_only_if_it_makes_the_cluster_worse() {
-        assert_eq!(obstacle(&with(100, 101, 100)), None, "the cluster is full already");
-        assert_eq!(obstacle(&with(50, 40, 100)), None, "the data fits");
+        assert_eq!(join_refusal(&with(100, 101, 100)), None, "the cluster is full already");
+        assert_eq!(join_refusal(&with(50, 40, 100)), None, "the data fits");
         for size in [50, 101] {
-            let remedy = obstacle(&with(50, size, 100)).map(|refusal| refusal.remedy());
+            let remedy = join_refusal(&with(50, size, 100)).map(|refusal| refusal.remedy());
             assert_eq!(remedy, Some(Remedy::RaiseQuota { bytes: 100 }));
-            assert_eq!(obstacle(&with(100, size, 100)), None, "the remedy leads out");
+            assert_eq!(join_refusal(&with(100, size, 100)), None, "the remedy leads out");
         }
     }
 
     #[test]
     fn only_what_is_known_stops_a_join() {
         let mut facts = JoinFacts::default();
-        assert_eq!(obstacle(&facts), None);
+        assert_eq!(join_refusal(&facts), None);
         facts.has_ca_keys = Some(false);
-        assert_eq!(obstacle(&facts), Some(JoinRefusal::NoCaKeys));
+        assert_eq!(join_refusal(&facts), Some(JoinRefusal::NoCaKeys));
     }
 }

@@ -59,7 +59,7 @@ pub struct Up<B: Backend> {
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
-pub enum Obstacle<E> {
+pub enum ReconcileMemberError<E> {
     /// A rule forbids the next step. With what is wrong with the member's data, if that is the reason.
     Refused(MemberRefusal, Option<Damage>),
     /// The member of this server did not come back from its restart.
@@ -75,7 +75,7 @@ pub enum Obstacle<E> {
     Step(E),
 }
 
-impl<E> Obstacle<E> {
+impl<E> ReconcileMemberError<E> {
     /// A refusal has the more exact code.
     pub fn code(&self) -> &'static str {
         match self {
@@ -85,7 +85,7 @@ impl<E> Obstacle<E> {
     }
 }
 
-impl<E> From<E> for Obstacle<E> {
+impl<E> From<E> for ReconcileMemberError<E> {
     fn from(error: E) -> Self {
         Self::Step(error)
     }
@@ -113,8 +113,12 @@ trait Kind<B: Backend>: Send {
     fn effect(operation: &Self::Operation) -> Option<Effect>;
 
     /// Completes the observed state, and asks [`crate::core::membership`] for the next step.
-    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step<Self::Operation>, Obstacle<B::Error>>;
-    async fn perform(&mut self, run: &mut Run<'_, B>, operation: Self::Operation) -> Result<(), Obstacle<B::Error>>;
+    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step<Self::Operation>, ReconcileMemberError<B::Error>>;
+    async fn perform(
+        &mut self,
+        run: &mut Run<'_, B>,
+        operation: Self::Operation,
+    ) -> Result<(), ReconcileMemberError<B::Error>>;
 }
 
 async fn bring_up<B: Backend, K: Kind<B>>(
@@ -123,7 +127,7 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     session: &Arc<Session>,
     desired: &DesiredState,
     limits: &Limits,
-) -> Result<Up<B>, Obstacle<B::Error>> {
+) -> Result<Up<B>, ReconcileMemberError<B::Error>> {
     let mut observation = backend.observe().await?;
     // The delete of another object may be at work on it: it began before this one was known.
     if session.departures.until_not_removing(&desired.server).await {
@@ -163,7 +167,7 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     if let (Err(_), true, Some(restarting)) = (&outcome, run.restarted, &run.restarting) {
         restarting.fail();
     }
-    session.setbacks.note_end(&desired.server, outcome.is_ok());
+    session.member_failures.note_end(&desired.server, outcome.is_ok());
     run.end_turn().await;
     // The old member may have left in this run, so the error says how small the cluster is now.
     if outcome.is_err() && there.data != Data::Member && there.permit.is_none() && !limits.stopped() {
@@ -174,8 +178,8 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     }
     let stays = match &outcome {
         Ok(_) => true,
-        Err(Obstacle::Stopped { runs: true }) => K::HAS_STATE_IF_STOPPED,
-        Err(Obstacle::Step(error)) => backend.left_running(error),
+        Err(ReconcileMemberError::Stopped { runs: true }) => K::HAS_STATE_IF_STOPPED,
+        Err(ReconcileMemberError::Step(error)) => backend.left_running(error),
         Err(_) => false,
     };
     if !stays {
@@ -232,7 +236,10 @@ struct Patience {
 }
 
 impl<B: Backend> Run<'_, B> {
-    async fn reconcile<K: Kind<B>>(&mut self, mut kind: K) -> Result<Option<B::Verified>, Obstacle<B::Error>> {
+    async fn reconcile<K: Kind<B>>(
+        &mut self,
+        mut kind: K,
+    ) -> Result<Option<B::Verified>, ReconcileMemberError<B::Error>> {
         let backend = self.backend;
         loop {
             if self.limits.stopped() {
@@ -302,8 +309,14 @@ impl<B: Backend> Run<'_, B> {
 
     /// Only the leader knows how much of the log a member has acknowledged. If data from another machine has less, etcd ends at the leader's
     /// first heartbeat. That is no failure of the run: the member joins again.
-    async fn unless_stale(&mut self, outcome: Result<(), Obstacle<B::Error>>) -> Result<(), Obstacle<B::Error>> {
-        if !matches!(outcome, Err(Obstacle::Step(_))) || !self.memory.returned || !self.backend.was_set_back().await {
+    async fn unless_stale(
+        &mut self,
+        outcome: Result<(), ReconcileMemberError<B::Error>>,
+    ) -> Result<(), ReconcileMemberError<B::Error>> {
+        if !matches!(outcome, Err(ReconcileMemberError::Step(_)))
+            || !self.memory.returned
+            || !self.backend.was_set_back().await
+        {
             return outcome;
         }
         (self.memory.cluster, self.memory.stale) = (None, true);
@@ -327,7 +340,7 @@ impl<B: Backend> Run<'_, B> {
         self.restarting.as_ref().is_some_and(Restarting::others_wait)
     }
 
-    async fn install(&mut self, start: Start) -> Result<(), Obstacle<B::Error>> {
+    async fn install(&mut self, start: Start) -> Result<(), ReconcileMemberError<B::Error>> {
         self.installs += u8::from(matches!(start, Start::No | Start::Restart));
         if self.installs > MOST_INSTALLS {
             return Err(self.backend.still_differs_error(&self.observation).into());
@@ -357,18 +370,18 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// After a member that did not come back no other one is restarted.
-    fn may_restart(&mut self) -> Result<(), Obstacle<B::Error>> {
+    fn may_restart(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.check_no_restart_failed()?;
         self.restarted = true;
         Ok(())
     }
 
-    fn check_no_restart_failed(&self) -> Result<(), Obstacle<B::Error>> {
+    fn check_no_restart_failed(&self) -> Result<(), ReconcileMemberError<B::Error>> {
         let failed = self.restarting.as_ref().and_then(Restarting::failed);
-        failed.map_or(Ok(()), |failed| Err(Obstacle::Halted(failed)))
+        failed.map_or(Ok(()), |failed| Err(ReconcileMemberError::Halted(failed)))
     }
 
-    async fn change_list<O: Send>(&mut self, step: Step<O>) -> Result<(), Obstacle<B::Error>> {
+    async fn change_list<O: Send>(&mut self, step: Step<O>) -> Result<(), ReconcileMemberError<B::Error>> {
         let Some(survey) = &self.use_survey() else {
             return Ok(());
         };

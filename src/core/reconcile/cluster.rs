@@ -178,7 +178,7 @@ pub struct Before {
 /// Why the step changed nothing on any server.
 #[derive(Clone, Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "change-")]
-pub enum Obstacle {
+pub enum ReconcileClusterError {
     #[strum(serialize = "snapshot-unusable")]
     Snapshot(String),
     /// Servers are at the machines or addresses of others.
@@ -206,7 +206,7 @@ pub enum Obstacle {
 
 /// The outcome of creating or changing a cluster.
 pub struct ClusterOutcome<S> {
-    pub obstacle: Option<Obstacle>,
+    pub error: Option<ReconcileClusterError>,
     /// Whether anything was written on any server.
     pub wrote: bool,
     /// Whether the cluster was seen to be founded, by whatever servers.
@@ -233,7 +233,7 @@ pub struct ClusterOutcome<S> {
 impl<S> Default for ClusterOutcome<S> {
     fn default() -> Self {
         Self {
-            obstacle: None,
+            error: None,
             wrote: false,
             is_bootstrapped: false,
             stranded: false,
@@ -267,7 +267,7 @@ pub async fn reconcile_cluster<B: Backend>(
         within,
     };
     if let Err(obstacle) = establishing.run(&mut done).await {
-        done.obstacle = Some(obstacle);
+        done.error = Some(obstacle);
         // Terraform has removed members before this step, so the error says how small the cluster is now.
         if done.is_bootstrapped {
             let survey = backend.survey(None).await.ok().flatten();
@@ -305,7 +305,7 @@ struct Decided<S> {
 }
 
 impl<B: Backend> ClusterReconciler<'_, B> {
-    async fn run(&self, done: &mut ClusterOutcome<B::Snapshot>) -> Result<(), Obstacle> {
+    async fn run(&self, done: &mut ClusterOutcome<B::Snapshot>) -> Result<(), ReconcileClusterError> {
         let before = self.change.before.as_ref();
         let founded = match before {
             None => Some(false),
@@ -323,7 +323,11 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         };
         let mut snapshot = None;
         if desired == DesiredState::Bootstrap {
-            snapshot = self.backend.read_snapshot().await.map_err(Obstacle::Snapshot)?;
+            snapshot = self
+                .backend
+                .read_snapshot()
+                .await
+                .map_err(ReconcileClusterError::Snapshot)?;
         }
         let leave: BTreeSet<String> = before
             .iter()

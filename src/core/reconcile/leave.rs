@@ -56,7 +56,7 @@ pub struct DesiredState {
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "leaving-")]
-pub enum Obstacle<E> {
+pub enum RemoveMemberError<E> {
     Refused(LeavingRefusal),
     /// Its turn did not come.
     #[strum(serialize = "turn-timeout")]
@@ -69,7 +69,7 @@ pub enum Obstacle<E> {
     Step(E),
 }
 
-impl<E> Obstacle<E> {
+impl<E> RemoveMemberError<E> {
     /// A refusal has the more exact code.
     pub fn code(&self) -> &'static str {
         match self {
@@ -79,7 +79,7 @@ impl<E> Obstacle<E> {
     }
 }
 
-impl<E> From<Stopped> for Obstacle<E> {
+impl<E> From<Stopped> for RemoveMemberError<E> {
     fn from(_: Stopped) -> Self {
         Self::Stopped
     }
@@ -88,13 +88,13 @@ impl<E> From<Stopped> for Obstacle<E> {
 /// Takes a member out of its cluster, and off its server.
 ///
 /// # Errors
-/// [`Obstacle`]; another try goes on from there.
+/// [`RemoveMemberError`]; another try goes on from there.
 pub async fn leave<B: Backend>(
     backend: &B,
     session: &Session,
     desired: &DesiredState,
     limits: &Limits,
-) -> Result<B::Outcome, Obstacle<B::Error>> {
+) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
     let departure = Departure {
         backend,
         session,
@@ -107,23 +107,23 @@ pub async fn leave<B: Backend>(
 /// Takes something off its server that is in no member list.
 ///
 /// # Errors
-/// [`Obstacle`]; another try goes on from there.
+/// [`RemoveMemberError`]; another try goes on from there.
 pub async fn leave_without_etcd<B: Backend>(
     backend: &B,
     session: &Session,
     desired: &DesiredState,
     limits: &Limits,
-) -> Result<B::Outcome, Obstacle<B::Error>> {
+) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
     if desired.fate == Fate::Gone {
         session.departures.announce_leaving(&desired.server);
     }
-    backend.connect().await.map_err(Obstacle::Step)?;
+    backend.connect().await.map_err(RemoveMemberError::Step)?;
     if desired.fate == Fate::Gone {
         limits.pause(CREATES).await?;
     }
     let _removing = session.departures.begin_removal(&desired.server);
-    if desired.fate == Fate::Gone && backend.has_successor(None).await.map_err(Obstacle::Step)? {
-        return Err(Obstacle::Superseded);
+    if desired.fate == Fate::Gone && backend.has_successor(None).await.map_err(RemoveMemberError::Step)? {
+        return Err(RemoveMemberError::Superseded);
     }
     let turn = match desired.fate {
         Fate::Gone => None,
@@ -134,7 +134,7 @@ pub async fn leave_without_etcd<B: Backend>(
         ClusterPlan::Unknown if is_last => Leaving::LeaveRunning,
         _ => Leaving::Gone,
     };
-    let outcome = backend.remove_from_server(&how).await.map_err(Obstacle::Step);
+    let outcome = backend.remove_from_server(&how).await.map_err(RemoveMemberError::Step);
     if let Some(turn) = turn {
         turn.end().await;
     }
@@ -148,12 +148,14 @@ async fn turn_with_others<B: Backend>(
     session: &Session,
     desired: &DesiredState,
     limits: &Limits,
-) -> Result<Turn<B::Lock>, Obstacle<B::Error>> {
+) -> Result<Turn<B::Lock>, RemoveMemberError<B::Error>> {
     let others = desired.servers.iter().filter(|name| **name != desired.server);
     let others: BTreeSet<String> = others.cloned().collect();
     let until = tokio::time::Instant::now() + REPLACING;
     loop {
-        let turn = Turn::take(session, limits.deadline).await.map_err(Obstacle::Late)?;
+        let turn = Turn::take(session, limits.deadline)
+            .await
+            .map_err(RemoveMemberError::Late)?;
         let without = backend.unused_servers(&desired.servers).await.servers;
         // If this one does not run either, there is nothing to keep.
         let is_last = !others.is_empty() && without.is_superset(&others) && !without.contains(&desired.server);
@@ -182,19 +184,23 @@ enum Way<L> {
 }
 
 impl<B: Backend> Departure<'_, B> {
-    async fn run(&self) -> Result<B::Outcome, Obstacle<B::Error>> {
+    async fn run(&self) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
         // Said before the server is reached, which takes some servers longer than others. No other call may take this member for one that
         // stays.
         if self.desired.fate == Fate::Gone {
             self.session.departures.announce_leaving(&self.desired.server);
         }
-        self.backend.connect().await.map_err(Obstacle::Step)?;
+        self.backend.connect().await.map_err(RemoveMemberError::Step)?;
         let mut removing = None;
         let (mut how, turn) = self.out_of_cluster(&mut removing).await?;
         if how == Leaving::Rest && self.desired.cluster == ClusterPlan::Unknown {
             how = Leaving::LeaveRunning;
         }
-        let outcome = self.backend.remove_from_server(&how).await.map_err(Obstacle::Step);
+        let outcome = self
+            .backend
+            .remove_from_server(&how)
+            .await
+            .map_err(RemoveMemberError::Step);
         if let Some(turn) = turn {
             turn.end().await;
         }
@@ -206,14 +212,19 @@ impl<B: Backend> Departure<'_, B> {
     async fn out_of_cluster<'s>(
         &'s self,
         removing: &mut Option<Removing<'s>>,
-    ) -> Result<(Leaving, Option<Turn<B::Lock>>), Obstacle<B::Error>> {
+    ) -> Result<(Leaving, Option<Turn<B::Lock>>), RemoveMemberError<B::Error>> {
         let mut wait = Wait::default();
         loop {
             let mut turn = match self.way().await? {
                 Way::Together => {
                     *removing = Some(self.session.departures.begin_removal(&self.desired.server));
-                    if self.backend.has_successor(None).await.map_err(Obstacle::Step)? {
-                        return Err(Obstacle::Superseded);
+                    if self
+                        .backend
+                        .has_successor(None)
+                        .await
+                        .map_err(RemoveMemberError::Step)?
+                    {
+                        return Err(RemoveMemberError::Superseded);
                     }
                     return Ok((Leaving::Rest, None));
                 }
@@ -225,7 +236,7 @@ impl<B: Backend> Departure<'_, B> {
                 Ok(Some(Leaving::Refuse(refusal))) => {
                     turn.end().await;
                     if !refusal.may_pass() || !wait.continues(&refusal, self.limits) {
-                        return Err(Obstacle::Refused(refusal));
+                        return Err(RemoveMemberError::Refused(refusal));
                     }
                     *removing = None;
                     self.backend.report_wait(&refusal);
@@ -242,9 +253,9 @@ impl<B: Backend> Departure<'_, B> {
                     *removing = None;
                 }
                 Ok(Some(how)) => return Ok((how, Some(turn))),
-                Err(Obstacle::Superseded) => {
+                Err(RemoveMemberError::Superseded) => {
                     turn.end().await;
-                    return Err(Obstacle::Superseded);
+                    return Err(RemoveMemberError::Superseded);
                 }
                 Err(obstacle) => {
                     turn.end().await;
@@ -261,13 +272,13 @@ impl<B: Backend> Departure<'_, B> {
     }
 
     /// Waits for this member's turn, or for all others to leave too.
-    async fn way(&self) -> Result<Way<B::Lock>, Obstacle<B::Error>> {
+    async fn way(&self) -> Result<Way<B::Lock>, RemoveMemberError<B::Error>> {
         let alone = async {
             if self.desired.fate == Fate::Gone {
                 self.limits.pause(TOGETHER).await?;
             }
             let turn = Turn::take(self.session, self.limits.deadline).await;
-            turn.map_err(Obstacle::Late)
+            turn.map_err(RemoveMemberError::Late)
         };
         let together = async {
             match self.may_go_together() {
@@ -291,7 +302,7 @@ impl<B: Backend> Departure<'_, B> {
             turn = alone => Way::Alone(turn?),
         };
         if self.limits.stopped() {
-            return Err(Obstacle::Stopped);
+            return Err(RemoveMemberError::Stopped);
         }
         Ok(way)
     }
@@ -305,14 +316,14 @@ impl<B: Backend> Departure<'_, B> {
         self.desired.cluster == ClusterPlan::Stays || self.session.plans.cluster_stays()
     }
 
-    async fn alone(&self, turn: &mut Turn<B::Lock>) -> Result<Option<Leaving>, Obstacle<B::Error>> {
+    async fn alone(&self, turn: &mut Turn<B::Lock>) -> Result<Option<Leaving>, RemoveMemberError<B::Error>> {
         let own = Some(self.desired.server.as_str());
         let survey = survey_under_lock(self.backend, turn, own, self.limits, ready(Ok(()))).await;
-        let survey = survey.map_err(Obstacle::Step)?;
+        let survey = survey.map_err(RemoveMemberError::Step)?;
         if self.desired.fate == Fate::Gone {
             let successor = self.backend.has_successor(survey.as_ref()).await;
-            if successor.map_err(Obstacle::Step)? {
-                return Err(Obstacle::Superseded);
+            if successor.map_err(RemoveMemberError::Step)? {
+                return Err(RemoveMemberError::Superseded);
             }
         }
         let list = survey.as_ref().map(|survey| self.backend.list(survey));
@@ -346,11 +357,11 @@ impl<B: Backend> Departure<'_, B> {
                     }
                 }
                 let removable = self.backend.check_removable(!self.may_go_together()).await;
-                removable.map_err(Obstacle::Step)?;
+                removable.map_err(RemoveMemberError::Step)?;
                 self.backend.move_leader(survey).await;
                 // The others were seen to reach this leader. They may not reach each other.
                 if list.leads() {
-                    let now = self.backend.survey(own).await.map_err(Obstacle::Step)?;
+                    let now = self.backend.survey(own).await.map_err(RemoveMemberError::Step)?;
                     let now = now.map(|survey| self.backend.list(&survey));
                     match self.decide(now.as_ref()).await {
                         Leaving::Remove => {}
@@ -407,8 +418,8 @@ impl<B: Backend> Departure<'_, B> {
         self.decided(list, &self.backend.unused_servers(&self.desired.servers).await)
     }
 
-    async fn remove(&self, survey: &B::Survey, id: u64) -> Result<(), Obstacle<B::Error>> {
-        self.backend.remove(survey, id).await.map_err(Obstacle::Step)
+    async fn remove(&self, survey: &B::Survey, id: u64) -> Result<(), RemoveMemberError<B::Error>> {
+        self.backend.remove(survey, id).await.map_err(RemoveMemberError::Step)
     }
 }
 

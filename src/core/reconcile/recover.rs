@@ -27,7 +27,7 @@ pub trait Backend: Sync {
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "recovery-")]
-pub enum Obstacle {
+pub enum RecoveryError {
     /// Rules forbid it. This step changed nothing.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
     /// These members may still run. The survivor's data was not touched.
@@ -44,17 +44,17 @@ pub enum Obstacle {
 /// Recovers a cluster. The other members stop before the survivor goes on: with lost servers that come back, they could make a quorum of the old cluster.
 ///
 /// # Errors
-/// [`Obstacle`]; another try continues from there.
-pub async fn recover<B: Backend>(backend: &B, wanted: &RecoveryRequest) -> Result<(), Obstacle> {
+/// [`RecoveryError`]; another try continues from there.
+pub async fn recover<B: Backend>(backend: &B, wanted: &RecoveryRequest) -> Result<(), RecoveryError> {
     let others = match recovery::recover(wanted, &backend.observe(wanted).await) {
         Recovery::Go(others) => others,
-        Recovery::Refused(reasons) => return Err(Obstacle::Refused(reasons)),
+        Recovery::Refused(reasons) => return Err(RecoveryError::Refused(reasons)),
     };
-    let reader = backend.read_log(wanted).await.map_err(Obstacle::Survivor)?;
+    let reader = backend.read_log(wanted).await.map_err(RecoveryError::Survivor)?;
     let failed = backend.fence(wanted, &others).await;
     if !failed.is_empty() {
-        return Err(Obstacle::NotFenced(failed));
+        return Err(RecoveryError::NotFenced(failed));
     }
-    backend.remake(wanted, reader).await.map_err(Obstacle::Survivor)?;
-    backend.until_it_leads(wanted).await.map_err(Obstacle::Survivor)
+    backend.remake(wanted, reader).await.map_err(RecoveryError::Survivor)?;
+    backend.until_it_leads(wanted).await.map_err(RecoveryError::Survivor)
 }

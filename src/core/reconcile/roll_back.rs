@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 
 use super::clear::Failure;
-use super::recover::Obstacle;
+use super::recover::RecoveryError;
 use crate::core::membership::rollback::{self, FirstMember, Observed, Record, Rollback, Steps};
 
 /// Performs the steps. It decides nothing. An error says why a step failed on the first server.
@@ -27,23 +27,23 @@ pub trait Backend: Sync {
 /// Rolls a cluster back, and returns what was recorded on its servers.
 ///
 /// # Errors
-/// [`Obstacle`]; another try continues from there.
-pub async fn roll_back<B: Backend>(backend: &B, rollback: &Rollback) -> Result<Record, Obstacle> {
-    let steps = rollback::decide(rollback, &backend.observe(rollback).await).map_err(Obstacle::Refused)?;
+/// [`RecoveryError`]; another try continues from there.
+pub async fn roll_back<B: Backend>(backend: &B, rollback: &Rollback) -> Result<Record, RecoveryError> {
+    let steps = rollback::decide(rollback, &backend.observe(rollback).await).map_err(RecoveryError::Refused)?;
     let record = &steps.record;
     if steps.first != FirstMember::Restored {
-        backend.upload(record).await.map_err(Obstacle::NotRestored)?;
+        backend.upload(record).await.map_err(RecoveryError::NotRestored)?;
     }
     if steps.first == FirstMember::Installed {
-        backend.restore(record).await.map_err(Obstacle::NotRestored)?;
+        backend.restore(record).await.map_err(RecoveryError::NotRestored)?;
     }
     let failed = backend.fence(&steps).await;
     if !failed.is_empty() {
-        return Err(Obstacle::NotFenced(failed));
+        return Err(RecoveryError::NotFenced(failed));
     }
     match steps.first {
-        FirstMember::Installed => backend.start(record).await.map_err(Obstacle::Survivor)?,
-        FirstMember::New => backend.permit(record).await.map_err(Obstacle::Survivor)?,
+        FirstMember::Installed => backend.start(record).await.map_err(RecoveryError::Survivor)?,
+        FirstMember::New => backend.permit(record).await.map_err(RecoveryError::Survivor)?,
         // The member's own apply comes next. Only that can repair what keeps it from starting, and it reports a failure.
         FirstMember::Restored => drop(backend.start(record).await),
     }

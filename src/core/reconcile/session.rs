@@ -4,11 +4,11 @@
 mod departures;
 mod joins;
 mod measurements;
+mod member_failures;
 mod observations;
 mod once;
 mod plans;
 mod restarts;
-mod setbacks;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -17,12 +17,12 @@ use tokio::sync::OwnedMutexGuard;
 pub use departures::{Departures, Removing};
 pub use joins::{Joining, Joins};
 pub use measurements::Measurements;
+pub use member_failures::MemberFailures;
 pub use observations::RunObservations;
 pub use once::Once;
 pub use plans::{Plans, Restore};
 pub use restarts::Fetching;
 pub use restarts::{Restarting, Restarts};
-pub use setbacks::Setbacks;
 
 #[derive(Default)]
 pub struct Session {
@@ -31,7 +31,7 @@ pub struct Session {
     pub plans: Plans,
     pub restarts: Arc<Restarts>,
     pub joins: Arc<Joins>,
-    pub setbacks: Setbacks,
+    pub member_failures: MemberFailures,
     pub observations: RunObservations,
     pub measured: Measurements,
     pub once: Once,
@@ -43,7 +43,7 @@ impl Session {
         self.departures.clear();
         self.plans.clear();
         self.restarts.forget_failure();
-        self.setbacks.clear();
+        self.member_failures.clear();
         self.observations.clear();
         self.once.clear();
     }

@@ -19,7 +19,7 @@ const GRACE: Duration = Duration::from_secs(5);
 /// Why an action ends early. Its completed steps stay.
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "action-")]
-pub enum Obstacle<E> {
+pub enum MaintenanceError<E> {
     /// No member of a quorum answers.
     NoQuorum,
     /// The turn did not come.
@@ -50,7 +50,7 @@ pub enum Obstacle<E> {
     Step(E),
 }
 
-impl<E> Obstacle<E> {
+impl<E> MaintenanceError<E> {
     /// A refusal has the more exact code.
     pub fn code(&self) -> &'static str {
         match self {
@@ -60,7 +60,7 @@ impl<E> Obstacle<E> {
     }
 }
 
-impl<E> From<Stopped> for Obstacle<E> {
+impl<E> From<Stopped> for MaintenanceError<E> {
     fn from(_: Stopped) -> Self {
         Self::Stopped
     }
@@ -75,19 +75,21 @@ pub async fn take_turn<B: Admin>(
     session: &Session,
     own: Option<&str>,
     limits: &Limits,
-) -> Result<(Turn<B::Lock>, B::Survey), Obstacle<B::Error>> {
+) -> Result<(Turn<B::Lock>, B::Survey), MaintenanceError<B::Error>> {
     let taken = async {
-        let mut turn = Turn::take(session, limits.deadline).await.map_err(Obstacle::Late)?;
+        let mut turn = Turn::take(session, limits.deadline)
+            .await
+            .map_err(MaintenanceError::Late)?;
         let survey = survey_under_lock(backend, &mut turn, own, limits, ready(Ok(()))).await;
-        let Some(survey) = survey.map_err(Obstacle::Step)? else {
+        let Some(survey) = survey.map_err(MaintenanceError::Step)? else {
             turn.end().await;
-            return Err(Obstacle::NoQuorum);
+            return Err(MaintenanceError::NoQuorum);
         };
         Ok((turn, survey))
     };
     tokio::select! {
         biased;
-        paused = limits.pause(limits.remaining() + GRACE) => Err(paused.map_or(Obstacle::Stopped, |()| Obstacle::Timeout)),
+        paused = limits.pause(limits.remaining() + GRACE) => Err(paused.map_or(MaintenanceError::Stopped, |()| MaintenanceError::Timeout)),
         taken = taken => taken,
     }
 }

@@ -6,7 +6,7 @@ use etcd_client::Error;
 
 use super::bounds;
 use super::reason::Reason;
-use super::transport::{Objection, tls_reason};
+use super::transport::{LastTlsError, tls_reason};
 use crate::host::remote_text;
 
 /// Why a member did not do what it was asked.
@@ -125,7 +125,13 @@ pub(super) fn of_transport(member: &str, error: &tonic::transport::Error) -> Api
 }
 
 /// An error of a call that was made.
-pub(super) fn of_call(member: String, call: &str, waited: Duration, error: &Error, objection: &Objection) -> ApiError {
+pub(super) fn of_call(
+    member: String,
+    call: &str,
+    waited: Duration,
+    error: &Error,
+    objection: &LastTlsError,
+) -> ApiError {
     let Error::GRpcStatus(status) = error else {
         return ApiError::Unreachable {
             member,

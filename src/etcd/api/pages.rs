@@ -133,7 +133,7 @@ impl Pages {
     }
 
     fn broken(&self, error: &(dyn std::error::Error + 'static)) -> ApiError {
-        match tls_reason(error).or_else(|| self.dialler.objection.take()) {
+        match tls_reason(error).or_else(|| self.dialler.last_tls_error.take()) {
             Some(why) => ApiError::Tls {
                 member: self.member.clone(),
                 why,

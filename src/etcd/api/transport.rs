@@ -60,9 +60,9 @@ pub(super) enum Protocol {
 /// The last thing that TLS objected to on any connection to one member. With TLS 1.3 a member refuses our certificate only after the handshake,
 /// and what HTTP makes of that error no longer says why.
 #[derive(Clone, Default)]
-pub(super) struct Objection(Arc<Mutex<Option<String>>>);
+pub(super) struct LastTlsError(Arc<Mutex<Option<String>>>);
 
-impl Objection {
+impl LastTlsError {
     pub(super) fn take(&self) -> Option<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -75,7 +75,7 @@ impl Objection {
 /// A TLS stream whose errors are remembered.
 struct Watched {
     stream: TlsStream<Tunnel>,
-    objection: Objection,
+    last_tls_error: LastTlsError,
 }
 
 impl AsyncRead for Watched {
@@ -88,7 +88,7 @@ impl AsyncRead for Watched {
         if let Poll::Ready(Err(error)) = &result
             && let Some(why) = tls_reason(error)
         {
-            self.objection.keep(why);
+            self.last_tls_error.keep(why);
         }
         result
     }
@@ -117,7 +117,7 @@ pub(super) struct Dialler {
     elsewhere: Option<Elsewhere>,
     member: String,
     tls: Option<Tls>,
-    pub(super) objection: Objection,
+    pub(super) last_tls_error: LastTlsError,
 }
 
 #[derive(Clone)]
@@ -158,7 +158,7 @@ impl Dialler {
             elsewhere: target.elsewhere.clone(),
             member: target.server_name.clone(),
             tls,
-            objection: Objection::default(),
+            last_tls_error: LastTlsError::default(),
         })
     }
 
@@ -209,7 +209,7 @@ impl Dialler {
         match connector.connect(tls.name.clone(), tunnel).await {
             Ok(stream) => Ok(Box::new(Watched {
                 stream,
-                objection: self.objection.clone(),
+                last_tls_error: self.last_tls_error.clone(),
             })),
             Err(error) => Err(match tls_reason(&error) {
                 Some(why) => ApiError::Tls { member: member(), why },

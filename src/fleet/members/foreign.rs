@@ -11,7 +11,7 @@ pub use etc::EtcFolder;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::server::SERVER;
 use crate::etcd::config::CONFIG_VALUE;
-use crate::etcd::foreign::{ForeignMember, Obstacle, StartedWith};
+use crate::etcd::foreign::{AdoptionBlocker, ForeignMember, StartedWith};
 use crate::etcd::program;
 use crate::etcd::version::Version;
 use crate::fleet::scripts::PROCESS_FILE;
@@ -124,7 +124,7 @@ fn parse_observation(output: &Output) -> ObservedForeignService {
 pub struct NotAdoptable {
     /// All reasons, as part of a sentence.
     pub why: String,
-    /// The code of the first [`Obstacle`], if its options are the reason.
+    /// The code of the first [`AdoptionBlocker`], if its options are the reason.
     pub code: Option<&'static str>,
 }
 
@@ -133,7 +133,7 @@ impl NotAdoptable {
         Self { why, code: None }
     }
 
-    fn of_options(obstacles: Vec<Obstacle>) -> Self {
+    fn of_options(obstacles: Vec<AdoptionBlocker>) -> Self {
         let all: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
         Self {
             why: all.join("; "),

@@ -22,7 +22,7 @@ use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::quorum;
-use crate::core::reconcile::leave::{self, Backend, DesiredState, Obstacle};
+use crate::core::reconcile::leave::{self, Backend, DesiredState, RemoveMemberError};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember, UnusedServers};
 use crate::core::topology::Topology;
@@ -135,7 +135,7 @@ impl Delete {
         match outcome {
             Ok(Departed::Runs) => still_runs(&session, kind.program(), server, name).into_iter().collect(),
             Ok(departed) => of_departed(departed).into_iter().collect(),
-            Err(Obstacle::Superseded) => left_to_successor(kind.member(), server, backend.host().is_some()),
+            Err(RemoveMemberError::Superseded) => left_to_successor(kind.member(), server, backend.host().is_some()),
             Err(obstacle) => {
                 let detail = explain(&obstacle) + &backend.not_healthy(&obstacle).await;
                 Diagnostics::from(failed(kind, server, detail)).coded(code(&obstacle))
@@ -325,8 +325,8 @@ impl<'a> Performer<'a> {
     }
 
     /// The end of a refusal that waits for other members: those that are not healthy, and why.
-    async fn not_healthy(&self, obstacle: &Obstacle<StepError>) -> String {
-        if !matches!(obstacle, Obstacle::Refused(refusal) if refusal.is_for_others()) {
+    async fn not_healthy(&self, obstacle: &RemoveMemberError<StepError>) -> String {
+        if !matches!(obstacle, RemoveMemberError::Refused(refusal) if refusal.is_for_others()) {
             return String::new();
         }
         let (leaver, etcd_client) = (&self.leaver, self.etcd_client().await);

@@ -14,7 +14,7 @@ use crate::config::warnings::Warning;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::leaving::Leaving;
 use crate::core::membership::unmounted;
-use crate::core::reconcile::leave::Obstacle;
+use crate::core::reconcile::leave::RemoveMemberError;
 use crate::core::reconcile::session::Session;
 use crate::etcd::api::ApiError;
 use crate::fleet::members::claim::Owner;
@@ -147,46 +147,46 @@ pub async fn in_time(
 }
 
 /// The code for the text of [`explain`].
-pub fn code(obstacle: &Obstacle<StepError>) -> &'static str {
+pub fn code(obstacle: &RemoveMemberError<StepError>) -> &'static str {
     match obstacle {
-        Obstacle::Step(StepError::Mounted(_) | StepError::DiskInData(_)) => Code::ServerHasMounts.into(),
-        Obstacle::Step(StepError::Unmounted(_)) => Code::ServerDiskNotMounted.into(),
+        RemoveMemberError::Step(StepError::Mounted(_) | StepError::DiskInData(_)) => Code::ServerHasMounts.into(),
+        RemoveMemberError::Step(StepError::Unmounted(_)) => Code::ServerDiskNotMounted.into(),
         other => other.code(),
     }
 }
 
 /// Says why a member did not leave, and what to do.
-pub fn explain(obstacle: &Obstacle<StepError>) -> String {
+pub fn explain(obstacle: &RemoveMemberError<StepError>) -> String {
     let turn = |error: &dyn std::fmt::Display| {
         format!("This step changed nothing: {error}. Try again, or raise timeouts.delete.")
     };
     match obstacle {
-        Obstacle::Refused(refusal) => format!("This step changed nothing: {refusal}."),
-        Obstacle::Late(late) => turn(late),
-        Obstacle::Stopped => ConnectionError::Stopped.to_string(),
-        Obstacle::Superseded => {
+        RemoveMemberError::Refused(refusal) => format!("This step changed nothing: {refusal}."),
+        RemoveMemberError::Late(late) => turn(late),
+        RemoveMemberError::Stopped => ConnectionError::Stopped.to_string(),
+        RemoveMemberError::Superseded => {
             "This step changed nothing: the member is owned by a different Terraform resource.".to_owned()
         }
-        Obstacle::Step(StepError::Turn(error)) => turn(error),
-        Obstacle::Step(StepError::Connections(error)) => error.to_string(),
-        Obstacle::Step(StepError::Mounted(detail)) => detail.clone(),
-        Obstacle::Step(StepError::DiskInData(point)) => {
+        RemoveMemberError::Step(StepError::Turn(error)) => turn(error),
+        RemoveMemberError::Step(StepError::Connections(error)) => error.to_string(),
+        RemoveMemberError::Step(StepError::Mounted(detail)) => detail.clone(),
+        RemoveMemberError::Step(StepError::DiskInData(point)) => {
             format!(
                 "This step changed nothing: {}.",
                 crate::core::membership::disk_inside::advice(point)
             )
         }
-        Obstacle::Step(StepError::Unmounted(point)) => {
+        RemoveMemberError::Step(StepError::Unmounted(point)) => {
             format!("This step changed nothing: {}.", unmounted::advice(point))
         }
-        Obstacle::Step(StepError::Unlisted(unlisted)) => unlisted.of_removal(),
-        Obstacle::Step(StepError::Owner(error)) => {
+        RemoveMemberError::Step(StepError::Unlisted(unlisted)) => unlisted.of_removal(),
+        RemoveMemberError::Step(StepError::Owner(error)) => {
             format!(
                 "This step changed nothing. The ownership record, which says which Terraform resource owns the member, could not be read from the cluster \
                  ({error}). Apply again."
             )
         }
-        Obstacle::Step(StepError::Run(error)) => error.to_string(),
+        RemoveMemberError::Step(StepError::Run(error)) => error.to_string(),
     }
 }
 
@@ -196,9 +196,9 @@ mod tests {
 
     #[test]
     fn mounts_have_one_code_before_and_after_the_removal() {
-        let before = code(&Obstacle::Step(StepError::Mounted(String::new())));
+        let before = code(&RemoveMemberError::Step(StepError::Mounted(String::new())));
         assert_eq!(before, "server-has-mounts");
         assert_eq!(mounted::coded(Diagnostic::error("", "")).code, Some(before));
-        assert_eq!(code(&Obstacle::Stopped), "leaving-interrupted");
+        assert_eq!(code(&RemoveMemberError::Stopped), "leaving-interrupted");
     }
 }

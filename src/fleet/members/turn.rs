@@ -53,7 +53,7 @@ pub enum TurnError {
 impl TurnError {
     /// Why the turn did not come in time in this run.
     pub fn late(session: &Session) -> Self {
-        session.setbacks.overdue().map_or(Self::Late(Late), Self::Behind)
+        session.member_failures.overdue().map_or(Self::Late(Late), Self::Behind)
     }
 
     /// A further sentence, if more time may help.

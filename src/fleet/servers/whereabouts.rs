@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use crate::config::model::server::{ServerModel, place_of};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::whereabouts::{Machine, Misplaced, Server};
-use crate::core::reconcile::cluster::Obstacle;
+use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::core::topology::Topology;
 use crate::host::{Output, interface_addresses, remote_text};
 use crate::plugin::diagnostics::Diagnostic;
@@ -59,7 +59,7 @@ pub fn refuse_copies(cluster: &str, wrong: &BTreeMap<String, Vec<Misplaced>>, co
          else:\n\n  {command}\n\nThe command stops the copied member, and moves its data aside. Then apply again.",
         copies.join(", ")
     );
-    let code: &'static str = Obstacle::Misplaced(wrong.clone()).into();
+    let code: &'static str = ReconcileClusterError::Misplaced(wrong.clone()).into();
     let error = Diagnostic::error(
         format!("A new server of cluster {cluster} is a copy of another"),
         detail,
@@ -116,6 +116,6 @@ pub fn refusal(
         );
     }
     let summary = format!("Servers of cluster {cluster} are at other servers' addresses");
-    let code: &'static str = Obstacle::Misplaced(wrong.clone()).into();
+    let code: &'static str = ReconcileClusterError::Misplaced(wrong.clone()).into();
     Diagnostic::error(summary, text).at(CLUSTER.servers()).coded(Some(code))
 }

@@ -11,8 +11,8 @@ use etcd_lab::{Builder, Lab, cache_folder};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::extent::Extent;
 use crate::harness::fingerprint::Fingerprint;
@@ -119,8 +119,8 @@ fn an_archive_that_the_server_fetches_and_a_folder_that_is_uploaded() -> Result<
     let terraform = Terraform::new(&lab, "1.11")?;
     let other = "0".repeat(64);
     terraform.configure(&base.clone().member("binary", archive(&other)).render())?;
-    let complaints = terraform.complaints()?;
-    Complaint::expect(
+    let complaints = terraform.apply_errors()?;
+    ErrorDiagnostic::expect(
         &complaints,
         "etcd_member.this[\"a1\"]",
         "binary",
@@ -149,8 +149,8 @@ fn an_archive_that_the_server_fetches_and_a_folder_that_is_uploaded() -> Result<
             .member("binary", "{ host_path = \"/opt/etcd/3.5.30\" }")
             .render(),
     )?;
-    Complaint::expect(
-        &terraform.complaints()?,
+    ErrorDiagnostic::expect(
+        &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "binary",
         &["/opt/etcd/3.5.30", "is etcd 3.5.30", VERSION],
@@ -171,8 +171,8 @@ fn a_known_version_must_match_its_official_checksum() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.11")?;
     let base = |version| Ok::<_, anyhow::Error>(Configuration::new(&lab, &["a1"], version)?.member("binary", &binary));
     terraform.configure(&base(KNOWN)?.render())?;
-    Complaint::expect(
-        &terraform.complaints()?,
+    ErrorDiagnostic::expect(
+        &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "binary",
         &[&server.sha256()?, KNOWN_SUM, "nothing was unpacked"],
@@ -181,8 +181,8 @@ fn a_known_version_must_match_its_official_checksum() -> Result<()> {
     ensure!(there.is_empty(), "in spite of the wrong sum there is {there}");
 
     terraform.write("main.tf", &base("3.6.99")?.render())?;
-    Complaint::expect(
-        &terraform.complaints()?,
+    ErrorDiagnostic::expect(
+        &terraform.apply_errors()?,
         "etcd_member.this",
         "binary",
         &["no checksum for this version"],
@@ -197,8 +197,8 @@ fn a_known_version_must_match_its_official_checksum() -> Result<()> {
         "main.tf",
         &refused.clone().member("binary", host_path(KNOWN_SUM)).render(),
     )?;
-    Complaint::expect(
-        &terraform.complaints()?,
+    ErrorDiagnostic::expect(
+        &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "binary",
         &[own, KNOWN_SUM, "This step changed nothing"],

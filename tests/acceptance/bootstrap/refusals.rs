@@ -5,8 +5,8 @@ use std::process::Stdio;
 use anyhow::{Context, Result};
 use etcd_lab::{Builder, HostSpec, Lab, PASSWORD};
 
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::fingerprint::Fingerprint;
 use crate::harness::outside::eventually;
@@ -54,11 +54,11 @@ impl<'a> Wrong<'a> {
         address: &str,
         attribute: &str,
         words: &[&str],
-    ) -> Result<Vec<Complaint>> {
+    ) -> Result<Vec<ErrorDiagnostic>> {
         self.terraform.forget()?;
         self.terraform.write("main.tf", &configuration.render())?;
-        let complaints = self.terraform.complaints().with_context(|| what.to_owned())?;
-        Complaint::expect(&complaints, address, attribute, words).with_context(|| what.to_owned())?;
+        let complaints = self.terraform.apply_errors().with_context(|| what.to_owned())?;
+        ErrorDiagnostic::expect(&complaints, address, attribute, words).with_context(|| what.to_owned())?;
         Ok(complaints)
     }
 }

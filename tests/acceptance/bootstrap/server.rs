@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, HostSpec, Lab, PASSWORD, Site};
 
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::outside::with_stand_in;
 use crate::harness::terraform::{Terraform, VERSIONS};
@@ -75,8 +75,8 @@ fn the_first_host_key_is_pinned() -> Result<()> {
 
     lab.change_host_key("a1")?;
     terraform.write("main.tf", &configuration.server("a1", "client_port", "2378").render())?;
-    Complaint::expect(
-        &terraform.complaints()?,
+    ErrorDiagnostic::expect(
+        &terraform.apply_errors()?,
         "etcd_server.a1",
         "ssh",
         &["a1", "HAS CHANGED", "expected SHA256:", "presented SHA256:"],
@@ -117,7 +117,7 @@ fn the_first_key_of_a_bastion_is_pinned_and_a_revoked_key_is_refused() -> Result
     let changed = configuration.clone().server("i1", "client_port", "2378");
     terraform.write("main.tf", &changed.render())?;
     let words = ["i1", "its bastion", "HAS CHANGED", "presented SHA256:"];
-    Complaint::expect(&terraform.complaints()?, "etcd_server.i1", "ssh", &words)?;
+    ErrorDiagnostic::expect(&terraform.apply_errors()?, "etcd_server.i1", "ssh", &words)?;
     ensure!(pinned()? == first, "the new key was pinned");
 
     // The new key is said to be right, once.
@@ -138,11 +138,11 @@ fn the_first_key_of_a_bastion_is_pinned_and_a_revoked_key_is_refused() -> Result
         std::fs::write(&known_hosts, format!("# lost\n@revoked * {key}\n"))?;
         let place = format!("{}:2", known_hosts.display());
         let words = ["marked as revoked", &place];
-        Complaint::expect(&terraform.complaints()?, "etcd_server.i1", "ssh", &words)?;
+        ErrorDiagnostic::expect(&terraform.apply_errors()?, "etcd_server.i1", "ssh", &words)?;
     }
     std::fs::write(&known_hosts, "@revoked * nonsense\n")?;
     let words = ["may revoke a host key and can't be read", "own-known:1"];
-    Complaint::expect(&terraform.complaints()?, "etcd_server.i1", "ssh", &words)?;
+    ErrorDiagnostic::expect(&terraform.apply_errors()?, "etcd_server.i1", "ssh", &words)?;
     std::fs::remove_file(&known_hosts)?;
     terraform.apply()?;
     Ok(())
@@ -158,7 +158,7 @@ fn an_unusable_known_hosts_line_is_reported() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(&configuration.clone().server("a1", "ssh", "{}").render())?;
     let words = ["is not known", "own-known:1", "its key can't be read"];
-    Complaint::expect(&terraform.complaints()?, "etcd_server.a1", "ssh", &words)?;
+    ErrorDiagnostic::expect(&terraform.apply_errors()?, "etcd_server.a1", "ssh", &words)?;
     terraform.write(
         "main.tf",
         &configuration.ssh("host_key_checking", quoted("accept_new")).render(),

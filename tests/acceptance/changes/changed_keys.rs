@@ -17,7 +17,7 @@ struct Advice(Vec<String>);
 
 impl Advice {
     fn of(terraform: &Terraform) -> Result<Self> {
-        let complaints = terraform.complaints()?;
+        let complaints = terraform.apply_errors()?;
         let error = complaints.iter().find(|one| one.text.contains("HOST KEY HAS CHANGED"));
         let error = error.with_context(|| format!("no error about a host key: {complaints:#?}"))?;
         eprintln!("{}", error.text);

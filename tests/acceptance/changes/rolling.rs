@@ -5,8 +5,8 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay};
 
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::Configuration;
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::outside::{ctl, etcd_configuration, leader, started, status};
 use crate::harness::scene::Scene;
@@ -94,7 +94,7 @@ fn three_minor_versions(name: &str, hosts: &[&'static str], one_way: f64) -> Res
     // Two minor versions at once are refused in the plan already.
     let skip = Configuration::new(&lab, hosts, "3.7.3")?;
     scene.terraform.write("main.tf", &skip.render())?;
-    let complaints = scene.terraform.complaints()?;
+    let complaints = scene.terraform.apply_errors()?;
     ensure!(
         complaints.iter().any(|complaint| {
             complaint.code.contains("version") && complaint.text.contains("one minor version at a time")
@@ -157,7 +157,7 @@ fn nobody_is_restarted_where_that_would_break_the_quorum() -> Result<()> {
     let said = scene
         .terraform
         .run(&["apply", "-auto-approve", "-input=false", "-json", only])?;
-    let complaints = Complaint::all(&said.stdout);
+    let complaints = ErrorDiagnostic::all(&said.stdout);
     ensure!(
         complaints.iter().any(|complaint| complaint
             .text

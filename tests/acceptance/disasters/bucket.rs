@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 use sha2::{Digest as _, Sha256};
 
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::{Configuration, STATUS};
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::outside::{ctl, eventually, leftovers, on};
 use crate::harness::store::{KEY, Store, TOKEN, with_key};
@@ -62,8 +62,8 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
         "403 SignatureDoesNotMatch",
         "This step changed nothing",
     ];
-    Complaint::expect(
-        &terraform.complaints()?,
+    ErrorDiagnostic::expect(
+        &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "snapshots",
         &words,

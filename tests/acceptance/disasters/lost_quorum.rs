@@ -6,8 +6,8 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, Lab};
 
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::extent::Extent;
 use crate::harness::outside::{ctl, eventually, member_list, one_cluster, status};
@@ -43,7 +43,7 @@ pub(crate) fn recovery(survivor: &str, lost: &[&str]) -> String {
 }
 
 /// Wants the cluster to be complained of in these words.
-fn complains(complaints: &[Complaint], words: &str) -> Result<()> {
+fn complains(complaints: &[ErrorDiagnostic], words: &str) -> Result<()> {
     let said = complaints
         .iter()
         .any(|one| one.address == "etcd_cluster.main" && one.text.contains(words));
@@ -102,7 +102,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
     // Nothing of it as long as there may be a quorum.
     let wanted = of(&AFTER)?.cluster("recovery", recovery("a1", &["b1", "c1"]));
     terraform.write("main.tf", &(wanted.render() + also))?;
-    let complaints = terraform.complaints()?;
+    let complaints = terraform.apply_errors()?;
     ensure!(
         complaints
             .iter()
@@ -132,7 +132,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
             "{ survivor = \"a1\", lost = [\"b1\", \"c1\"], accept_data_loss = \"yes\" }",
         );
         terraform.write("main.tf", &(careless.render() + also))?;
-        let complaints = terraform.complaints()?;
+        let complaints = terraform.apply_errors()?;
         complains(
             &complaints,
             "Recover main from a1, and lose the writes that only b1, c1 had",
@@ -313,7 +313,7 @@ fn other_survivors_are_stopped_and_join_anew() -> Result<()> {
     // A lost server that is not named prevents the recovery.
     let unnamed = Configuration::new(&lab, &two, "3.7.3")?.cluster("recovery", recovery("a2", &["a1", "b1"]));
     terraform.write("main.tf", &unnamed.render())?;
-    let complaints = terraform.complaints()?;
+    let complaints = terraform.apply_errors()?;
     complains(&complaints, "\"c1\" is removed from `servers`")?;
     let named = Configuration::new(&lab, &two, "3.7.3")?.cluster("recovery", recovery("a2", &["a1", "b1", "c1"]));
     terraform.write("main.tf", &named.render())?;

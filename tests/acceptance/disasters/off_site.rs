@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::disasters::bucket::take_and_copy;
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::Configuration;
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::outside::{ctl, leftovers, on, one_cluster};
 use crate::harness::store::{KEY, Store, TOKEN, age_key, with_key};
@@ -23,7 +23,7 @@ pub(crate) fn fill(lab: &Lab, mebibytes: usize) -> Result<()> {
 
 fn fails_with(terraform: &Terraform<'_>, arguments: &[&str], words: &str) -> Result<()> {
     let output = terraform.run(&[&["apply", "-auto-approve", "-json"], arguments].concat())?;
-    let said = Complaint::all(&output.stdout);
+    let said = ErrorDiagnostic::all(&output.stdout);
     ensure!(said.len() == 1 && said[0].text.contains(words), "{words}: {said:#?}");
     ensure!(!output.stdout.contains(TOKEN), "{said:#?}");
     eprintln!("{}", said[0].text);

@@ -229,8 +229,8 @@ fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<(
         fs::write(&path, bytes)?;
         let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?.cluster("restore", restore(&path, ""));
         terraform.write("main.tf", &configuration.render())?;
-        let complaints = terraform.complaints()?;
-        crate::harness::complaint::Complaint::expect(&complaints, "etcd_cluster.main", "restore", &[words])?;
+        let complaints = terraform.apply_errors()?;
+        crate::harness::diagnostic::ErrorDiagnostic::expect(&complaints, "etcd_cluster.main", "restore", &[words])?;
     }
     before.unchanged(&lab)?;
     // One that goes bad between the plan and the apply.

@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::disasters::restore::restore;
 use crate::disasters::snapshots::HOSTS;
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::{Configuration, STATUS};
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::etcd_version::WITH_BUMP;
 use crate::harness::outside::{Listed, ctl, eventually, leftovers, member_list, on, one_cluster};
 use crate::harness::terraform::Terraform;
@@ -108,10 +108,10 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
     let wanted = |snapshots: &str| Ok::<_, anyhow::Error>(configuration(&lab, &HOSTS, WITH_BUMP, snapshots)?.render());
     // A fault that only the server's systemd can find is reported before the member is installed.
     terraform.configure(&wanted("{ schedule = \"*-02-30\" }")?)?;
-    let complaints = terraform.complaints()?;
+    let complaints = terraform.apply_errors()?;
     for host in HOSTS {
         let address = format!("etcd_member.this[{host:?}]");
-        Complaint::expect(
+        ErrorDiagnostic::expect(
             &complaints,
             &address,
             "snapshots",
@@ -320,7 +320,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
         ),
     ] {
         terraform.configure(&with(wrong)?)?;
-        Complaint::expect(&terraform.complaints()?, address, "snapshots", &[words])?;
+        ErrorDiagnostic::expect(&terraform.apply_errors()?, address, "snapshots", &[words])?;
     }
     terraform.write(
         "main.tf",
@@ -328,8 +328,8 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
     )?;
     // Others could put something else there.
     on(&lab, "a1", "mkdir -p /backup/etcd; chmod 0777 /backup/etcd")?;
-    Complaint::expect(
-        &terraform.complaints()?,
+    ErrorDiagnostic::expect(
+        &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "snapshots",
         &["a user other than root can write to /backup/etcd"],

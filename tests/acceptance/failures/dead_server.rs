@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, Lab, Output};
 
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::Configuration;
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::outside::{ctl, eventually, hosts_block, leader, leftovers, member_list, one_cluster};
 use crate::harness::scene::{Scene, VERSION};
 use crate::harness::writer::Writer;
@@ -150,8 +150,8 @@ fn a_dead_server_is_replaced(name: &str, hosts: &[&'static str], one_way: f64) -
     scene.terraform.write("main.tf", &configuration.render())?;
 
     // An unknown host key is refused, as for any new server, and nothing is changed.
-    let complaints = scene.terraform.complaints()?;
-    Complaint::expect(&complaints, "etcd_server.b1", "resource", &["host key is not known"])?;
+    let complaints = scene.terraform.apply_errors()?;
+    ErrorDiagnostic::expect(&complaints, "etcd_server.b1", "resource", &["host key is not known"])?;
     ensure!(
         listed_id(&lab, "a1", "b1")? == old,
         "the old member was removed for a machine that is not trusted"

@@ -2,8 +2,8 @@
 
 pub(crate) mod chance;
 pub(crate) mod codes;
-pub(crate) mod complaint;
 pub(crate) mod configuration;
+pub(crate) mod diagnostic;
 pub(crate) mod etcd_version;
 pub(crate) mod extent;
 pub(crate) mod fingerprint;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::harness::codes::Coded;
-use crate::harness::complaint::Complaint;
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::judge::{self, Judge};
 use crate::harness::running::{PLUGIN, Running};
 use crate::harness::stripped::stripped;
@@ -240,10 +240,10 @@ impl<'a> Terraform<'a> {
     }
 
     /// The errors of an apply; an error when it succeeds.
-    pub(crate) fn complaints(&self) -> Result<Vec<Complaint>> {
+    pub(crate) fn apply_errors(&self) -> Result<Vec<ErrorDiagnostic>> {
         let output = self.run(&["apply", "-auto-approve", "-input=false", "-json"])?;
         ensure!(!output.success(), "terraform apply succeeded:\n{}", output.stdout);
-        Ok(Complaint::all(&output.stdout))
+        Ok(ErrorDiagnostic::all(&output.stdout))
     }
 
     /// The value of an output.

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::failures::dead_server::command;
-use crate::harness::complaint::Complaint;
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::extent::Extent;
 use crate::harness::printed::{flat_output_and_exit_code, has};
 use crate::scripts::flows::{K3S, Recording};
@@ -86,8 +86,8 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
         ),
     ] {
         terraform.write("main.tf", &two.clone().server("config", config).render())?;
-        let complaints = terraform.complaints()?;
-        let points_to = |one: &&Complaint| {
+        let complaints = terraform.apply_errors()?;
+        let points_to = |one: &&ErrorDiagnostic| {
             one.address.starts_with("etcd_k3s_server.this") && one.code.trim_start().starts_with("config")
         };
         ensure!(

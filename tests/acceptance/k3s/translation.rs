@@ -1,7 +1,7 @@
 //! Three servers at three sites, two of them with the same private address: reboot, flush, a changed address, and no trace at the end.
 
 use super::*;
-use crate::harness::complaint::Complaint;
+use crate::harness::diagnostic::ErrorDiagnostic;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
@@ -22,12 +22,12 @@ fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Res
     // The error names a server that can't translate, before anything is changed.
     terraform.configure(&k3s.render())?;
     lab.exec("c1", "mv /usr/sbin/nft /usr/sbin/nft.away")?.ok()?;
-    let complaints = terraform.complaints()?;
+    let complaints = terraform.apply_errors()?;
     let words = [
         "Server c1 lacks the command nft",
         "This step changed nothing on any server",
     ];
-    Complaint::expect(&complaints, "etcd_k3s_cluster.main", "servers", &words)?;
+    ErrorDiagnostic::expect(&complaints, "etcd_k3s_cluster.main", "servers", &words)?;
     ensure!(!lab.exec("a1", "test -e /etc/etcd-k3s")?.success(), "a1 was changed");
     lab.exec("c1", "mv /usr/sbin/nft.away /usr/sbin/nft")?.ok()?;
     steps.done("one without nft is refused");

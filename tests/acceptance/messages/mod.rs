@@ -5,5 +5,5 @@ mod advice_cas;
 mod advice_more;
 mod advice_ports;
 mod advice_servers;
-mod complaints;
+mod cluster_problems;
 mod waits;

@@ -161,7 +161,7 @@ fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
         let said = with_stand_in(&lab, "b1", program, answer, || terraform.apply_fails())?;
         ensure!(said.contains(words) && !said.contains("Server a1"), "{said}");
     }
-    let said = terraform.complaints()?.remove(0).text;
+    let said = terraform.apply_errors()?.remove(0).text;
     on(
         &lab,
         "b1",

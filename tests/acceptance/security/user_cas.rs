@@ -7,8 +7,8 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::fingerprint::Fingerprint;
 use crate::harness::outside::{eventually, heard_from, one_cluster};
@@ -105,8 +105,8 @@ fn of_the_users_own(test: &str, terraform: &str) -> Result<()> {
 
     // No key at all: the members can't be given certificates, and that is said before etcd is touched.
     terraform.configure(&base.render())?;
-    Complaint::expect(
-        &terraform.complaints()?,
+    ErrorDiagnostic::expect(
+        &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "cluster",
         &["certificate_authorities", "_wo"],

@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use etcd_lab::{Builder, Lab, cache_folder};
 
 use crate::bootstrap::preflight::set_clock;
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::Configuration;
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::outside::{eventually, member_list, on, one_cluster};
 use crate::harness::printed::has;
 use crate::harness::scene::VERSION;
@@ -85,8 +85,8 @@ fn a_clock_that_is_far_off_is_named_in_joins_plans_and_updates() -> Result<()> {
     terraform.coded("plan", &[])?.warned(CODE, &["c1 is 90 days behind"])?;
     let changed = three.member("config", "{ snapshot-count = \"9000\" }");
     terraform.write("main.tf", &changed.render())?;
-    let complaints = terraform.complaints()?;
-    Complaint::expect(&complaints, C1, "server", &["c1 is 90 days behind"])?;
+    let complaints = terraform.apply_errors()?;
+    ErrorDiagnostic::expect(&complaints, C1, "server", &["c1 is 90 days behind"])?;
     // The others may not restart without it, and say why.
     let others = complaints.iter().filter(|one| one.address != C1);
     let others: String = others.map(|one| one.text.as_str()).collect();

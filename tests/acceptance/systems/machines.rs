@@ -114,7 +114,7 @@ fn the_machines_own_ssh_configuration_counts_too() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn each_obstacle_is_named_before_a_member_is_installed() -> Result<()> {
+fn each_server_problem_is_reported_before_a_member_is_installed() -> Result<()> {
     let lab = Builder::standard(&prefix("obstacles")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let at = |path| {

@@ -57,7 +57,7 @@ fn a_step_that_hangs_fails_its_own_member_alone() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.11")?;
     let three = Configuration::new(&lab, &THREE, VERSION)?.member("timeouts", "{ create = \"150s\" }");
     terraform.configure(&three.render())?;
-    let complaints = terraform.complaints()?;
+    let complaints = terraform.apply_errors()?;
     ensure!(
         matches!(&complaints[..], [one] if one.address == "etcd_member.this[\"c1\"]" && one.text.contains("`timeouts`")),
         "{complaints:#?}"

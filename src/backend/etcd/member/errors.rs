@@ -8,7 +8,7 @@ use crate::config::model::keys::KeyError;
 use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::restart_reason::RestartReason;
-use crate::core::reconcile::bring_up::{MOST_INSTALLS, Obstacle};
+use crate::core::reconcile::bring_up::{MOST_INSTALLS, ReconcileMemberError};
 use crate::core::reconcile::turn::Late;
 use crate::core::topology::ViewError;
 use crate::etcd::certificates::CertificateError;
@@ -279,15 +279,15 @@ impl BringUpError {
             Self::Join { refusal, .. } => return refusal.into(),
             Self::OldForSnapshot { .. } => return "version-older-than-snapshot",
             Self::Clock(_) => return Code::ServerClockFarOff.into(),
-            Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
-            Self::Halted { failed, .. } => Obstacle::Halted(failed.clone()),
+            Self::Copied { .. } => ReconcileMemberError::Refused(MemberRefusal::Copied, None),
+            Self::Halted { failed, .. } => ReconcileMemberError::Halted(failed.clone()),
             Self::Turn {
                 source: TurnError::Late(_) | TurnError::Behind(_),
                 ..
-            } => Obstacle::Late(Late),
-            Self::Stopped { runs } => Obstacle::Stopped { runs: *runs },
-            Self::Connections(ConnectionError::Stopped) => Obstacle::Stopped { runs: false },
-            other => Obstacle::Step(other),
+            } => ReconcileMemberError::Late(Late),
+            Self::Stopped { runs } => ReconcileMemberError::Stopped { runs: *runs },
+            Self::Connections(ConnectionError::Stopped) => ReconcileMemberError::Stopped { runs: false },
+            other => ReconcileMemberError::Step(other),
         };
         obstacle.code()
     }

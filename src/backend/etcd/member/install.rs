@@ -64,7 +64,7 @@ impl BringUp<'_> {
             files: true,
             ports: true,
             key: false,
-            obstacles: true,
+            checks_blockers: true,
             data_id: self.suspect,
             callers: false,
         };

@@ -109,7 +109,7 @@ impl BringUp<'_> {
     pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
         let quota = Some(self.member.quota());
         let facts = join_facts::room(self.etcd_client()?, quota, &survey.healthy_members).await;
-        if let Some(refusal) = joining::obstacle(&facts) {
+        if let Some(refusal) = joining::join_refusal(&facts) {
             let server = self.member.server.clone();
             return Err(BringUpError::Join { server, refusal });
         }

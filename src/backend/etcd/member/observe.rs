@@ -53,7 +53,7 @@ pub(crate) struct ObserveOptions<'a> {
     /// A certificate to talk to etcd with, and its key.
     pub key: bool,
     /// Whether something on the server is in the way of what is wanted of it.
-    pub obstacles: bool,
+    pub checks_blockers: bool,
     /// The member ID in the log of a running member too. Without a quorum, etcd may not answer with it.
     pub data_id: bool,
     /// Whether any peer has a connection to the member.
@@ -96,7 +96,7 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
     PARTS
         .iter()
         .fold(script, |script, part| {
-            part.observe(script, member, layout, look.obstacles)
+            part.observe(script, member, layout, look.checks_blockers)
         })
         .set(
             "other_place",
@@ -104,7 +104,7 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
                 .map(|version| other_binaries_dir(&version).to_string())
                 .unwrap_or_default(),
         )
-        .set("obstacles", if look.obstacles { "yes" } else { "" })
+        .set("obstacles", if look.checks_blockers { "yes" } else { "" })
         .set("cluster", &member.cluster.name)
         .set("data", layout.data_dir().as_str())
         .set("unit", layout.unit_name())

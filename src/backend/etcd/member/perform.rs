@@ -26,7 +26,7 @@ use crate::core::membership::member::{
     Adoption, Inquiry, MemberRefusal, Observed, PeerUrl, ReportedRole, Start, Versions,
 };
 use crate::core::membership::member_list::MemberList;
-use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Obstacle, Pairs};
+use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Pairs, ReconcileMemberError};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
 use crate::etcd::api::Status;
@@ -106,17 +106,17 @@ impl BringUp<'_> {
         }
     }
 
-    async fn explain(&self, obstacle: Obstacle<BringUpError>) -> BringUpError {
+    async fn explain(&self, obstacle: ReconcileMemberError<BringUpError>) -> BringUpError {
         let server = self.member.server.clone();
         match obstacle {
-            Obstacle::Refused(refusal, damage) => self.refusal(refusal, damage).await,
-            Obstacle::Halted(failed) => BringUpError::Halted { server, failed },
-            Obstacle::Late(_) => BringUpError::Turn {
+            ReconcileMemberError::Refused(refusal, damage) => self.refusal(refusal, damage).await,
+            ReconcileMemberError::Halted(failed) => BringUpError::Halted { server, failed },
+            ReconcileMemberError::Late(_) => BringUpError::Turn {
                 server,
                 source: TurnError::late(&self.session()),
             },
-            Obstacle::Stopped { runs } => BringUpError::Stopped { runs },
-            Obstacle::Step(error) => error,
+            ReconcileMemberError::Stopped { runs } => BringUpError::Stopped { runs },
+            ReconcileMemberError::Step(error) => error,
         }
     }
 

@@ -16,7 +16,7 @@ use crate::core::membership::k3s::{K3sRefusal, NotNow};
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::ordering::Size;
 use crate::core::membership::quorum;
-use crate::core::reconcile::bring_up::Obstacle;
+use crate::core::reconcile::bring_up::ReconcileMemberError;
 use crate::core::reconcile::session::Session;
 use crate::core::topology::{Topology, Translation};
 use crate::fleet::members::claim::Claim;
@@ -176,7 +176,7 @@ impl BringUp<'_> {
         down
     }
 
-    pub(crate) async fn explain(&self, obstacle: Obstacle<BringUpError>) -> BringUpError {
+    pub(crate) async fn explain(&self, obstacle: ReconcileMemberError<BringUpError>) -> BringUpError {
         let server = self.server.server.clone();
         let code = obstacle.code();
         let not_now = |why: String, down: Vec<Down>| BringUpError::NotNow {
@@ -186,45 +186,49 @@ impl BringUp<'_> {
             code: Some(code),
         };
         match obstacle {
-            Obstacle::Step(error) => error,
-            Obstacle::Stopped { .. } => ConnectionError::Stopped.into(),
-            Obstacle::Late(_) => BringUpError::Turn {
+            ReconcileMemberError::Step(error) => error,
+            ReconcileMemberError::Stopped { .. } => ConnectionError::Stopped.into(),
+            ReconcileMemberError::Late(_) => BringUpError::Turn {
                 server,
                 source: TurnError::late(&self.session()),
             },
-            Obstacle::Halted(failed) => {
+            ReconcileMemberError::Halted(failed) => {
                 let why = format!(
                     "the rolling restart stopped, because {failed} did not get its k3s binary, or did not become healthy after its restart. Fix the error that is reported for \
                         {failed}, and apply again"
                 );
                 not_now(why, Vec::new())
             }
-            Obstacle::Refused(_, Some(damage)) => {
+            ReconcileMemberError::Refused(_, Some(damage)) => {
                 let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &server).await;
                 self.not_itself(tls.as_ref(), &damage).await
             }
-            Obstacle::Refused(MemberRefusal::K3s(NotNow::InTheWay(server, refusal)), _) => {
+            ReconcileMemberError::Refused(MemberRefusal::K3s(NotNow::InTheWay(server, refusal)), _) => {
                 BringUpError::Refused { server, refusal }
             }
-            Obstacle::Refused(MemberRefusal::K3s(NotNow::Differs(other, differences)), _) => BringUpError::Differs {
-                server,
-                other,
-                differences,
-                code,
-            },
-            // Of several servers that waited for the same members, the first one names them.
-            Obstacle::Refused(refusal, _) if refusal.may_pass() => match self.session().once.note_refusal(&server) {
-                Some(first) => not_now(format!("the error for server {first} gives the reason"), Vec::new()),
-                None => {
-                    let down = self.others_down().await;
-                    let cause = self
-                        .unplugged()
-                        .await
-                        .map(|error| format!(". {}", error.to_string().trim_end_matches('.')));
-                    not_now(reason(&refusal, &down) + &cause.unwrap_or_default(), down)
+            ReconcileMemberError::Refused(MemberRefusal::K3s(NotNow::Differs(other, differences)), _) => {
+                BringUpError::Differs {
+                    server,
+                    other,
+                    differences,
+                    code,
                 }
-            },
-            Obstacle::Refused(refusal, _) => not_now(refusal.to_string(), Vec::new()),
+            }
+            // Of several servers that waited for the same members, the first one names them.
+            ReconcileMemberError::Refused(refusal, _) if refusal.may_pass() => {
+                match self.session().once.note_refusal(&server) {
+                    Some(first) => not_now(format!("the error for server {first} gives the reason"), Vec::new()),
+                    None => {
+                        let down = self.others_down().await;
+                        let cause = self
+                            .unplugged()
+                            .await
+                            .map(|error| format!(". {}", error.to_string().trim_end_matches('.')));
+                        not_now(reason(&refusal, &down) + &cause.unwrap_or_default(), down)
+                    }
+                }
+            }
+            ReconcileMemberError::Refused(refusal, _) => not_now(refusal.to_string(), Vec::new()),
         }
     }
 }

@@ -7,8 +7,8 @@ use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::damage::Damage;
 use crate::etcd::api::TlsMaterial;
-use crate::fleet::members::complaints::ClusterComplaints;
 use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::health_checks::ClusterHealthChecks;
 use crate::fleet::members::observe_service;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
@@ -44,8 +44,8 @@ pub(crate) fn of_cluster<'a>(
     connections: &'a Connections,
     (cluster, name): (&'a ClusterModel, &'a str),
     etcd_client: &'a EtcdClient<'a>,
-) -> ClusterComplaints<'a> {
-    ClusterComplaints {
+) -> ClusterHealthChecks<'a> {
+    ClusterHealthChecks {
         connections,
         cluster,
         name,

@@ -4,9 +4,9 @@ use crate::core::membership::k3s::K3sRefusal;
 use crate::core::membership::k3s::needs::Need;
 use crate::core::membership::k3s::shared::Difference;
 use crate::core::membership::k3s::tokens::Mismatch;
-use crate::core::membership::k3s::versions::Misstep;
+use crate::core::membership::k3s::versions::VersionRefusal;
 use crate::core::membership::member::MemberRefusal;
-use crate::core::reconcile::bring_up::Obstacle;
+use crate::core::reconcile::bring_up::ReconcileMemberError;
 use crate::core::reconcile::turn::Late;
 use crate::fleet::members::down::{Down, not_well};
 use crate::fleet::members::etcd_client::EtcdClientError;
@@ -28,24 +28,24 @@ pub(crate) enum BringUpError {
     #[error("k3s could not be installed on server {server}: {why}")]
     Binary { server: String, why: String },
     /// This version can't follow the one that was there.
-    #[error("server {server} has run k3s {from}, and the binary to install is k3s {to}. {misstep}")]
+    #[error("server {server} has run k3s {from}, and the binary to install is k3s {to}. {refusal}")]
     Version {
         server: String,
         /// The version that it has run.
         from: String,
         /// The version of the program.
         to: String,
-        misstep: Misstep,
+        refusal: VersionRefusal,
     },
     /// Another server runs a version that is too far away.
     #[error(
-        "k3s {to} can't run in one cluster with server {other}, which runs {runs}: {misstep}. k3s was not started or restarted."
+        "k3s {to} can't run in one cluster with server {other}, which runs {runs}: {refusal}. k3s was not started or restarted."
     )]
     Skew {
         to: String,
         other: String,
         runs: String,
-        misstep: Misstep,
+        refusal: VersionRefusal,
     },
     #[error("server {server} {need}.")]
     Lacks { server: String, need: Need },
@@ -143,20 +143,20 @@ impl BringUpError {
     pub(crate) fn code(&self) -> &'static str {
         let obstacle = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
-            Self::Version { misstep, .. } | Self::Skew { misstep, .. } => return misstep.into(),
+            Self::Version { refusal: misstep, .. } | Self::Skew { refusal: misstep, .. } => return misstep.into(),
             Self::Lacks { need, .. } => return need.into(),
             Self::Token(mismatch) => return mismatch.into(),
             Self::NotNow { code: Some(code), .. } | Self::Differs { code, .. } => return code,
             Self::Clock(_) => return Code::ServerClockFarOff.into(),
-            Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
+            Self::Copied { .. } => ReconcileMemberError::Refused(MemberRefusal::Copied, None),
             Self::Turn {
                 source: TurnError::Late(_) | TurnError::Behind(_),
                 ..
-            } => Obstacle::Late(Late),
+            } => ReconcileMemberError::Late(Late),
             Self::Connections(ConnectionError::Stopped) | Self::Unreached(ConnectionError::Stopped) => {
-                Obstacle::Stopped { runs: false }
+                ReconcileMemberError::Stopped { runs: false }
             }
-            other => Obstacle::Step(other),
+            other => ReconcileMemberError::Step(other),
         };
         obstacle.code()
     }
@@ -172,7 +172,7 @@ mod tests {
             server: "a1".to_owned(),
             from: "v1.33.8".to_owned(),
             to: "v1.32.9".to_owned(),
-            misstep: Misstep::Back,
+            refusal: VersionRefusal::Back,
         };
         assert_eq!(version.code(), "k3s-version-downgrade");
         let token = BringUpError::Token(Mismatch::NotRotated);

@@ -9,7 +9,7 @@ use super::model::{TOKEN, shared};
 use crate::backend::k3s::peers::{Object, delete_object, peers};
 use crate::core::membership::k3s::needs::{Need, needs};
 use crate::core::membership::k3s::tokens;
-use crate::core::membership::k3s::versions::{Misstep, misfit};
+use crate::core::membership::k3s::versions::{VersionRefusal, misfit};
 use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::each::{on_each, root_file};
 use crate::host::{Host, Script, Secret};
@@ -122,13 +122,13 @@ impl BringUp<'_> {
             .collect();
         match misfit(version, &versions, self.server.has_etcd()).filter(|_| is_new_version) {
             // A server that is behind may catch up.
-            Some((.., Misstep::Back)) if !seen.is_nothing() => {}
-            Some((other, runs, misstep)) => {
+            Some((.., VersionRefusal::Back)) if !seen.is_nothing() => {}
+            Some((other, runs, refusal)) => {
                 return Err(BringUpError::Skew {
                     to: version.to_owned(),
                     other: other.to_owned(),
                     runs: runs.to_owned(),
-                    misstep,
+                    refusal,
                 });
             }
             None => {}

@@ -20,7 +20,7 @@ use crate::config::schema::server::SERVER;
 use crate::core::membership::whereabouts::Misplaced;
 use crate::core::membership::{bootstrap, vacating};
 use crate::core::reconcile::clear::{Cause, Cleared, Failure, Left, Untouched};
-use crate::core::reconcile::cluster::{ClusterOutcome, Obstacle};
+use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away;
@@ -33,16 +33,18 @@ use crate::plugin::path::Path;
 pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterOutcome<Restoring>) -> Diagnostics {
     let cluster = &change.cluster.name;
     let mut diagnostics: Diagnostics = set_aside(Kind::Etcd, cluster, &done.aside).into_iter().collect();
-    match &done.obstacle {
-        None | Some(Obstacle::Preflight | Obstacle::NotRetired(_)) => {}
-        Some(Obstacle::Snapshot(why)) => diagnostics.push(unusable(why)),
-        Some(Obstacle::Misplaced(wrong)) => diagnostics.push(match of_other_clusters(wrong) {
+    match &done.error {
+        None | Some(ReconcileClusterError::Preflight | ReconcileClusterError::NotRetired(_)) => {}
+        Some(ReconcileClusterError::Snapshot(why)) => diagnostics.push(unusable(why)),
+        Some(ReconcileClusterError::Misplaced(wrong)) => diagnostics.push(match of_other_clusters(wrong) {
             Some(tokens) => left_by_previous_cluster(change.topology.cluster(), &tokens),
             None => whereabouts::refuse_copies(cluster, wrong, &clearing_command(change.topology.cluster()))
                 .unwrap_or_else(|| whereabouts::refusal(cluster, wrong, &change.cluster.servers)),
         }),
         Some(
-            obstacle @ (Obstacle::NewPathClosed(_) | Obstacle::ListenersFirst(_) | Obstacle::QuorumOnOldMachines(_)),
+            obstacle @ (ReconcileClusterError::NewPathClosed(_)
+            | ReconcileClusterError::ListenersFirst(_)
+            | ReconcileClusterError::QuorumOnOldMachines(_)),
         ) => {
             let servers = change
                 .before()
@@ -50,17 +52,17 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
             diagnostics
                 .extend(servers.and_then(|servers| rerouting::refusal((Kind::Etcd, cluster), obstacle, servers)));
         }
-        Some(Obstacle::BootstrapRefused(reasons)) => {
+        Some(ReconcileClusterError::BootstrapRefused(reasons)) => {
             diagnostics.append(refusals(change.topology.cluster(), &change.cluster.servers, reasons));
         }
-        Some(Obstacle::Vacating(refused)) => {
+        Some(ReconcileClusterError::Vacating(refused)) => {
             let refusal = change
                 .before()
                 .and_then(|before| vacating(before, change.topology, refused));
             diagnostics.extend(refusal);
         }
     }
-    if let Some(obstacle) = &done.obstacle {
+    if let Some(obstacle) = &done.error {
         diagnostics = diagnostics.coded(obstacle.into());
     }
     diagnostics.append(preflight::diagnostics(cluster, &done.verdict));

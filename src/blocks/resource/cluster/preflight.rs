@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::warnings::Warning;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::preflight::{MTU_CODE, Severity, Verdict, table};
-use crate::core::reconcile::cluster::Obstacle;
+use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// Renders the obstacles as one error, or else the tolerable findings as one warning.
@@ -14,7 +14,7 @@ pub(super) fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
         let summary = format!("The servers of cluster {cluster} are not ready");
         let error = Diagnostic::error(summary, explain(verdict)).at(CLUSTER.servers());
         // The warnings are about a cluster that works, and the next apply repeats them.
-        return error.coded(Some(Obstacle::Preflight.into())).into();
+        return error.coded(Some(ReconcileClusterError::Preflight.into())).into();
     }
     let mut diagnostics = Diagnostics::new();
     let lines: Vec<String> = verdict

@@ -14,7 +14,7 @@ use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
 use crate::core::membership::consent::{acknowledgement, is_acknowledged, token_given_up};
 use crate::core::membership::quorum;
 use crate::core::membership::recovery::{RecoveryRefusal, RecoveryRequest};
-use crate::core::reconcile::recover::{Obstacle, recover};
+use crate::core::reconcile::recover::{RecoveryError, recover};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away;
@@ -214,26 +214,30 @@ pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned, survivor
 }
 
 /// The errors of a recovery or a rollback, or the warnings of one that met no obstacle.
-pub(super) fn diagnostics(recovering: &Recovering<'_>, planned: &Planned, obstacle: Option<&Obstacle>) -> Diagnostics {
+pub(super) fn diagnostics(
+    recovering: &Recovering<'_>,
+    planned: &Planned,
+    obstacle: Option<&RecoveryError>,
+) -> Diagnostics {
     let Some(obstacle) = obstacle else {
         let warning = recovering.not_bumped.get().map(|()| Warning::RevisionNotBumped.into());
         return warning.into_iter().collect();
     };
     let cluster = &recovering.before.name;
     let errors: Diagnostics = match obstacle {
-        Obstacle::Refused(reasons) => refusals(cluster, planned, reasons),
-        Obstacle::NotFenced(failed) => failed
+        RecoveryError::Refused(reasons) => refusals(cluster, planned, reasons),
+        RecoveryError::NotFenced(failed) => failed
             .iter()
             .map(|(name, failure)| not_stopped(planned, name, &failure.why))
             .collect(),
-        Obstacle::NotRestored(why) => {
+        RecoveryError::NotRestored(why) => {
             let text = format!(
                 "{why}. No member was stopped, and the cluster keeps its data. Correct the cause and run `terraform apply` again."
             );
             let error = Diagnostic::error(format!("The rollback of cluster {cluster} was not started"), text);
             error.at(CLUSTER.recovery().snapshot_file()).into()
         }
-        Obstacle::Survivor(why) => failed(cluster, planned, why).into(),
+        RecoveryError::Survivor(why) => failed(cluster, planned, why).into(),
     };
     errors.coded(obstacle.into())
 }

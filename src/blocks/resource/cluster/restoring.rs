@@ -9,7 +9,7 @@ use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::model::cluster::RestoreModel;
 use crate::config::schema::cluster::{CLUSTER, RESTORED};
 use crate::core::membership::intent::Intent;
-use crate::core::reconcile::cluster::Obstacle;
+use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::core::reconcile::session::Restore;
 use crate::etcd::snapshot::Facts;
 use crate::fleet::command;
@@ -146,7 +146,7 @@ pub(super) fn complete(state: &mut Value) {
 /// Says why a snapshot can't be used.
 pub(super) fn unusable(why: &str) -> Diagnostic {
     let text = format!("{why}. This step changed nothing on any server.");
-    let code: &'static str = Obstacle::Snapshot(why.to_owned()).into();
+    let code: &'static str = ReconcileClusterError::Snapshot(why.to_owned()).into();
     Diagnostic::error("This snapshot can't be restored", text)
         .at(CLUSTER.restore().snapshot_file())
         .coded(Some(code))

@@ -15,7 +15,7 @@ use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::bootstrap::BootstrapRefusal;
 use crate::core::membership::k3s::K3sRefusal;
 use crate::core::membership::k3s::addresses::NotRetired;
-use crate::core::reconcile::cluster::{ClusterOutcome, Obstacle};
+use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
 use crate::fleet::links::Down;
 use crate::fleet::servers::whereabouts;
 use crate::host::by_hand;
@@ -24,23 +24,27 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 /// The errors of a change that was refused before anything was written. `checks` is the last check that failed.
 pub(super) fn refusal(
     (before, cluster): (&K3sClusterModel, &K3sClusterModel),
-    (obstacle, renewed): (&Obstacle, &BTreeSet<String>),
+    (obstacle, renewed): (&ReconcileClusterError, &BTreeSet<String>),
     checks: Option<FailedCheck>,
 ) -> Diagnostics {
     let errors: Diagnostics = match obstacle {
-        Obstacle::Misplaced(wrong) => whereabouts::refuse_copies(&cluster.name, wrong, &unit::put_away(&cluster.name))
-            .unwrap_or_else(|| whereabouts::refusal(&cluster.name, wrong, &cluster.servers))
-            .into(),
-        Obstacle::NewPathClosed(_) | Obstacle::ListenersFirst(_) | Obstacle::QuorumOnOldMachines(_) => {
+        ReconcileClusterError::Misplaced(wrong) => {
+            whereabouts::refuse_copies(&cluster.name, wrong, &unit::put_away(&cluster.name))
+                .unwrap_or_else(|| whereabouts::refusal(&cluster.name, wrong, &cluster.servers))
+                .into()
+        }
+        ReconcileClusterError::NewPathClosed(_)
+        | ReconcileClusterError::ListenersFirst(_)
+        | ReconcileClusterError::QuorumOnOldMachines(_) => {
             let servers = (&before.servers, &cluster.servers);
             rerouting::refusal((Kind::K3s, &cluster.name), obstacle, servers)
                 .into_iter()
                 .collect()
         }
-        Obstacle::BootstrapRefused(refusals) => refusals_of(cluster, refusals),
-        Obstacle::Vacating(refused) => clearing::refusal(cluster, refused).into_iter().collect(),
-        Obstacle::NotRetired(why) => not_retired(renewed, why).into(),
-        Obstacle::Preflight | Obstacle::Snapshot(_) => match checks {
+        ReconcileClusterError::BootstrapRefused(refusals) => refusals_of(cluster, refusals),
+        ReconcileClusterError::Vacating(refused) => clearing::refusal(cluster, refused).into_iter().collect(),
+        ReconcileClusterError::NotRetired(why) => not_retired(renewed, why).into(),
+        ReconcileClusterError::Preflight | ReconcileClusterError::Snapshot(_) => match checks {
             Some(FailedCheck::InUse(service)) => in_use(service).into(),
             Some(FailedCheck::Blocked(servers)) => Diagnostic::from(K3sClusterRefusal::PoolBlocked { servers }).into(),
             Some(FailedCheck::LinksDown(down)) => links_down(&down).into_iter().collect(),

@@ -131,7 +131,7 @@ impl K3sClusterResource {
         let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(STRANDED));
         let session = self.connections.session(decoded.cluster.id());
         let done = reconcile_cluster(&backend, &session, &change, within).await;
-        if let Some(obstacle) = &done.obstacle {
+        if let Some(obstacle) = &done.error {
             let errors = diagnostics::refusal(
                 (backend.previous.cluster, &decoded.cluster),
                 (obstacle, &backend.renewed),

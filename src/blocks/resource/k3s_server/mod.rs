@@ -1,8 +1,8 @@
 //! `etcd_k3s_server`: k3s on one server, with the etcd in it or with one outside of it.
 
 mod agents;
-mod complaints;
 mod diagnostics;
+mod health_checks;
 mod import;
 mod object;
 mod plan;
@@ -199,7 +199,7 @@ impl K3sServerResource {
         observed(&mut state, &decoded, &seen);
         if seen.runs() && seen.has_another_program(decoded.server.binary_sha256.as_deref()) {
             ServiceState::RestartPending.set(&mut state);
-            diagnostics.push(complaints::of_other_program(&decoded.server));
+            diagnostics.push(health_checks::of_other_program(&decoded.server));
         } else if let Some(sum) = &seen.sum {
             // The next start takes the program that is there.
             state.set(K3S_SERVER.binary_sha256(), sum.as_str());
@@ -220,9 +220,9 @@ impl K3sServerResource {
         {
             diagnostics.push(Warning::TokenRotated.into());
         }
-        let (flannel_differs, of_flannel) = complaints::of_flannel(&decoded, &seen);
+        let (flannel_differs, of_flannel) = health_checks::of_flannel(&decoded, &seen);
         diagnostics.extend(
-            [of_flannel, complaints::of_expiry(&decoded, &seen)]
+            [of_flannel, health_checks::of_expiry(&decoded, &seen)]
                 .into_iter()
                 .flatten(),
         );
@@ -235,7 +235,7 @@ impl K3sServerResource {
         if is_superseded(PrivateState::read(private).object.as_ref(), seen.object.as_ref()) {
             ServiceState::TakenOver.set(&mut state);
         }
-        diagnostics.append(self.complaints(&mut state, &decoded, &host, &seen).await);
+        diagnostics.append(self.check_health(&mut state, &decoded, &host, &seen).await);
         let far_off = clock::warning(&self.connections, decoded.server.cluster.id(), &host, name).await;
         diagnostics.extend(far_off);
         (state, diagnostics)
@@ -361,7 +361,7 @@ impl Resource for K3sServerResource {
             }
             if let (Some(id), Some(warning)) = (
                 request.prior.known(K3S_SERVER.cluster().id()),
-                complaints::of_no_way_back(&planned, &from, &to),
+                health_checks::of_no_way_back(&planned, &from, &to),
             ) && self.connections.session(id).once.claim_message("no way back")
             {
                 diagnostics.push(warning);

@@ -2,7 +2,7 @@
 
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::shared::Difference;
-use crate::core::membership::k3s::versions::Misstep;
+use crate::core::membership::k3s::versions::VersionRefusal;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -53,7 +53,7 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
     }
 }
 
-pub(super) fn of_version(from: &str, to: &str, misstep: &Misstep) -> Diagnostic {
+pub(super) fn of_version(from: &str, to: &str, misstep: &VersionRefusal) -> Diagnostic {
     Diagnostic::error(format!("k3s can't be changed from {from} to {to}"), misstep.to_string())
         .at(K3S_SERVER.version())
         .coded(Some(misstep.into()))

@@ -5,7 +5,7 @@ use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::backend::etcd::member::join_facts;
 use crate::blocks::ownership::ordering::refuse_replacement;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::joining::{JoinFacts, JoinRefusal, obstacle};
+use crate::core::membership::joining::{JoinFacts, JoinRefusal, join_refusal};
 use crate::core::reconcile::session::Session;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrowing::borrow;
@@ -39,7 +39,7 @@ impl MemberResource {
         if !planned.get(MEMBER.cluster().certificate_authorities()).is_null() {
             facts.has_ca_keys = self.has_keys(config, planned.known(MEMBER.cluster().name())?);
         }
-        match obstacle(&facts) {
+        match join_refusal(&facts) {
             Some(refusal) => Some(explain(server, replaces, refusal)),
             None if replaces => refuse_replacement(planned, &minors),
             None => None,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::complaints::Complaints;
+use super::health_checks::MemberHealthChecks;
 use super::refusals::MemberBlockRefusal;
 use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::blocks::snapshot::planned;
@@ -102,7 +102,7 @@ impl MemberResource {
                 }
             }
         }
-        let complaints = Complaints {
+        let complaints = MemberHealthChecks {
             connections: &self.connections,
             decoded,
             etcd_client,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use time::OffsetDateTime;
 
-use super::complaints::{Complaints, Settled};
+use super::health_checks::{MemberHealthChecks, Settled};
 use super::state::rfc3339;
 use super::warnings::Warning;
 use super::{
@@ -202,7 +202,7 @@ impl MemberResource {
         let Some(etcd_client) = etcd_client else {
             return (state, Diagnostics::new());
         };
-        let looked = Complaints {
+        let looked = MemberHealthChecks {
             connections: &self.connections,
             decoded,
             etcd_client: &etcd_client,
@@ -278,7 +278,7 @@ impl MemberResource {
     async fn record_member_response(
         state: &mut Value,
         decoded: &Decoded,
-        looked: &Complaints<'_>,
+        looked: &MemberHealthChecks<'_>,
         answer: InitialResponses,
     ) -> Diagnostics {
         let (api, status) = (&answer.api, answer.status);

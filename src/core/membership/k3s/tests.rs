@@ -48,7 +48,7 @@ fn the_first_server_gets_the_permit() {
 }
 
 #[test]
-fn a_foreign_installation_is_an_obstacle() {
+fn a_foreign_installation_is_refused() {
     let mut other = Holding {
         id: Some("x".to_owned()),
         ..Holding::default()

@@ -3,7 +3,7 @@
 /// Why one can't follow the other.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-version-")]
-pub enum Misstep {
+pub enum VersionRefusal {
     /// An earlier minor version.
     #[error(
         "k3s can't be downgraded to an earlier minor version: the older version could not read what the newer version wrote"
@@ -31,17 +31,17 @@ fn minor(version: &str) -> Option<(u32, u32)> {
 /// Whether a server with data of one version may run another one. A version that can't be parsed is allowed.
 ///
 /// # Errors
-/// [`Misstep`] if not.
-pub fn follows(from: &str, to: &str) -> Result<(), Misstep> {
+/// [`VersionRefusal`] if not.
+pub fn follows(from: &str, to: &str) -> Result<(), VersionRefusal> {
     let (Some((major, before)), Some((wanted_major, after))) = (minor(from), minor(to)) else {
         return Ok(());
     };
     if (wanted_major, after) < (major, before) {
-        return Err(Misstep::Back);
+        return Err(VersionRefusal::Back);
     }
     if wanted_major == major && after > before + 1 {
         let next = format!("v{major}.{}", before + 1);
-        return Err(Misstep::TooFar { next });
+        return Err(VersionRefusal::TooFar { next });
     }
     Ok(())
 }
@@ -49,8 +49,8 @@ pub fn follows(from: &str, to: &str) -> Result<(), Misstep> {
 /// The same for a server with an embedded etcd, if `has_etcd`.
 ///
 /// # Errors
-/// [`Misstep`] if not.
-pub fn upgrades(from: &str, to: &str, has_etcd: bool) -> Result<(), Misstep> {
+/// [`VersionRefusal`] if not.
+pub fn upgrades(from: &str, to: &str, has_etcd: bool) -> Result<(), VersionRefusal> {
     follows(from, to)?;
     let patch = from
         .split(['.', '+', '-'])
@@ -58,14 +58,18 @@ pub fn upgrades(from: &str, to: &str, has_etcd: bool) -> Result<(), Misstep> {
         .and_then(|patch| patch.parse::<u32>().ok());
     let crosses = has_etcd && (minor(from), minor(to)) == (Some((1, 33)), Some((1, 34)));
     if crosses && patch.is_some_and(|patch| patch < 8) {
-        Err(Misstep::OldEtcd)
+        Err(VersionRefusal::OldEtcd)
     } else {
         Ok(())
     }
 }
 
 /// The first running server beside which a server can't begin to run this minor version. In an upgrade, some are one ahead.
-pub fn misfit<'a>(to: &str, others: &[(&'a str, &'a str)], has_etcd: bool) -> Option<(&'a str, &'a str, Misstep)> {
+pub fn misfit<'a>(
+    to: &str,
+    others: &[(&'a str, &'a str)],
+    has_etcd: bool,
+) -> Option<(&'a str, &'a str, VersionRefusal)> {
     let oldest = others.iter().filter_map(|(_, version)| minor(version)).min()?;
     let mut behind = others.iter().filter(|(_, version)| minor(version) == Some(oldest));
     behind.find_map(|(name, version)| Some((*name, *version, upgrades(version, to, has_etcd).err()?)))
@@ -90,12 +94,15 @@ mod tests {
         for to in ["v1.33.9+k3s1", "v1.34.2+k3s1"] {
             assert_eq!(why(to, "v1.33.8+k3s1", true), None);
         }
-        assert_eq!(why("v1.32.0", "v1.33.8+k3s1", true), Some(("b1", Misstep::Back)));
+        assert_eq!(why("v1.32.0", "v1.33.8+k3s1", true), Some(("b1", VersionRefusal::Back)));
         assert!(matches!(
             why("v1.35.0", "v1.33.8+k3s1", true),
-            Some(("b1", Misstep::TooFar { .. }))
+            Some(("b1", VersionRefusal::TooFar { .. }))
         ));
-        assert_eq!(why("v1.34.2", "v1.33.7+k3s1", true), Some(("b1", Misstep::OldEtcd)));
+        assert_eq!(
+            why("v1.34.2", "v1.33.7+k3s1", true),
+            Some(("b1", VersionRefusal::OldEtcd))
+        );
         assert_eq!(why("v1.34.2", "v1.33.7+k3s1", false), None);
     }
 
@@ -105,9 +112,9 @@ mod tests {
         for to in ["v1.33.1+k3s1", "1.33.9+k3s1", "v1.34.0+k3s2", "unknown"] {
             assert_eq!(follows(from, to), Ok(()), "{to}");
         }
-        assert_eq!(follows(from, "v1.32.9+k3s1"), Err(Misstep::Back));
+        assert_eq!(follows(from, "v1.32.9+k3s1"), Err(VersionRefusal::Back));
         let next = "v1.34".to_owned();
-        assert_eq!(follows(from, "v1.36.3+k3s1"), Err(Misstep::TooFar { next }));
+        assert_eq!(follows(from, "v1.36.3+k3s1"), Err(VersionRefusal::TooFar { next }));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::{AGAIN, DesiredState, Effect, Kind, Obstacle, Run, Up};
+use super::{AGAIN, DesiredState, Effect, Kind, ReconcileMemberError, Run, Up};
 use crate::core::membership::member::{
     Adoption, Cluster, Data, Inquiry, MemberRefusal, Memory, Observed, Operation, Service, Step, Versions,
     goes_on_out_of_turn, next_step,
@@ -72,13 +72,13 @@ pub trait Backend: super::Backend {
 /// Brings an etcd member up.
 ///
 /// # Errors
-/// [`Obstacle`]; another try continues from there.
+/// [`ReconcileMemberError`]; another try continues from there.
 pub async fn bring_up<B: Backend>(
     backend: &B,
     session: &Arc<Session>,
     desired: &DesiredState,
     limits: &Limits,
-) -> Result<Up<B>, Obstacle<B::Error>> {
+) -> Result<Up<B>, ReconcileMemberError<B::Error>> {
     super::bring_up(Etcd, backend, session, desired, limits).await
 }
 
@@ -99,7 +99,7 @@ impl<B: Backend> Kind<B> for Etcd {
         }
     }
 
-    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
+    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, ReconcileMemberError<B::Error>> {
         let observed = run.prepared().await?;
         run.memory.others_wait = run.others_wait();
         run.memory.precedes_joins = observed.adoption.is_some();
@@ -113,7 +113,11 @@ impl<B: Backend> Kind<B> for Etcd {
         Ok(step)
     }
 
-    async fn perform(&mut self, run: &mut Run<'_, B>, operation: Operation) -> Result<(), Obstacle<B::Error>> {
+    async fn perform(
+        &mut self,
+        run: &mut Run<'_, B>,
+        operation: Operation,
+    ) -> Result<(), ReconcileMemberError<B::Error>> {
         let backend = run.backend;
         match operation {
             Operation::Renew => run.observation = backend.renew(&run.observation).await?,
@@ -182,7 +186,7 @@ impl<B: Backend> Kind<B> for Etcd {
 
 impl<B: Backend> Run<'_, B> {
     /// The observed state. The program for a restart is brought before this member takes its turn.
-    async fn prepared(&mut self) -> Result<Observed, Obstacle<B::Error>> {
+    async fn prepared(&mut self) -> Result<Observed, ReconcileMemberError<B::Error>> {
         let mut observed = self.backend.observed(&self.observation);
         let restarts = observed.restart_needed && observed.service == Service::Running;
         if restarts || observed.adoption == Some(Adoption::Runs) {
@@ -224,7 +228,7 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// A running member is asked under the lock. A stopped one may start without its turn.
-    async fn refresh_member_versions(&mut self) -> Result<(), Obstacle<B::Error>> {
+    async fn refresh_member_versions(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let is_due =
             self.memory.cluster.is_some() || self.backend.observed(&self.observation).service != Service::Running;
         self.memory.versions = match self.memory.changes_from.filter(|_| is_due) {
@@ -239,7 +243,7 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// Closing the old connections ends the quorum if the new paths don't work, as when the preflight is switched off.
-    async fn redial(&mut self) -> Result<(), Obstacle<B::Error>> {
+    async fn redial(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let (backend, seen) = (self.backend, &self.session.observations);
         if !seen.had_quorum_before_rerouting() && backend.survey(None).await?.is_some() {
             seen.note_quorum_before_rerouting();
@@ -249,14 +253,14 @@ impl<B: Backend> Run<'_, B> {
         let until = Instant::now() + PATIENCE.min(self.limits.remaining());
         while seen.had_quorum_before_rerouting() && backend.survey(None).await?.is_none() {
             if Instant::now() >= until {
-                return Err(Obstacle::Refused(MemberRefusal::Rerouted, None));
+                return Err(ReconcileMemberError::Refused(MemberRefusal::Rerouted, None));
             }
             self.limits.pause(AGAIN).await.map_err(|_| self.stopped())?;
         }
         Ok(())
     }
 
-    async fn write_token(&mut self) -> Result<(), Obstacle<B::Error>> {
+    async fn write_token(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let (backend, has_quorum) = (self.backend, matches!(self.memory.cluster, Some(Cluster::Lives(_))));
         // It changes no list, and others that are to make the quorum may wait for their turn.
         self.end_turn().await;
@@ -276,7 +280,7 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// Looks at the cluster while another member may have the turn, if that is enough for what comes next.
-    async fn glance(&mut self, observed: &Observed) -> Result<bool, Obstacle<B::Error>> {
+    async fn glance(&mut self, observed: &Observed) -> Result<bool, ReconcileMemberError<B::Error>> {
         let goes_on = |memory: &Memory, cluster| goes_on_out_of_turn(observed, memory, &self.desired.member, cluster);
         if self.turn.is_some() || !goes_on(&self.memory, Cluster::NoQuorum) {
             return Ok(false);
@@ -290,17 +294,17 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its previous one.
-    async fn rename(&mut self) -> Result<(), Obstacle<B::Error>> {
+    async fn rename(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.take_turn_and_survey().await?;
         if self.backend.observed(&self.observation).adoption == Some(Adoption::Begun) {
             return Ok(());
         }
         self.memory.handed_over = false;
         let Some(survey) = self.use_survey() else {
-            return Err(Obstacle::Refused(MemberRefusal::NoQuorum, None));
+            return Err(ReconcileMemberError::Refused(MemberRefusal::NoQuorum, None));
         };
         if self.backend.list(&survey).own.is_none() {
-            return Err(Obstacle::Refused(MemberRefusal::Unlisted, None));
+            return Err(ReconcileMemberError::Refused(MemberRefusal::Unlisted, None));
         }
         if self.backend.rename(&survey).await?
             && let Err(obstacle) = self.verify(false).await

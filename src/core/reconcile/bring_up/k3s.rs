@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::{AGAIN, DesiredState, Effect, Kind, Obstacle, Run, Up};
+use super::{AGAIN, DesiredState, Effect, Kind, ReconcileMemberError, Run, Up};
 use crate::core::membership::k3s::shared::{Shared, entry};
 use crate::core::membership::k3s::step::{Facts, Operation, Progress, Step, Unlisted, next_step};
 use crate::core::membership::k3s::{ObservedServer, Other};
@@ -60,13 +60,13 @@ pub trait Backend: super::Backend + Fleet {
 /// Brings a k3s server up.
 ///
 /// # Errors
-/// [`Obstacle`]; another try continues from there.
+/// [`ReconcileMemberError`]; another try continues from there.
 pub async fn bring_up<B: Backend>(
     backend: &B,
     session: &Arc<Session>,
     desired: &DesiredState,
     limits: &Limits,
-) -> Result<Up<B>, Obstacle<B::Error>> {
+) -> Result<Up<B>, ReconcileMemberError<B::Error>> {
     let facts = Facts {
         server: desired.server.clone(),
         members: backend.members(),
@@ -97,7 +97,7 @@ impl<B: Backend> Kind<B> for K3s {
         }
     }
 
-    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
+    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, ReconcileMemberError<B::Error>> {
         let (backend, facts) = (run.backend, &mut self.facts);
         if !std::mem::replace(&mut self.prepared, true) {
             run.observation = backend.prepare(&run.observation).await?;
@@ -125,7 +125,11 @@ impl<B: Backend> Kind<B> for K3s {
         Ok(next_step(&observed, &run.memory, &run.desired.member, facts))
     }
 
-    async fn perform(&mut self, run: &mut Run<'_, B>, operation: Operation) -> Result<(), Obstacle<B::Error>> {
+    async fn perform(
+        &mut self,
+        run: &mut Run<'_, B>,
+        operation: Operation,
+    ) -> Result<(), ReconcileMemberError<B::Error>> {
         let (backend, facts) = (run.backend, &mut self.facts);
         match operation {
             Operation::TakeTurn => {
@@ -182,7 +186,7 @@ impl<B: Backend> Kind<B> for K3s {
                 run.note_held_up();
                 run.end_turn().await;
                 if run.limits.remaining() <= AGAIN * 2 {
-                    return Err(Obstacle::Refused(MemberRefusal::K3s(why), None));
+                    return Err(ReconcileMemberError::Refused(MemberRefusal::K3s(why), None));
                 }
                 facts.yields = facts.yields.saturating_add(1);
                 run.limits.pause(AGAIN).await.map_err(|_| run.stopped())?;

@@ -42,7 +42,10 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// Waits while members join. Terraform may be about to ask for a join, but with `-parallelism=1` or `-target` it does not.
-    pub(super) async fn let_joins_first(&mut self, refusal: MemberRefusal) -> Result<(), Obstacle<B::Error>> {
+    pub(super) async fn let_joins_first(
+        &mut self,
+        refusal: MemberRefusal,
+    ) -> Result<(), ReconcileMemberError<B::Error>> {
         self.end_turn().await;
         while self.session.joins.any_is_under_way() && self.limits.remaining() > AGAIN * 2 {
             self.last_hope = Some(Instant::now());
@@ -52,7 +55,10 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// Waits while members restart, since one of them may get this member's version, or listen where this one dials it.
-    pub(super) async fn let_restarts_first(&mut self, refusal: MemberRefusal) -> Result<(), Obstacle<B::Error>> {
+    pub(super) async fn let_restarts_first(
+        &mut self,
+        refusal: MemberRefusal,
+    ) -> Result<(), ReconcileMemberError<B::Error>> {
         self.end_turn().await;
         self.note_held_up();
         if self.session.restarts.any_waits() {
@@ -67,10 +73,10 @@ impl<B: Backend> Run<'_, B> {
         }
     }
 
-    async fn pause_or_refuse(&mut self, refusal: MemberRefusal) -> Result<(), Obstacle<B::Error>> {
+    async fn pause_or_refuse(&mut self, refusal: MemberRefusal) -> Result<(), ReconcileMemberError<B::Error>> {
         let since = *self.last_hope.get_or_insert_with(Instant::now);
         if since.elapsed() >= SHORT_PATIENCE || self.limits.remaining() <= AGAIN * 2 {
-            return Err(Obstacle::Refused(refusal, None));
+            return Err(ReconcileMemberError::Refused(refusal, None));
         }
         self.limits.pause(AGAIN).await.map_err(|_| self.stopped())
     }

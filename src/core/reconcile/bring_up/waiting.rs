@@ -3,17 +3,17 @@
 use super::*;
 
 impl<B: Backend> Run<'_, B> {
-    pub(super) fn stopped(&self) -> Obstacle<B::Error> {
-        Obstacle::Stopped {
+    pub(super) fn stopped(&self) -> ReconcileMemberError<B::Error> {
+        ReconcileMemberError::Stopped {
             runs: self.backend.observed(&self.observation).service == Service::Running,
         }
     }
 
     /// Waits for the turn among the calls of this process.
-    pub(super) async fn take_turn(&mut self) -> Result<(), Obstacle<B::Error>> {
+    pub(super) async fn take_turn(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         if self.turn.is_none() {
             let turn = Turn::take(self.session, self.limits.deadline).await;
-            self.turn = Some(turn.map_err(Obstacle::Late)?);
+            self.turn = Some(turn.map_err(ReconcileMemberError::Late)?);
         }
         if self.limits.stopped() {
             return Err(self.stopped());
@@ -22,7 +22,7 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// Takes the turn and observes the cluster. No other call changes the cluster until the turn ends.
-    pub(super) async fn take_turn_and_survey(&mut self) -> Result<(), Obstacle<B::Error>> {
+    pub(super) async fn take_turn_and_survey(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let (backend, limits) = (self.backend, self.limits);
         self.take_turn().await?;
         let turn = self.turn.as_mut().expect("the turn was just taken");
@@ -55,7 +55,7 @@ impl<B: Backend> Run<'_, B> {
         }
     }
 
-    pub(super) async fn let_others_first(&mut self) -> Result<(), Obstacle<B::Error>> {
+    pub(super) async fn let_others_first(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.end_turn().await;
         let Some(restarting) = &self.restarting else {
             return Ok(());
@@ -64,7 +64,7 @@ impl<B: Backend> Run<'_, B> {
         while restarting.others_wait() {
             self.limits.pause(SOON).await.map_err(|_| self.stopped())?;
             if Instant::now() >= self.limits.deadline {
-                return Err(Obstacle::Late(Late));
+                return Err(ReconcileMemberError::Late(Late));
             }
         }
         restarting.set_yielding(false);
@@ -72,7 +72,10 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// Some refusals pass by themselves: others get the turn meanwhile.
-    pub(super) async fn wait_or_refuse(&mut self, refusal: MemberRefusal) -> Result<(), Obstacle<B::Error>> {
+    pub(super) async fn wait_or_refuse(
+        &mut self,
+        refusal: MemberRefusal,
+    ) -> Result<(), ReconcileMemberError<B::Error>> {
         self.end_turn().await;
         // It would wait for the one that did not come back.
         if refusal.may_pass() {
@@ -80,7 +83,7 @@ impl<B: Backend> Run<'_, B> {
         }
         let now = Instant::now();
         // A download and a restore take their time.
-        let at_work = &self.session.departures.coming() - &self.session.setbacks.failed();
+        let at_work = &self.session.departures.coming() - &self.session.member_failures.failed();
         let first_member = self.desired.member.first_member.as_ref();
         if refusal == MemberRefusal::NoCluster
             && first_member.is_some_and(|first| at_work.contains(first))
@@ -91,7 +94,7 @@ impl<B: Backend> Run<'_, B> {
         let over = self.patience.as_ref().is_some_and(|patience| now >= patience.until);
         if !refusal.may_pass() || over || self.waits_in_vain().await {
             let damage = self.memory.copied.take().filter(|_| refusal == MemberRefusal::Copied);
-            return Err(Obstacle::Refused(refusal, damage));
+            return Err(ReconcileMemberError::Refused(refusal, damage));
         }
         let mut patience = match self.patience.take() {
             Some(patience) => patience,
@@ -135,7 +138,7 @@ impl<B: Backend> Run<'_, B> {
         if self.others_checked.get_or_insert_with(Instant::now).elapsed() < SHORT_PATIENCE {
             return false;
         }
-        let mending = &self.session.departures.coming() - &self.session.setbacks.failed();
+        let mending = &self.session.departures.coming() - &self.session.member_failures.failed();
         let is_blocked = self.backend.is_quorum_blocked(&mending).await;
         self.others_checked = Some(Instant::now());
         is_blocked
@@ -144,13 +147,13 @@ impl<B: Backend> Run<'_, B> {
     /// Tells the members that wait for the turn why it does not come.
     fn note_if_overdue(&self, began: Instant) {
         if self.turn.is_some() && began.elapsed() >= SHORT_PATIENCE {
-            self.session.setbacks.note_overdue(&self.desired.server);
+            self.session.member_failures.note_overdue(&self.desired.server);
         }
     }
 
     /// A joining etcd takes the member list from the first peer that answers, and exits if that one has not heard of it. A peer that stays behind
     /// may be out of its reach too, so the start is tried in the end.
-    pub(super) async fn await_lists(&self) -> Result<(), Obstacle<B::Error>> {
+    pub(super) async fn await_lists(&self) -> Result<(), ReconcileMemberError<B::Error>> {
         let Some(survey) = &self.survey else { return Ok(()) };
         let until = Instant::now() + PATIENCE.min(self.limits.remaining() / 2);
         let mut waited = Waited::from_now();
@@ -171,7 +174,7 @@ impl<B: Backend> Run<'_, B> {
 
     /// Waits until the member answers as one of a cluster with a leader. After a restart a voter has to have caught up too: only then may the next
     /// one be restarted.
-    pub(super) async fn await_health(&mut self) -> Result<(), Obstacle<B::Error>> {
+    pub(super) async fn await_health(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let (backend, began) = (self.backend, Instant::now());
         let mut waited = Waited::from_now();
         loop {
@@ -202,7 +205,7 @@ impl<B: Backend> Run<'_, B> {
 
     /// Waits until every member reaches every other one, as far as they answered before. If it `yields`, members that wait for a restart get
     /// the turn first.
-    pub(super) async fn verify(&mut self, yields: bool) -> Result<B::Verified, Obstacle<B::Error>> {
+    pub(super) async fn verify(&mut self, yields: bool) -> Result<B::Verified, ReconcileMemberError<B::Error>> {
         let (backend, began) = (self.backend, Instant::now());
         let mut until = self.limits.deadline.min(began + VERIFY);
         let (mut pause, longest) = VERIFY_BACKOFF_RANGE;
@@ -227,8 +230,8 @@ impl<B: Backend> Run<'_, B> {
         }
     }
 
-    async fn pause_running(&self, time: Duration) -> Result<(), Obstacle<B::Error>> {
+    async fn pause_running(&self, time: Duration) -> Result<(), ReconcileMemberError<B::Error>> {
         let paused = self.limits.pause(time).await;
-        paused.map_err(|_| Obstacle::Stopped { runs: true })
+        paused.map_err(|_| ReconcileMemberError::Stopped { runs: true })
     }
 }

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Backend, ClusterOutcome, ClusterReconciler, Decided, DesiredState, Each, Kind, ObservedFleet, Obstacle};
+use super::{
+    Backend, ClusterOutcome, ClusterReconciler, Decided, DesiredState, Each, Kind, ObservedFleet, ReconcileClusterError,
+};
 use crate::core::membership::bootstrap::{
     BootstrapDecision, BootstrapRefusal, ObservedServer, decide_bootstrap, decide_resumed_bootstrap,
 };
@@ -22,7 +24,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         look: &B::Observations,
         mut snapshot: Option<B::Snapshot>,
         done: &mut ClusterOutcome<B::Snapshot>,
-    ) -> Result<Decided<B::Snapshot>, Obstacle> {
+    ) -> Result<Decided<B::Snapshot>, ReconcileClusterError> {
         let fleet = self.fleet(look);
         let places = self.places(&fleet.staying);
         self.identify(desired, &places, &fleet.staying, look).await?;
@@ -32,7 +34,11 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         };
         if permits {
             if desired == DesiredState::RetryBootstrap {
-                snapshot = self.backend.read_snapshot().await.map_err(Obstacle::Snapshot)?;
+                snapshot = self
+                    .backend
+                    .read_snapshot()
+                    .await
+                    .map_err(ReconcileClusterError::Snapshot)?;
             }
             if snapshot.is_none() {
                 done.aside = aside(&fleet.staying);
@@ -47,9 +53,9 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         let empty = self.empty(&fleet.staying);
         self.try_new_paths(look, &empty).await?;
         self.try_out(&empty, look, done).await?;
-        self.retire().await.map_err(Obstacle::NotRetired)?;
+        self.retire().await.map_err(ReconcileClusterError::NotRetired)?;
         if !self.backend.last_checks().await {
-            return Err(Obstacle::Preflight);
+            return Err(ReconcileClusterError::Preflight);
         }
         Ok(Decided {
             permits,
@@ -76,7 +82,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         places: &Places,
         staying: &Each,
         look: &B::Observations,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), ReconcileClusterError> {
         let mut wrong = misplaced(places);
         if desired != DesiredState::Views {
             // The decision on founding judges servers of other clusters.
@@ -90,7 +96,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         }
         match wrong.is_empty() {
             true => Ok(()),
-            false => Err(Obstacle::Misplaced(wrong)),
+            false => Err(ReconcileClusterError::Misplaced(wrong)),
         }
     }
 
@@ -100,7 +106,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         desired: DesiredState,
         fleet: &ObservedFleet,
         done: &mut ClusterOutcome<B::Snapshot>,
-    ) -> Result<bool, Obstacle> {
+    ) -> Result<bool, ReconcileClusterError> {
         let servers = bootstrap_decision_input(&fleet.staying);
         let decision = match (desired, &self.change.before) {
             (DesiredState::Views, _) => BootstrapDecision::Underway,
@@ -128,7 +134,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 Ok(true)
             }
             BootstrapDecision::Underway => Ok(false),
-            BootstrapDecision::Refused(reasons) => Err(Obstacle::BootstrapRefused(reasons)),
+            BootstrapDecision::Refused(reasons) => Err(ReconcileClusterError::BootstrapRefused(reasons)),
         }
     }
 
@@ -138,7 +144,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         desired: DesiredState,
         fleet: &ObservedFleet,
         done: &mut ClusterOutcome<B::Snapshot>,
-    ) -> Result<bool, Obstacle> {
+    ) -> Result<bool, ReconcileClusterError> {
         let (id, has_etcd) = (&self.change.token, self.change.kind != Kind::K3sWithoutEtcd);
         done.is_bootstrapped |= !has_etcd || k3s::any_server_has_data(&fleet.k3s);
         let founder = match k3s::misfits(id, &fleet.k3s, desired == DesiredState::Bootstrap) {
@@ -147,7 +153,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             misfits => Err(misfits),
         };
         let reason = |(name, why)| (name, vec![BootstrapRefusal::K3s(why)]);
-        let founder = founder.map_err(|all| Obstacle::BootstrapRefused(all.into_iter().map(reason).collect()))?;
+        let founder =
+            founder.map_err(|all| ReconcileClusterError::BootstrapRefused(all.into_iter().map(reason).collect()))?;
         done.initial_members = founder.map(|name| BTreeSet::from([name]));
         Ok(done.initial_members.is_some())
     }
@@ -158,7 +165,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         votes: bool,
         places: &Places,
         fleet: &ObservedFleet,
-    ) -> Result<BTreeMap<String, Vacating>, Obstacle> {
+    ) -> Result<BTreeMap<String, Vacating>, ReconcileClusterError> {
         let Some(before) = self.change.before.as_ref().filter(|_| !fleet.leaving.is_empty()) else {
             return Ok(BTreeMap::new());
         };
@@ -202,7 +209,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         let refused: BTreeMap<_, _> = refused.collect();
         match refused.is_empty() {
             true => Ok(vacating),
-            false => Err(Obstacle::Vacating(refused)),
+            false => Err(ReconcileClusterError::Vacating(refused)),
         }
     }
 
@@ -221,7 +228,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         empty: &BTreeSet<String>,
         look: &B::Observations,
         done: &mut ClusterOutcome<B::Snapshot>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), ReconcileClusterError> {
         if empty.is_empty() && self.change.moved.is_empty() {
             return Ok(());
         }
@@ -229,7 +236,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         done.verdict = judge(&done.findings);
         match done.verdict.refuses() {
             false => Ok(()),
-            true => Err(Obstacle::Preflight),
+            true => Err(ReconcileClusterError::Preflight),
         }
     }
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{Backend, ClusterReconciler, Each, Kind, Obstacle};
+use super::{Backend, ClusterReconciler, Each, Kind, ReconcileClusterError};
 use crate::core::membership::replacing::Relocation;
 use crate::core::membership::rerouting::{late_listeners, verdict};
 
 impl<B: Backend> ClusterReconciler<'_, B> {
     /// Refuses to take the members that the quorum needs away from their machines.
-    pub(super) async fn keep_old_machines(&self, staying: &Each) -> Result<(), Obstacle> {
+    pub(super) async fn keep_old_machines(&self, staying: &Each) -> Result<(), ReconcileClusterError> {
         let Some(before) = self.change.before.as_ref().filter(|before| !before.recovers) else {
             return Ok(());
         };
@@ -37,13 +37,17 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         });
         let intact: BTreeSet<String> = intact.collect();
         match relocation.abandons_quorum(intact.len()) {
-            true => Err(Obstacle::QuorumOnOldMachines(intact)),
+            true => Err(ReconcileClusterError::QuorumOnOldMachines(intact)),
             false => Ok(()),
         }
     }
 
     /// Refuses to replace paths that work by paths that don't. `empty` are the servers that have no member yet.
-    pub(super) async fn try_new_paths(&self, look: &B::Observations, empty: &BTreeSet<String>) -> Result<(), Obstacle> {
+    pub(super) async fn try_new_paths(
+        &self,
+        look: &B::Observations,
+        empty: &BTreeSet<String>,
+    ) -> Result<(), ReconcileClusterError> {
         if !self.change.reroutes || self.change.before.as_ref().is_none_or(|before| before.recovers) {
             return Ok(());
         }
@@ -53,12 +57,12 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         let paths = self.backend.try_new_paths(look, empty).await;
         let (verdict, late) = (verdict(&paths), late_listeners(&paths));
         if verdict.refuses() {
-            return Err(Obstacle::NewPathClosed(verdict));
+            return Err(ReconcileClusterError::NewPathClosed(verdict));
         }
         // The rules of all k3s servers change at once, and no listener does.
         match late.is_empty() || self.change.kind != Kind::Etcd {
             true => Ok(()),
-            false => Err(Obstacle::ListenersFirst(late)),
+            false => Err(ReconcileClusterError::ListenersFirst(late)),
         }
     }
 }

@@ -289,7 +289,7 @@ async fn permits_are_written_only_after_observation_and_preflight() {
             "write permits"
         ]
     );
-    assert!(done.wrote && done.restored.is_some() && done.obstacle.is_none());
+    assert!(done.wrote && done.restored.is_some() && done.error.is_none());
     assert_eq!(done.initial_members, Some(names(&ALL)));
     // A server that has no snapshot would found an empty cluster.
     backend
@@ -302,7 +302,7 @@ async fn permits_are_written_only_after_observation_and_preflight() {
     backend.calls = Mutex::default();
     let done = backend.reconcile_cluster(&change(&ALL, None)).await;
     assert_eq!(backend.calls(), ["read snapshot"]);
-    assert!(matches!(done.obstacle, Some(Obstacle::Snapshot(_))));
+    assert!(matches!(done.error, Some(ReconcileClusterError::Snapshot(_))));
 }
 
 /// Each of these is enough for nothing to be written. The preflight's listeners are stopped.
@@ -314,7 +314,7 @@ async fn a_refusal_changes_nothing() {
         // A survey for the error's text may follow.
         let last = backend.calls().into_iter().rfind(|call| call != "survey");
         assert_eq!(last.as_deref(), Some("end preflight"));
-        done.obstacle.unwrap()
+        done.error.unwrap()
     };
     let on = |staying: Each| Scripted {
         fleet: ObservedFleet {
@@ -327,7 +327,7 @@ async fn a_refusal_changes_nothing() {
     let mut unreached = clean(&ALL);
     unreached.insert("b1".to_owned(), Err("no route".to_owned()));
     let obstacle = refused(&on(unreached), &change(&ALL, None)).await;
-    assert!(matches!(obstacle, Obstacle::BootstrapRefused(reasons) if reasons.keys().eq(["b1"])));
+    assert!(matches!(obstacle, ReconcileClusterError::BootstrapRefused(reasons) if reasons.keys().eq(["b1"])));
 
     let mut swapped = running(&ALL);
     let (a1, b1) = (swapped["a1"].clone(), swapped["b1"].clone());
@@ -335,13 +335,13 @@ async fn a_refusal_changes_nothing() {
     let mut moved = change(&ALL, Some(&ALL));
     moved.fresh = names(&["a1", "b1"]);
     let obstacle = refused(&on(swapped), &moved).await;
-    assert!(matches!(obstacle, Obstacle::Misplaced(wrong) if wrong.keys().eq(["a1", "b1"])));
+    assert!(matches!(obstacle, ReconcileClusterError::Misplaced(wrong) if wrong.keys().eq(["a1", "b1"])));
 
     let mut answered = on(running(&ALL));
     let other = Misplaced::OtherMemberResponds(address(1), "b1".to_owned());
     answered.misdirected_addresses.insert("a1".to_owned(), vec![other]);
     let obstacle = refused(&answered, &moved).await;
-    assert!(matches!(obstacle, Obstacle::Misplaced(_)));
+    assert!(matches!(obstacle, ReconcileClusterError::Misplaced(_)));
 
     let mut port = on(running(&["a1", "b1"]));
     port.fleet.staying.extend(clean(&["c1"]));
@@ -351,14 +351,14 @@ async fn a_refusal_changes_nothing() {
     };
     port.findings.servers.insert("c1".to_owned(), taken);
     let obstacle = refused(&port, &change(&ALL, Some(&["a1", "b1"]))).await;
-    assert!(matches!(obstacle, Obstacle::Preflight));
+    assert!(matches!(obstacle, ReconcileClusterError::Preflight));
     assert!(port.calls().contains(&"preflight c1".to_owned()));
 
     let mut listed = on(running(&["a1", "b1"]));
     listed.fleet.leaving = clean(&["c1"]);
     listed.members = Some(BTreeMap::from([("c1".to_owned(), 3)]));
     let obstacle = refused(&listed, &change(&["a1", "b1"], Some(&ALL))).await;
-    assert!(matches!(obstacle, Obstacle::Vacating(refused) if refused.keys().eq(["c1"])));
+    assert!(matches!(obstacle, ReconcileClusterError::Vacating(refused) if refused.keys().eq(["c1"])));
 }
 
 /// A leftover member is cleared only under the lock, after the member list is read again.
@@ -400,7 +400,7 @@ async fn a_server_leaves_after_the_others_have_their_views() {
     backend.fleet.leaving = BTreeMap::from([("c1".to_owned(), Ok(same.clone()))]);
     backend.fleet.staying.insert("d1".to_owned(), Ok(same));
     let done = backend.reconcile_cluster(&renamed).await;
-    assert!(done.obstacle.is_none() && done.left.is_empty() && backend.wrote());
+    assert!(done.error.is_none() && done.left.is_empty() && backend.wrote());
     assert!(!backend.calls().iter().any(|call| call.starts_with("clear")));
 }
 
@@ -458,7 +458,7 @@ async fn a_cluster_that_may_be_bootstrapped_gets_no_new_permits() {
         before.initial_members = names(&ALL);
     }
     let done = backend.reconcile_cluster(&leaves).await;
-    assert!(matches!(done.obstacle, Some(Obstacle::Vacating(refused)) if refused.keys().eq(["d1"])));
+    assert!(matches!(done.error, Some(ReconcileClusterError::Vacating(refused)) if refused.keys().eq(["d1"])));
     assert!(!backend.wrote());
 }
 
@@ -477,8 +477,8 @@ async fn no_address_is_forgotten_without_a_quorum() {
     };
     let done = servers.reconcile_cluster(&change).await;
     assert!(matches!(
-        done.obstacle,
-        Some(Obstacle::NotRetired(NotRetired::NoQuorum))
+        done.error,
+        Some(ReconcileClusterError::NotRetired(NotRetired::NoQuorum))
     ));
     assert!(!servers.wrote());
 }
@@ -504,9 +504,9 @@ async fn empty_machines_are_refused_only_while_the_old_ones_hold_the_quorum() {
             relocated: names(relocated),
             ..change(&ALL, Some(&ALL))
         };
-        let obstacle = servers.reconcile_cluster(&change).await.obstacle;
+        let obstacle = servers.reconcile_cluster(&change).await.error;
         assert_eq!(obstacle.is_none(), servers.wrote());
-        matches!(obstacle, Some(Obstacle::QuorumOnOldMachines(old)) if old == names(intact))
+        matches!(obstacle, Some(ReconcileClusterError::QuorumOnOldMachines(old)) if old == names(intact))
     };
     assert!(is_refused(&["a1", "b1"], &["a1", "b1"]).await);
     assert!(is_refused(&["a1", "b1"], &["b1"]).await);

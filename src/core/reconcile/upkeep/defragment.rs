@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 
-use super::{Obstacle, take_turn};
+use super::{MaintenanceError, take_turn};
 use crate::core::membership::leadership::Preference;
 use crate::core::membership::upkeep::{self, Member, Next};
 use crate::core::reconcile::limits::Limits;
@@ -32,13 +32,13 @@ pub trait Backend: Admin {
 /// Defragments the members of these servers one at a time, the leader last. Returns the bytes that each one has freed.
 ///
 /// # Errors
-/// [`Obstacle`].
+/// [`MaintenanceError`].
 pub async fn defragment<B: Backend>(
     backend: &B,
     session: &Session,
     servers: &BTreeSet<String>,
     limits: &Limits,
-) -> Result<Vec<u64>, Obstacle<B::Error>> {
+) -> Result<Vec<u64>, MaintenanceError<B::Error>> {
     let (mut done, mut moved, mut freed) = (BTreeSet::new(), false, Vec::new());
     loop {
         let (turn, survey) = take_turn(backend, session, None, limits).await?;
@@ -46,7 +46,7 @@ pub async fn defragment<B: Backend>(
         let next = upkeep::defragment(&members, leader, servers, &done, moved);
         let outcome = match &next {
             Next::Done => Ok(()),
-            Next::Refuse(why) => Err(Obstacle::Unsafe(why.clone())),
+            Next::Refuse(why) => Err(MaintenanceError::Unsafe(why.clone())),
             Next::MoveLeader(_) => {
                 moved = true;
                 if let Ok(Some(id)) = upkeep::successor(&members, leader, None, &backend.leader_preference()) {
@@ -59,11 +59,11 @@ pub async fn defragment<B: Backend>(
                 match backend.space(&survey, *id).await {
                     Some((server, in_use, free)) if free < upkeep::room_to_defragment(in_use) => {
                         let needed = upkeep::room_to_defragment(in_use);
-                        Err(Obstacle::NoRoom { server, free, needed })
+                        Err(MaintenanceError::NoRoom { server, free, needed })
                     }
                     _ => {
                         let bytes = backend.defragment(&survey, *id).await;
-                        bytes.map(|bytes| freed.push(bytes)).map_err(Obstacle::Step)
+                        bytes.map(|bytes| freed.push(bytes)).map_err(MaintenanceError::Step)
                     }
                 }
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::{Obstacle, take_turn};
+use super::{MaintenanceError, take_turn};
 use crate::core::membership::member::{
     Cluster, Desired, MemberRefusal, Memory, Observed, PeerUrl, Start, Step, next_step,
 };
@@ -48,13 +48,13 @@ pub trait Backend: Fleet {
 /// Restarts the members of these servers one at a time, the leader last. If one does not come back, no other one is restarted.
 ///
 /// # Errors
-/// [`Obstacle`].
+/// [`MaintenanceError`].
 pub async fn restart<B: Backend>(
     backend: &B,
     session: &Session,
     mut servers: BTreeSet<String>,
     limits: &Limits,
-) -> Result<(), Obstacle<B::Error>> {
+) -> Result<(), MaintenanceError<B::Error>> {
     while let Some(server) = next(backend, &servers).await? {
         if restart_one(backend, session, &server, servers.len() > 1, limits).await? {
             servers.remove(&server);
@@ -63,12 +63,15 @@ pub async fn restart<B: Backend>(
     Ok(())
 }
 
-async fn next<B: Backend>(backend: &B, servers: &BTreeSet<String>) -> Result<Option<String>, Obstacle<B::Error>> {
+async fn next<B: Backend>(
+    backend: &B,
+    servers: &BTreeSet<String>,
+) -> Result<Option<String>, MaintenanceError<B::Error>> {
     if servers.len() < 2 {
         return Ok(servers.first().cloned());
     }
-    let survey = backend.survey(None).await.map_err(Obstacle::Step)?;
-    let list = backend.list(&survey.ok_or(Obstacle::NoQuorum)?);
+    let survey = backend.survey(None).await.map_err(MaintenanceError::Step)?;
+    let list = backend.list(&survey.ok_or(MaintenanceError::NoQuorum)?);
     let leader = list.entries.iter().find(|one| Some(one.id) == list.leader);
     let leader = leader.and_then(|one| one.server.as_ref());
     Ok(servers.iter().find(|server| Some(*server) != leader).cloned())
@@ -81,7 +84,7 @@ async fn restart_one<B: Backend>(
     server: &str,
     others_wait: bool,
     limits: &Limits,
-) -> Result<bool, Obstacle<B::Error>> {
+) -> Result<bool, MaintenanceError<B::Error>> {
     let patience = limits.deadline.min(Instant::now() + PATIENCE);
     let mut waited = Waited::from_now();
     let mut memory = Memory {
@@ -91,7 +94,7 @@ async fn restart_one<B: Backend>(
     loop {
         let (turn, survey) = take_turn(backend, session, Some(server), limits).await?;
         let list = backend.list(&survey);
-        let refused = |refusal| Obstacle::Refused {
+        let refused = |refusal| MaintenanceError::Refused {
             server: server.to_owned(),
             refusal,
             down: list.unhealthy(),
@@ -110,7 +113,7 @@ async fn restart_one<B: Backend>(
             }
             Step::Refuse(refusal) if refusal.may_pass() && Instant::now() < patience => Ok(None),
             Step::Refuse(refusal) => Err(refused(refusal)),
-            _ => Err(Obstacle::Unfinished(server.to_owned())),
+            _ => Err(MaintenanceError::Unfinished(server.to_owned())),
         };
         turn.end().await;
         if let Some(restarted) = outcome? {
@@ -143,18 +146,21 @@ async fn perform<B: Backend>(
     server: &str,
     survey: &B::Survey,
     limits: &Limits,
-) -> Result<(), Obstacle<B::Error>> {
+) -> Result<(), MaintenanceError<B::Error>> {
     let (began, mut waited) = (Instant::now(), Waited::from_now());
-    backend.restart(server, survey).await.map_err(Obstacle::Step)?;
+    backend.restart(server, survey).await.map_err(MaintenanceError::Step)?;
     let mut dialled = Instant::now();
     while let Err(last) = backend.is_back(server, survey).await {
         let is_over = limits.remaining().is_zero();
         if is_over || dialled.elapsed() >= DIAL_AFTER {
-            backend.check_ports(server, survey).await.map_err(Obstacle::Step)?;
+            backend
+                .check_ports(server, survey)
+                .await
+                .map_err(MaintenanceError::Step)?;
             dialled = Instant::now();
         }
         if is_over {
-            return Err(Obstacle::Step(backend.not_back_error(server, last)));
+            return Err(MaintenanceError::Step(backend.not_back_error(server, last)));
         }
         waited.run_if_due(backend.close_stale_connections(None)).await;
         limits.pause(SOON).await?;

@@ -23,7 +23,7 @@ use crate::core::membership::member::{
     Adoption, Data, Desired, MemberRefusal, Observed, PeerUrl, ReportedRole, Service, Start,
 };
 use crate::core::membership::member_list::MemberList;
-use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Obstacle, Pairs};
+use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Pairs, ReconcileMemberError};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
 
@@ -97,17 +97,17 @@ impl BringUp {
         }
         match done {
             Ok(_) => Outcome::Done,
-            Err(Obstacle::Refused(refusal, _)) => Outcome::Failed(Why::Member(refusal)),
-            Err(Obstacle::Halted(_)) => Outcome::Failed(Why::Halted),
-            Err(Obstacle::Late(_)) => {
+            Err(ReconcileMemberError::Refused(refusal, _)) => Outcome::Failed(Why::Member(refusal)),
+            Err(ReconcileMemberError::Halted(_)) => Outcome::Failed(Why::Halted),
+            Err(ReconcileMemberError::Late(_)) => {
                 world.lock().note("no turn in time");
                 Outcome::Failed(Why::Late)
             }
-            Err(Obstacle::Stopped { runs }) => Outcome::Stopped {
+            Err(ReconcileMemberError::Stopped { runs }) => Outcome::Stopped {
                 runs: runs && !member.k3s,
             },
-            Err(Obstacle::Step(Why::Stopped)) => Outcome::Stopped { runs: false },
-            Err(Obstacle::Step(why)) => Outcome::Failed(why),
+            Err(ReconcileMemberError::Step(Why::Stopped)) => Outcome::Stopped { runs: false },
+            Err(ReconcileMemberError::Step(why)) => Outcome::Failed(why),
         }
     }
 

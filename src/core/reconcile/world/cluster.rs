@@ -261,7 +261,7 @@ impl<'a> Cluster<'a> {
         };
         let done = reconcile_cluster(&view, &self.process.session, &change, WITHIN).await;
         self.world.lock().cluster_changed(&done);
-        let outcome = match &done.obstacle {
+        let outcome = match &done.error {
             Some(obstacle) => Outcome::Failed(why(obstacle)),
             None if !done.failed.is_empty() || !done.not_brought.is_empty() => Outcome::Failed(Why::Unreached),
             None => outcome(&done.left),
@@ -353,12 +353,12 @@ fn made(done: &ClusterOutcome<()>) -> Made {
     }
 }
 
-fn why(obstacle: &cluster::Obstacle) -> Why {
+fn why(obstacle: &cluster::ReconcileClusterError) -> Why {
     match obstacle {
-        cluster::Obstacle::BootstrapRefused(reasons) => {
+        cluster::ReconcileClusterError::BootstrapRefused(reasons) => {
             Why::BootstrapRefused(reasons.values().flatten().cloned().collect())
         }
-        cluster::Obstacle::Vacating(refused) => Why::Vacating(refused.values().cloned().collect()),
+        cluster::ReconcileClusterError::Vacating(refused) => Why::Vacating(refused.values().cloned().collect()),
         obstacle => Why::Cluster(format!("{obstacle:?}")),
     }
 }

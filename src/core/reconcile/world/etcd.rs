@@ -126,9 +126,9 @@ impl World {
     }
 
     /// What stops a member with these options from joining. One that `has_certificates` needs no keys.
-    pub(super) fn join_obstacle(&self, wanted: MemberSettings, has_certificates: bool) -> Option<JoinRefusal> {
+    pub(super) fn join_refusal(&self, wanted: MemberSettings, has_certificates: bool) -> Option<JoinRefusal> {
         let quota = |files: MemberSettings| QUOTA / (1 + u64::from(self.small_quota.contains(&files.options)));
-        joining::obstacle(&JoinFacts {
+        joining::join_refusal(&JoinFacts {
             has_ca_keys: Some(has_certificates || !self.lacks_keys),
             database: Some(self.database),
             quota: Some(quota(wanted)),

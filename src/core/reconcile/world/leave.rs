@@ -15,7 +15,7 @@ use super::turn::{Process, name, own_server, servers};
 use crate::core::membership::incarnation::{Incarnation, is_superseded};
 use crate::core::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
 use crate::core::membership::member_list::{Entry, MemberList};
-use crate::core::reconcile::leave::{Backend, DesiredState, Obstacle, leave};
+use crate::core::reconcile::leave::{Backend, DesiredState, RemoveMemberError, leave};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::list_change::{Unconfirmed, until_confirmed};
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember, UnusedServers};
@@ -45,11 +45,11 @@ impl Leave<'_> {
         };
         match leave(self, &self.process.session, &desired, &self.limits).await {
             Ok(()) => Outcome::Done,
-            Err(Obstacle::Refused(refusal)) => Outcome::Failed(Why::Leaving(refusal)),
-            Err(Obstacle::Late(_)) => Outcome::Failed(Why::Late),
-            Err(Obstacle::Stopped) => Outcome::Stopped { runs: false },
-            Err(Obstacle::Superseded) => Outcome::Done,
-            Err(Obstacle::Step(why)) => Outcome::Failed(why),
+            Err(RemoveMemberError::Refused(refusal)) => Outcome::Failed(Why::Leaving(refusal)),
+            Err(RemoveMemberError::Late(_)) => Outcome::Failed(Why::Late),
+            Err(RemoveMemberError::Stopped) => Outcome::Stopped { runs: false },
+            Err(RemoveMemberError::Superseded) => Outcome::Done,
+            Err(RemoveMemberError::Step(why)) => Outcome::Failed(why),
         }
     }
 }

@@ -38,8 +38,8 @@ use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestEr
 
 use etcd::Violation;
 use story::{
-    Act, End, Event, Fault, Mishap, Stage, Story, any_action, any_difference, any_hindrance, any_mishap,
-    any_new_addresses, any_rollback, any_story,
+    Act, DiskIncident, End, Event, Fault, Stage, Story, any_action, any_blocked_join_scenario, any_difference,
+    any_disk_incident_scenario, any_new_addresses, any_rollback, any_story,
 };
 
 fn stories() -> u32 {
@@ -190,8 +190,8 @@ fn no_action_ends_badly() {
 }
 
 #[test]
-fn no_mishap_costs_a_member_its_place() {
-    play(&any_mishap(), stories() / 5);
+fn a_member_with_intact_data_stays_listed_after_a_disk_incident() {
+    play(&any_disk_incident_scenario(), stories() / 5);
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn no_change_spreads_damage_or_follows_an_older_state() {
 
 #[test]
 fn no_member_leaves_that_can_not_join_again() {
-    let seen = play(&any_hindrance(), stories() / 10).event_counts;
+    let seen = play(&any_blocked_join_scenario(), stories() / 10).event_counts;
     let tried = ["replaced in spite of a hindrance", "CAs rotated", "quota raised"].map(|what| seen.contains_key(what));
     assert!(tried == [true; 3] || only_rules(), "{seen:?}");
 }
@@ -267,7 +267,7 @@ fn a_quorum_with_damaged_files_is_recovered() {
 /// One server, a quorum or all.
 #[test]
 fn members_go_on_with_their_own_data() {
-    use Mishap::{ClonedVolume, PowerCut, StaleVolume, Unmounted, Volume};
+    use DiskIncident::{ClonedVolume, PowerCut, StaleVolume, Unmounted, Volume};
     let applies = Act {
         parallelism: 3,
         ..Act::default()
@@ -281,7 +281,7 @@ fn members_go_on_with_their_own_data() {
     ] {
         for (seed, mask) in (0..12).zip([0b001, 0b011, 0b111].into_iter().cycle()) {
             let happens = Act {
-                event: Some(Event::Mishap(mishap, mask)),
+                event: Some(Event::DiskIncident(mishap, mask)),
                 ..applies.clone()
             };
             let story = Story {

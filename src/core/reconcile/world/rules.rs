@@ -4,7 +4,7 @@ use super::etcd::{Survey, Violation, World};
 use super::history::{History, Id, voters};
 use super::machine::{Machine, Ports, Server, Servers};
 use crate::core::membership::quorum;
-use crate::core::reconcile::cluster::{Change, ClusterOutcome, ObservedFleet, Obstacle};
+use crate::core::reconcile::cluster::{Change, ClusterOutcome, ObservedFleet, ReconcileClusterError};
 
 impl World {
     /// Whether a decision rests on all that has happened. The provider is not at fault if a server fails after it was observed.
@@ -251,13 +251,13 @@ impl World {
 
     /// Notes what came of a change of the cluster.
     pub(super) fn cluster_changed(&mut self, done: &ClusterOutcome<()>) {
-        self.log_event(|| format!("cluster: {:?}, not written: {:?}", done.obstacle, done.failed));
-        match &done.obstacle {
-            Some(Obstacle::Vacating(_)) => self.note("kept in the map"),
-            Some(Obstacle::Misplaced(_)) => self.note("misplaced"),
-            Some(Obstacle::NewPathClosed(_)) => self.note("closed path refused"),
-            Some(Obstacle::QuorumOnOldMachines(_)) => self.note("empty machines refused"),
-            Some(Obstacle::Preflight) => self.note("port taken"),
+        self.log_event(|| format!("cluster: {:?}, not written: {:?}", done.error, done.failed));
+        match &done.error {
+            Some(ReconcileClusterError::Vacating(_)) => self.note("kept in the map"),
+            Some(ReconcileClusterError::Misplaced(_)) => self.note("misplaced"),
+            Some(ReconcileClusterError::NewPathClosed(_)) => self.note("closed path refused"),
+            Some(ReconcileClusterError::QuorumOnOldMachines(_)) => self.note("empty machines refused"),
+            Some(ReconcileClusterError::Preflight) => self.note("port taken"),
             _ => {}
         }
     }

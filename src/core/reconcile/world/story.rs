@@ -29,12 +29,13 @@ use super::terraform::{Config, PlanRefused, Replace, Run, State};
 use crate::core::membership::quorum;
 
 pub(super) use any::{
-    any_action, any_difference, any_hindrance, any_mishap, any_new_addresses, any_rollback, any_story,
+    any_action, any_blocked_join_scenario, any_difference, any_disk_incident_scenario, any_new_addresses, any_rollback,
+    any_story,
 };
 pub(super) use events::Event;
 pub(super) use faults::Fault;
 use machines::{boot, reinstall, wipe};
-pub(super) use volumes::Mishap;
+pub(super) use volumes::DiskIncident;
 
 /// The user's next change. Sets of servers are bit masks.
 #[derive(Clone, Debug, Default)]

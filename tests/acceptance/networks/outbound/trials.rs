@@ -175,7 +175,7 @@ fn a_relay_with_a_firewall_and_without_its_hosts_file_is_named() -> Result<()> {
     let ssh = format!("{{ host = \"{}\" }}", lab.public_address("b1")?.context("no address")?);
     let two = cluster(&lab, &lab.hosts(), &["b1"])?.without("b1", "public_address");
     terraform.configure(&two.server("b1", "ssh", ssh).render())?;
-    let said = terraform.complaints()?.remove(0).text;
+    let said = terraform.apply_errors()?.remove(0).text;
     let commands: Vec<&str> = said.lines().filter(|line| line.starts_with("  nft ")).collect();
     ensure!(commands.len() == 2, "one for links and one for peers: {said}");
     on(&lab, "a1", &commands.join("\n"))?;

@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 use etcd_lab::Builder;
 
-use crate::harness::complaint::Complaint;
 use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::etcd_version::CHOSEN;
 use crate::harness::outside::one_cluster;
 use crate::harness::terraform::Terraform;
@@ -51,8 +51,8 @@ fn a_program_that_others_can_change_is_refused() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.11")?;
     terraform.configure(&chosen(folder)?.render())?;
     let refused = |words: &[&str]| -> Result<()> {
-        let complaints = terraform.complaints()?;
-        Complaint::expect(&complaints, "etcd_member.this[\"a1\"]", "binary", words)?;
+        let complaints = terraform.apply_errors()?;
+        ErrorDiagnostic::expect(&complaints, "etcd_member.this[\"a1\"]", "binary", words)?;
         let there = lab.exec("a1", "ls -d /var/lib/etcd/main/member /etc/systemd/system/etcd-main.service 2>/dev/null; id etcd-main 2>/dev/null")?;
         ensure!(there.stdout.is_empty(), "{}", there.stdout);
         Ok(())

@@ -102,11 +102,11 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
         }
         let to = &self.program_with_others(seen).await?.version;
         if let Some(from) = self.up.previous {
-            upgrades(from, to, self.up.server.has_etcd()).map_err(|misstep| BringUpError::Version {
+            upgrades(from, to, self.up.server.has_etcd()).map_err(|refusal| BringUpError::Version {
                 server: self.name().to_owned(),
                 from: from.to_owned(),
                 to: to.clone(),
-                misstep,
+                refusal,
             })?;
         }
         self.up.fit_token(self.host).await?;

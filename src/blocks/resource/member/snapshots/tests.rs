@@ -3,7 +3,7 @@ use crate::config::schema::member::MEMBER;
 use crate::plugin::schema::check;
 use crate::plugin::value::Value;
 
-fn complaints(snapshots: &[(&'static str, Value)], data_dir: Value) -> Vec<String> {
+fn validation_messages(snapshots: &[(&'static str, Value)], data_dir: Value) -> Vec<String> {
     let snapshots = snapshots
         .iter()
         .map(|(name, value)| ((*name).to_owned(), value.clone()))
@@ -21,16 +21,16 @@ fn complaints(snapshots: &[(&'static str, Value)], data_dir: Value) -> Vec<Strin
 #[test]
 fn an_invalid_value_is_reported_on_its_attribute() {
     let good = ("schedule", Value::from("hourly"));
-    assert!(complaints(std::slice::from_ref(&good), Value::Null).is_empty());
+    assert!(validation_messages(std::slice::from_ref(&good), Value::Null).is_empty());
     assert!(
-        complaints(
+        validation_messages(
             &[good.clone(), ("keep", Value::Unknown), ("directory", Value::Unknown)],
             Value::Unknown
         )
         .is_empty()
     );
     assert!(
-        complaints(
+        validation_messages(
             &[good.clone(), ("directory", "/backup/etcd".into())],
             "/data/etcd".into()
         )
@@ -47,7 +47,7 @@ fn an_invalid_value_is_reported_on_its_attribute() {
         ("directory", "/data".into()),
         ("directory", "/etc/etcd/main/snapshots".into()),
     ] {
-        let said = complaints(&[(attribute, value.clone())], "/data/etcd".into());
+        let said = validation_messages(&[(attribute, value.clone())], "/data/etcd".into());
         assert!(
             said.len() == 1 && said[0].contains(attribute),
             "{attribute} {value:?}: {said:?}"
@@ -55,7 +55,7 @@ fn an_invalid_value_is_reported_on_its_attribute() {
     }
     // The default data directory.
     assert_eq!(
-        complaints(&[("directory", "/var/lib/etcd/main/snapshots".into())], Value::Null).len(),
+        validation_messages(&[("directory", "/var/lib/etcd/main/snapshots".into())], Value::Null).len(),
         1
     );
 }

@@ -93,7 +93,7 @@ fn the_first_of_three_does_not_wait_for_the_others() {
 }
 
 #[test]
-fn a_token_that_an_interrupted_create_left_is_no_obstacle() {
+fn a_token_left_by_an_interrupted_create_is_not_refused() {
     let other = |bare| Case {
         permit: Some("other".into()),
         token: Some("other".into()),

@@ -98,7 +98,7 @@ impl bring_up::etcd::Backend for Member<'_> {
 
     async fn add_learner(&self, survey: &Survey) -> Result<(), Why> {
         let has_certificates = self.world.lock().machines[self.plan.server].files.is_some();
-        if let Some(refusal) = self.world.lock().join_obstacle(self.plan.settings, has_certificates) {
+        if let Some(refusal) = self.world.lock().join_refusal(self.plan.settings, has_certificates) {
             return Err(Why::Join(refusal));
         }
         self.until_listed(|world| {

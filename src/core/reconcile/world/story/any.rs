@@ -3,8 +3,8 @@
 use proptest::prelude::*;
 
 use super::addresses::NewAddresses;
-use super::joins::Hindrance;
-use super::{Act, Event, Fault, Mishap, SERVERS, Story};
+use super::joins::JoinBlocker;
+use super::{Act, DiskIncident, Event, Fault, SERVERS, Story};
 
 fn any_fault() -> impl Strategy<Value = Fault> {
     let server = 0..SERVERS;
@@ -119,8 +119,8 @@ pub(crate) fn any_action() -> impl Strategy<Value = Story> {
 }
 
 /// A cluster that has been through one change, and a mishap of one, some or all of its servers that meets faults.
-pub(crate) fn any_mishap() -> impl Strategy<Value = Story> {
-    use Mishap::{ClonedVolume, PowerCut, StaleVolume, Unmounted, Volume};
+pub(crate) fn any_disk_incident_scenario() -> impl Strategy<Value = Story> {
+    use DiskIncident::{ClonedVolume, PowerCut, StaleVolume, Unmounted, Volume};
     let mishap = prop::sample::select(&[Volume, ClonedVolume, StaleVolume, PowerCut, Unmounted][..]);
     let servers = prop_oneof![3 => some_servers(), 1 => Just(u16::MAX)];
     (any_story(), mishap, servers, any_act()).prop_map(|(mut story, mishap, servers, act)| {
@@ -128,7 +128,7 @@ pub(crate) fn any_mishap() -> impl Strategy<Value = Story> {
             parallelism: 10,
             ..Act::default()
         };
-        let event = Some(Event::Mishap(mishap, servers));
+        let event = Some(Event::DiskIncident(mishap, servers));
         story.acts = vec![founds, story.acts.swap_remove(0), Act { event, ..act }];
         story
     })
@@ -153,15 +153,15 @@ pub(crate) fn any_difference() -> impl Strategy<Value = Story> {
 }
 
 /// A new etcd cluster that can't take every member.
-pub(crate) fn any_hindrance() -> impl Strategy<Value = Story> {
-    let hindrance = prop::sample::select(&[Hindrance::NoCaKeys, Hindrance::NoSpace, Hindrance::SmallerQuota][..]);
+pub(crate) fn any_blocked_join_scenario() -> impl Strategy<Value = Story> {
+    let hindrance = prop::sample::select(&[JoinBlocker::NoCaKeys, JoinBlocker::NoSpace, JoinBlocker::SmallerQuota][..]);
     (of_etcd(), hindrance).prop_map(|(mut story, hindrance)| {
         let founds = Act {
             parallelism: 10,
             ..Act::default()
         };
         let meets = Act {
-            event: Some(Event::Hindrance(hindrance)),
+            event: Some(Event::BlockedJoin(hindrance)),
             ..story.acts.swap_remove(0)
         };
         story.acts = vec![founds, meets];

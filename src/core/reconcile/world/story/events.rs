@@ -3,7 +3,7 @@
 use super::*;
 use crate::core::membership::recovery;
 use crate::core::reconcile::recover::{self as recovering, recover};
-use crate::core::reconcile::upkeep::Obstacle;
+use crate::core::reconcile::upkeep::MaintenanceError;
 use crate::core::reconcile::upkeep::defragment::defragment;
 use crate::core::reconcile::upkeep::restart::restart;
 use crate::core::reconcile::world::cluster::names;
@@ -23,13 +23,13 @@ pub(crate) enum Event {
     /// Between two runs the servers of these bits get a new system, without their data volumes. It may come at any stage of the cluster.
     Reinstall(u16),
     /// The servers of these bits keep their data, and something else happens to them.
-    Mishap(Mishap, u16),
+    DiskIncident(DiskIncident, u16),
     /// One value of a member differs, and the user applies the act's changes. The number chooses the member.
     Damage(usize),
     /// The cluster grows or gets another CA, and the user applies the act's changes with the state from before.
     OlderState { rotates: bool },
     /// New members can't join as they are, and the user replaces one.
-    Hindrance(joins::Hindrance),
+    BlockedJoin(joins::JoinBlocker),
     /// The servers of these bits get new addresses that would cost the quorum.
     NewAddresses(addresses::NewAddresses, u16),
     /// The WAL of every running member is deleted, and the user changes an option.
@@ -60,7 +60,7 @@ impl Stage {
         match event {
             Event::Damage(member) => return self.damage(member, act).await,
             Event::OlderState { rotates } => return self.older_state(rotates, act).await,
-            Event::Hindrance(hindrance) => return self.hinder_joins(hindrance, act).await,
+            Event::BlockedJoin(hindrance) => return self.hinder_joins(hindrance, act).await,
             _ => {}
         }
         // These need the user.
@@ -84,14 +84,14 @@ impl Stage {
             Event::Adoption => self.adopt(history, &act).await,
             Event::Disaster(lost) => self.recover(history, &bits(lost) & &self.config.servers, &act).await,
             Event::Rollback(lost) => self.roll_back(history, &bits(lost) & &self.config.servers, &act).await,
-            Event::Mishap(mishap, mask) => {
-                self.mishap(history, (mishap, &bits(mask) & &self.config.servers), &act)
+            Event::DiskIncident(mishap, mask) => {
+                self.run_disk_incident_event(history, (mishap, &bits(mask) & &self.config.servers), &act)
                     .await
             }
             Event::NewAddresses(kind, mask) => self.give_new_addresses(kind, &bits(mask) & &self.config.servers).await,
             Event::WalDeleted => self.delete_wal(act.parallelism).await,
             Event::Restart | Event::Defragmentation => self.invoke(event, &act).await,
-            Event::Reinstall(_) | Event::Damage(_) | Event::OlderState { .. } | Event::Hindrance(_) => Ok(()),
+            Event::Reinstall(_) | Event::Damage(_) | Event::OlderState { .. } | Event::BlockedJoin(_) => Ok(()),
         }
     }
 
@@ -136,7 +136,7 @@ impl Stage {
             match outcome {
                 Ok(()) if paused.iter().eq(call.servers) => self.world().note("all paused by an action"),
                 // A call fails at once if its survey finds no quorum. A small cluster has none while the other call pauses a member.
-                Err(Obstacle::NoQuorum)
+                Err(MaintenanceError::NoQuorum)
                     if call.servers.len() < 3 || self.world().event_counts.contains_key("leader restarted") => {}
                 Err(_) if !undisturbed => self.world().note("an action ended early"),
                 outcome => return Err(format!("an action ends as {outcome:?}, and has paused {paused:?}")),
@@ -203,7 +203,7 @@ impl Stage {
         &mut self,
         survivor: Server,
         lost: Servers,
-    ) -> Result<Result<(), recovering::Obstacle>, Violation> {
+    ) -> Result<Result<(), recovering::RecoveryError>, Violation> {
         self.token += 1;
         self.applies.set(self.applies.get() + 1);
         let (world, servers) = (self.world.clone(), self.state.servers());
@@ -224,7 +224,7 @@ impl Stage {
             token: self.token,
         };
         let mut outcome = self.until_done(recover(&backend, &wanted)).await?;
-        if matches!(outcome, Err(recovering::Obstacle::Survivor(_))) {
+        if matches!(outcome, Err(recovering::RecoveryError::Survivor(_))) {
             // "Apply again: the recovery continues from this step."
             self.applies.set(self.applies.get() + 1);
             outcome = self.until_done(recover(&backend, &wanted)).await?;

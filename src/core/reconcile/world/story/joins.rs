@@ -4,7 +4,7 @@ use super::*;
 use crate::core::reconcile::world::etcd::QUOTA;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Hindrance {
+pub(crate) enum JoinBlocker {
     /// The state was lost, and the cluster is imported without the keys.
     NoCaKeys,
     /// The database is a little above the quota of all members.
@@ -15,7 +15,7 @@ pub(crate) enum Hindrance {
 
 impl Stage {
     /// The user replaces members all the same. None may leave that can't come back.
-    pub(super) async fn hinder_joins(&mut self, hindrance: Hindrance, act: &Act) -> Result<(), Violation> {
+    pub(super) async fn hinder_joins(&mut self, hindrance: JoinBlocker, act: &Act) -> Result<(), Violation> {
         let Some(&member) = self
             .config
             .members
@@ -25,10 +25,10 @@ impl Stage {
             return Ok(());
         };
         match hindrance {
-            Hindrance::NoCaKeys => self.state.lacks_keys = true,
-            Hindrance::NoSpace | Hindrance::SmallerQuota => self.world().database = QUOTA + 1,
+            JoinBlocker::NoCaKeys => self.state.lacks_keys = true,
+            JoinBlocker::NoSpace | JoinBlocker::SmallerQuota => self.world().database = QUOTA + 1,
         }
-        if let Hindrance::SmallerQuota = hindrance {
+        if let JoinBlocker::SmallerQuota = hindrance {
             self.config.member_settings.options += 1;
             self.world().small_quota.insert(self.config.member_settings.options);
         }
@@ -39,7 +39,7 @@ impl Stage {
             return Err(format!("s{member} has left, and can't join with {hindrance:?}"));
         }
         let is_new = self.world().machines[member].log.map(|log| log.id) != before;
-        if matches!(hindrance, Hindrance::NoSpace) && self.config.members.len() > 1 && !is_new {
+        if matches!(hindrance, JoinBlocker::NoSpace) && self.config.members.len() > 1 && !is_new {
             return Err(format!("s{member} is not replaced in a full cluster"));
         }
         // The ending has to follow the remedy for a server that comes.

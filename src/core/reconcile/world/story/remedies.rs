@@ -11,7 +11,7 @@ use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::recovery::RecoveryRefusal;
 use crate::core::membership::remedy::Remedy;
 use crate::core::membership::standing::{Cause, Standing};
-use crate::core::reconcile::recover::Obstacle;
+use crate::core::reconcile::recover::RecoveryError;
 use crate::core::reconcile::world::call::Why;
 use crate::core::reconcile::world::etcd::Violation;
 use crate::core::reconcile::world::machine::{Process, Server, Servers};
@@ -201,8 +201,8 @@ impl Stage {
         let cannot_start = |one: &_| matches!(one, RecoveryRefusal::SurvivorCannotStart(_));
         match self.recover_from(survivor, lost).await? {
             // An apply corrects what keeps the survivor from starting.
-            Ok(()) | Err(Obstacle::Survivor(_)) => {}
-            Err(Obstacle::Refused(all)) if all.values().flatten().all(cannot_start) => {}
+            Ok(()) | Err(RecoveryError::Survivor(_)) => {}
+            Err(RecoveryError::Refused(all)) if all.values().flatten().all(cannot_start) => {}
             Err(obstacle) => return Err(format!("the advised recovery fails: {obstacle:?}")),
         }
         Ok(())

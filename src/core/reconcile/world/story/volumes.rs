@@ -5,7 +5,7 @@ use crate::core::reconcile::world::history::List;
 
 /// What happens to a server whose data survives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mishap {
+pub(crate) enum DiskIncident {
     /// A new machine gets its data volume.
     Volume,
     /// The same, and the previous machine runs on until the next apply has ended.
@@ -19,19 +19,21 @@ pub(crate) enum Mishap {
 }
 
 impl Stage {
-    pub(super) async fn mishap(
+    pub(super) async fn run_disk_incident_event(
         &mut self,
         history: usize,
-        (mishap, mut servers): (Mishap, Servers),
+        (mishap, mut servers): (DiskIncident, Servers),
         act: &Act,
     ) -> Result<(), Violation> {
         let before = self.world().histories[history].list().clone();
         let mishap = match mishap {
             // The provider asks only the members of etcd clusters about these. Only a quorum of others can tell that data is stale.
-            Mishap::ClonedVolume | Mishap::StaleVolume if self.world().k3s || before.len() < 3 => Mishap::Volume,
+            DiskIncident::ClonedVolume | DiskIncident::StaleVolume if self.world().k3s || before.len() < 3 => {
+                DiskIncident::Volume
+            }
             other => other,
         };
-        if mishap == Mishap::StaleVolume {
+        if mishap == DiskIncident::StaleVolume {
             servers = servers.into_iter().take(1).collect();
         }
         for server in &servers {
@@ -41,7 +43,8 @@ impl Stage {
         self.act(act).await?;
         let undisturbed = act.faults.is_empty() && act.stopped.is_none() && act.killed.is_none();
         // With one call at a time, a member that is no founder waits in vain for the others.
-        let is_enough = act.parallelism >= servers.len() && !matches!(mishap, Mishap::ClonedVolume | Mishap::Unmounted);
+        let is_enough =
+            act.parallelism >= servers.len() && !matches!(mishap, DiskIncident::ClonedVolume | DiskIncident::Unmounted);
         self.wait()?;
         let all_run = servers.iter().all(|server| self.world().machines[*server].runs());
         if undisturbed && is_enough && !all_run {
@@ -54,7 +57,7 @@ impl Stage {
         let stays = |list: &List| {
             let kept = list
                 .iter()
-                .filter(|(_, one)| mishap != Mishap::StaleVolume || !servers.contains(&one.server));
+                .filter(|(_, one)| mishap != DiskIncident::StaleVolume || !servers.contains(&one.server));
             kept.map(|(id, _)| *id).collect::<Vec<_>>()
         };
         match self.world().histories[history].list() {
@@ -66,7 +69,7 @@ impl Stage {
     }
 }
 
-fn strike(world: &mut World, server: Server, mishap: Mishap) {
+fn strike(world: &mut World, server: Server, mishap: DiskIncident) {
     (world.faults, world.unsettled) = (world.faults + 1, true);
     let Machine {
         address, place, log, ..
@@ -74,18 +77,18 @@ fn strike(world: &mut World, server: Server, mishap: Mishap) {
     world.recorded.extend(log.map(|log| (server, log.ids())));
     let machine = &mut world.machines[server];
     match mishap {
-        Mishap::Volume | Mishap::ClonedVolume | Mishap::StaleVolume => {
+        DiskIncident::Volume | DiskIncident::ClonedVolume | DiskIncident::StaleVolume => {
             *machine = Machine {
                 address,
                 place,
                 log,
-                runs_elsewhere: mishap == Mishap::ClonedVolume,
-                set_back: log.map(|log| log.id).filter(|_| mishap == Mishap::StaleVolume),
+                runs_elsewhere: mishap == DiskIncident::ClonedVolume,
+                set_back: log.map(|log| log.id).filter(|_| mishap == DiskIncident::StaleVolume),
                 ..Machine::new()
             };
             world.note("reinstalled with its volume");
         }
-        Mishap::PowerCut => {
+        DiskIncident::PowerCut => {
             machine.go_down();
             (machine.token, machine.token_damaged) = (None, true);
             if world.chance.once_in(2) {
@@ -94,7 +97,7 @@ fn strike(world: &mut World, server: Server, mishap: Mishap) {
             boot(world, server);
             world.note("files lost in a power cut");
         }
-        Mishap::Unmounted => {
+        DiskIncident::Unmounted => {
             machine.end(Runs::Stopped);
             machine.unmounted = machine.log.take();
             world.note("disk not mounted");

@@ -28,7 +28,7 @@ impl State {
         let is_created = |server: &&usize| replace.contains(server) || !self.members.contains_key(server);
         for server in config.members.iter().filter(is_created) {
             let keeps_files = !replace.contains(server) && world.machines[*server].files.is_some();
-            if let Some(refusal) = world.join_obstacle(config.member_settings, keeps_files) {
+            if let Some(refusal) = world.join_refusal(config.member_settings, keeps_files) {
                 return Err(PlanRefused::Join(refusal));
             }
         }

@@ -33,7 +33,7 @@ impl State {
         Some(Remedy::for_quorum("main", "/data", &voters.collect()))
     }
 
-    /// `of_strangers` of `fleet/members/complaints.rs`: started voters in neither the state nor the configuration, each with its history.
+    /// `of_strangers` of `fleet/members/health_checks.rs`: started voters in neither the state nor the configuration, each with its history.
     pub(crate) fn unknown_voters(&self, world: &World, configured: &Servers) -> Vec<(usize, Id, Server)> {
         let refreshed = self.members.keys().map(|server| &world.machines[*server]);
         let Some(log) = refreshed

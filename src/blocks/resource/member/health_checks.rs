@@ -16,8 +16,8 @@ use crate::config::model::service_state::ServiceState;
 use crate::core::membership::damage::Damage;
 use crate::etcd::api::{Api, Status};
 use crate::fleet::members::ahead::InitialResponses;
-use crate::fleet::members::complaints::ClusterComplaints;
 use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::health_checks::ClusterHealthChecks;
 use crate::fleet::members::observe_service;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
@@ -35,13 +35,13 @@ pub(super) enum Settled {
     Unresponsive,
 }
 
-pub(super) struct Complaints<'a> {
+pub(super) struct MemberHealthChecks<'a> {
     pub connections: &'a Connections,
     pub decoded: &'a Decoded,
     pub etcd_client: &'a EtcdClient<'a>,
 }
 
-impl Complaints<'_> {
+impl MemberHealthChecks<'_> {
     /// A warning if certificates of the member have ended.
     pub(super) fn of_ended(&self, ended: &BTreeMap<&'static str, OffsetDateTime>) -> Option<Diagnostic> {
         self.of_cluster().of_ended(&self.decoded.member.server, ended)
@@ -124,9 +124,9 @@ impl Complaints<'_> {
         }
     }
 
-    pub(super) fn of_cluster(&self) -> ClusterComplaints<'_> {
+    pub(super) fn of_cluster(&self) -> ClusterHealthChecks<'_> {
         let cluster = &self.decoded.member.cluster;
-        ClusterComplaints {
+        ClusterHealthChecks {
             connections: self.connections,
             cluster,
             name: &cluster.name,

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 /// An error as Terraform shows it.
 #[derive(Clone, Debug)]
-pub(crate) struct Complaint {
+pub(crate) struct ErrorDiagnostic {
     /// The block, such as `etcd_server.a1`; empty for the provider's.
     pub address: String,
     /// The lines of the configuration that it points to.
@@ -14,7 +14,7 @@ pub(crate) struct Complaint {
     pub text: String,
 }
 
-impl Complaint {
+impl ErrorDiagnostic {
     /// The errors in what a Terraform with `-json` printed.
     pub(crate) fn all(printed: &str) -> Vec<Self> {
         let lines = printed

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use super::locked;
 
 #[derive(Default)]
-pub struct Setbacks {
+pub struct MemberFailures {
     facts: Mutex<Facts>,
 }
 
@@ -16,7 +16,7 @@ struct Facts {
     overdue: Option<String>,
 }
 
-impl Setbacks {
+impl MemberFailures {
     pub(super) fn clear(&self) {
         *locked(&self.facts) = Facts::default();
     }

@@ -31,7 +31,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub struct ClusterComplaints<'a> {
+pub struct ClusterHealthChecks<'a> {
     pub connections: &'a Connections,
     /// The cluster, as the etcd client sees it.
     pub cluster: &'a ClusterModel,
@@ -43,7 +43,7 @@ pub struct ClusterComplaints<'a> {
     pub kind: Kind,
 }
 
-impl ClusterComplaints<'_> {
+impl ClusterHealthChecks<'_> {
     pub async fn standing(&self) -> Standings {
         who_is_down(Some(self.etcd_client), self.connections, self.cluster, &self.unit).await
     }

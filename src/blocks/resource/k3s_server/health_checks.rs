@@ -22,7 +22,7 @@ use crate::plugin::value::Value;
 
 impl K3sServerResource {
     /// Asks the server's etcd how it is, and the others if it does not say. Sets `service` where that tells more.
-    pub(super) async fn complaints(
+    pub(super) async fn check_health(
         &self,
         state: &mut Value,
         decoded: &Decoded,
