@@ -290,7 +290,7 @@ fn changes_of_files_outlast_a_power_cut() {
         "backend/k3s/translation.sh",
         "host/files.sh",
         "host/privilege.sh",
-        "etcd/put_away.rs",
+        "etcd/manual_cleanup.rs",
         "core/membership/bootstrap/refusal.rs",
         "core/membership/disk_inside.rs",
     ];
@@ -323,7 +323,7 @@ fn nothing_is_deleted_through_mounts() {
         "etcd/program.sh",
         "host/hosts_file/edit.sh",
         "etcd/restoring/restore_data.sh",
-        "etcd/put_away.rs",
+        "etcd/manual_cleanup.rs",
         "backend/k3s/unit.rs",
     ];
     only_in("rm -r", &others, |line| {

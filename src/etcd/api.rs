@@ -9,11 +9,11 @@ mod elsewhere;
 mod errors;
 pub mod keys;
 mod leases;
+mod maintenance;
 mod pages;
 mod reason;
 mod snapshots;
 mod transport;
-mod upkeep;
 mod versions;
 
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{PROBES, unit};
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{Data, Holding, ObservedServer};
-use crate::core::membership::whereabouts::Machine;
+use crate::core::membership::server_location::Machine;
 use crate::core::topology::{ClusterName, translation};
 use crate::etcd::reconnect::{self, ObservedReconnect};
 use crate::etcd::wal::HAS_LOG;
@@ -13,7 +13,7 @@ use crate::etcd::yaml;
 use crate::fleet::members::leaving::was_left_running;
 use crate::fleet::scripts::{AWAIT_START, TOKEN};
 use crate::fleet::servers::each::Each;
-use crate::fleet::servers::whereabouts;
+use crate::fleet::servers::server_location;
 use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount, remote_text};
 
 const OBSERVE: Fragment = Fragment::steps(
@@ -67,7 +67,7 @@ pub fn script(cluster: &K3sClusterModel) -> Script {
         .set("cluster", &cluster.name)
         .set("table", table.unwrap_or_default())
         .include(OBSERVE)
-        .line(whereabouts::SCRIPT)
+        .line(server_location::SCRIPT)
 }
 
 /// Observes one server. Changes nothing.
@@ -122,7 +122,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         keys_due: output.value("link-keys-due").is_some(),
         address_blocked: false,
         reconnect: ObservedReconnect::read(output),
-        machine: whereabouts::machine(output, |name| Some(remote_text::name(name))),
+        machine: server_location::machine(output, |name| Some(remote_text::name(name))),
     }
 }
 

@@ -82,7 +82,7 @@ pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation
 }
 
 /// The command that takes away by hand what the provider made on a server, except the data. A reboot takes away the rest.
-pub fn put_away(cluster: &str) -> String {
+pub fn manual_cleanup_command(cluster: &str) -> String {
     let (etc, unit, units) = (directory(cluster), name(cluster), FOLDER);
     let table = ClusterName::parse(cluster)
         .map(|name| table_name(&name))
@@ -94,7 +94,7 @@ pub fn put_away(cluster: &str) -> String {
          {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.*token*; {}; {}; {}; {} && nft delete table ip {table}",
         by_hand::remove(&[reconnect::unit_name(&instance)]),
         reconnect::remove_by_hand(&instance),
-        crate::etcd::put_away::links(&instance),
+        crate::etcd::manual_cleanup::links(&instance),
         by_hand::RELOAD
     )
 }

@@ -6,8 +6,8 @@ use async_trait::async_trait;
 
 use super::invocation::{self, Invocation, Members};
 use crate::config::refusals::Code;
-use crate::core::membership::upkeep::{History, compaction};
-use crate::core::reconcile::upkeep::take_turn;
+use crate::core::membership::maintenance::{History, compaction};
+use crate::core::reconcile::maintenance::take_turn;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, members, name_of, size};
 use crate::core::membership::leadership::Preference;
-use crate::core::membership::upkeep::{Member, room_to_defragment};
-use crate::core::reconcile::upkeep::defragment::{Backend, defragment};
+use crate::core::membership::maintenance::{Member, room_to_defragment};
+use crate::core::reconcile::maintenance::defragment::{Backend, defragment};
 use crate::etcd::api::Status;
 use crate::fleet::members::room;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, name_of};
 use crate::config::refusals::Code;
-use crate::core::membership::upkeep::{UNKNOWN_MEMBER, has_room};
-use crate::core::reconcile::upkeep::take_turn;
+use crate::core::membership::maintenance::{UNKNOWN_MEMBER, has_room};
+use crate::core::reconcile::maintenance::take_turn;
 use crate::etcd::api::Alarm;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};

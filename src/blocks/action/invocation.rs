@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::refusals::Code;
 use crate::config::schema::timeouts;
-use crate::core::reconcile::upkeep::MaintenanceError;
+use crate::core::reconcile::maintenance::MaintenanceError;
 use crate::core::topology::Topology;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -90,7 +90,7 @@ impl<'a> Invocation<'a> {
         survey.ok_or_else(|| self.explain(MaintenanceError::NoQuorum))
     }
 
-    /// Connects to the members, for the loops of [`crate::core::reconcile::upkeep`].
+    /// Connects to the members, for the loops of [`crate::core::reconcile::maintenance`].
     ///
     /// # Errors
     /// If no server was reached.

@@ -6,8 +6,8 @@ use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, members, name_of};
 use crate::config::refusals::Code;
-use crate::core::membership::upkeep::{avoid_lost, successor};
-use crate::core::reconcile::upkeep::take_turn;
+use crate::core::membership::maintenance::{avoid_lost, successor};
+use crate::core::reconcile::maintenance::take_turn;
 use crate::etcd::metrics::lost_peers;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;

@@ -131,7 +131,7 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, ImportedK3sSer
             "None of the servers {} has the k3s installation or the token of this cluster. If k3s never ran there, no data is lost: run this command \
              on each server, and then `terraform apply` without an import.\n\n  {}",
             names(),
-            unit::put_away(name)
+            unit::manual_cleanup_command(name)
         ));
     };
     let option = |name: &str| Value::from(servers.values().find_map(|server| server.option(name)));

@@ -8,8 +8,8 @@ use super::bootstrapped::is_bootstrapped_in_state;
 use crate::config::model::server::{has_another_instance_id, places};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
+use crate::core::membership::member_state::MemberState;
 use crate::core::membership::replacing::{Absent, Machine, risk};
-use crate::core::membership::standing::Standing;
 use crate::core::reconcile::session::Session;
 use crate::fleet::members::down::Down;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -45,7 +45,7 @@ pub async fn judge_plan(
         let reached = down
             .await
             .into_iter()
-            .filter(|one| one.standing != Standing::NotReached);
+            .filter(|one| one.state != MemberState::NotReached);
         absent.down = reached
             .map(|one| one.server)
             .filter(|name| !absent.without_data.contains(name))

@@ -47,7 +47,7 @@ pub struct ObservedMemberHealth {
     /// Its ID in the member list.
     pub id: Option<u64>,
     /// Its role in the member list; `None` if no member could be asked.
-    pub standing: Option<Standing>,
+    pub role: Option<MemberRole>,
     /// The ID of the leader that it knows.
     pub leader: Option<u64>,
     /// Ports of its member that another process has, and which.
@@ -91,7 +91,7 @@ impl From<(u64, f64, u64)> for Fsyncs {
 
 /// A member's role in the member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberRole {
     Voter,
     /// It is to vote one day.
     Learner,
@@ -256,8 +256,8 @@ fn together(members: &[&ObservedMemberHealth], stays: impl Fn(&ObservedMemberHea
 }
 
 pub fn judge(looks: &BTreeMap<String, ObservedMemberHealth>, pairs: &[Pair], elsewhere: &Elsewhere) -> Health {
-    let listed = looks.values().any(|look| look.standing.is_some());
-    let votes = |look: &ObservedMemberHealth| !listed || look.standing == Some(Standing::Voter);
+    let listed = looks.values().any(|look| look.role.is_some());
+    let votes = |look: &ObservedMemberHealth| !listed || look.role == Some(MemberRole::Voter);
     let healthy =
         |look: &ObservedMemberHealth| look.unreached.is_none() && look.service.is_none() && look.unhealthy.is_none();
     let voters = looks.values().filter(|look| votes(look)).count() + elsewhere.members.len();
@@ -394,7 +394,7 @@ fn problems_of(name: &str, look: &ObservedMemberHealth) -> Vec<Problem> {
             .map(|(port, process)| Problem::PortTaken(name(), *port, process.clone())),
     );
     problems.extend(slow_disk(look.fsyncs).map(|ms| Problem::SlowDisk(name(), ms)));
-    if look.standing == Some(Standing::Stranger) {
+    if look.role == Some(MemberRole::Stranger) {
         problems.push(Problem::NotListed(name()));
     }
     problems.extend(look.alarms.iter().map(|alarm| Problem::Alarm(name(), alarm.clone())));

@@ -20,15 +20,15 @@
 //! * [`recovery`]: whether a cluster that lost its quorum may go on from one member's data.
 //! * [`consent`]: the sentence that allows a recovery.
 //! * [`rebootstrap`]: whether a plan makes a cluster in a founded one's place.
-//! * [`standing`]: whether a member takes part in its cluster, and why not.
+//! * [`member_state`]: whether a member takes part in its cluster, and why not.
 //! * [`voters`]: who votes in a cluster without a leader.
 //! * [`remedy`]: the ways out of refusals.
 //! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
-//! * [`upkeep`]: defragmentation, and how much history is kept.
+//! * [`maintenance`]: defragmentation, and how much history is kept.
 //! * [`preflight`]: the checks before the first change.
 //! * [`rerouting`]: whether running members may be sent to other addresses of their peers.
-//! * [`whereabouts`]: which machine answers for which server.
-//! * [`vacating`]: whether a server may leave the map of servers.
+//! * [`server_location`]: which machine answers for which server.
+//! * [`server_removal`]: whether a server may leave the map of servers.
 
 pub mod bootstrap;
 pub mod consent;
@@ -44,8 +44,10 @@ pub mod k3s;
 pub mod leadership;
 pub mod leaving;
 pub mod lost;
+pub mod maintenance;
 pub mod member;
 pub mod member_list;
+pub mod member_state;
 pub mod older_state;
 pub mod ordering;
 pub mod pairs;
@@ -59,14 +61,12 @@ pub mod replacing;
 pub mod rerouting;
 pub mod restart_reason;
 pub mod rollback;
+pub mod server_location;
+pub mod server_removal;
 pub mod snapshot;
 pub mod sockets;
-pub mod standing;
 pub mod unmounted;
-pub mod upkeep;
-pub mod vacating;
 pub mod voters;
-pub mod whereabouts;
 
 /// How many voters a cluster of `voters` needs to commit: more than half.
 pub fn quorum(voters: usize) -> usize {

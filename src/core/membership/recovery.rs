@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::member_state::{Cause, MemberObservation, MemberState};
 use super::remedy::Remedy;
-use super::standing::{Cause, MemberObservation, Standing};
 use super::voters::{self, MembershipReport};
 use super::{disk_inside, quorum};
 
@@ -214,8 +214,8 @@ pub(super) fn admit<'a>(
         ObservedServer::Reached(holding) if holding.is_unadopted => return Err(RecoveryRefusal::AdoptionUnfinished),
         ObservedServer::Reached(holding) => holding,
     };
-    match (holding.member.standing(&tokens), &holding.disk_inside) {
-        (Standing::OtherCluster(token), _) => Err(RecoveryRefusal::OtherCluster(Some(token))),
+    match (holding.member.member_state(&tokens), &holding.disk_inside) {
+        (MemberState::OtherCluster(token), _) => Err(RecoveryRefusal::OtherCluster(Some(token))),
         _ if holding.member.data && holding.member.token.is_none() => Err(RecoveryRefusal::OtherCluster(None)),
         (_, Some(point)) => Err(RecoveryRefusal::DiskInData(point.clone())),
         _ => Ok(Some(holding)),
@@ -236,7 +236,7 @@ pub fn recover(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServ
         } = match admit(seen, wanted.lost.contains(name), [&wanted.before, &wanted.after]) {
             Ok(Some(holding)) => holding,
             Ok(None) => {
-                standings.insert(name.clone(), Standing::NotReached);
+                standings.insert(name.clone(), MemberState::NotReached);
                 continue;
             }
             Err(refusal) => {
@@ -245,14 +245,14 @@ pub fn recover(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServ
             }
         };
         let (standing, is_survivor) = (
-            member.standing(&[&wanted.before, &wanted.after]),
+            member.member_state(&[&wanted.before, &wanted.after]),
             *name == wanted.survivor,
         );
         match &standing {
             // A survivor that an earlier run has recovered is its own leader, and no vote of the old cluster.
             _ if *recovered => continue,
-            Standing::Serves => refuse(name, RecoveryRefusal::Leader),
-            Standing::CannotStart(cause)
+            MemberState::Serves => refuse(name, RecoveryRefusal::Leader),
+            MemberState::CannotStart(cause)
                 if is_survivor && (standing.has_damaged_files() || *cause == Cause::DiskFull) =>
             {
                 refuse(name, RecoveryRefusal::SurvivorCannotStart(cause.clone()));

@@ -6,8 +6,8 @@ use std::fmt;
 use super::consent::acknowledgement;
 use super::damage::Damage;
 use super::lost::ETCD_IS_LOST;
+use super::member_state::{Cause, MemberState};
 use super::quorum;
-use super::standing::{Cause, Standing};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy {
@@ -26,7 +26,7 @@ pub enum Remedy {
     /// Terraform replaces the member, which then gets the data of the others.
     Replace { block: &'static str, server: String },
     /// The same for a member that no state has. Its data is moved away by hand.
-    MoveAway {
+    MoveDataAsideByHand {
         server: String,
         unit: String,
         folder: String,
@@ -61,18 +61,18 @@ pub enum Remedy {
 
 impl Remedy {
     /// The way back to a quorum that risks the fewest writes. `voters` are by their servers, and `folder` is their data directory.
-    pub fn for_quorum(cluster: &str, folder: &str, voters: &BTreeMap<String, Standing>) -> Self {
-        let servers = |wanted: &dyn Fn(&Standing) -> bool| -> Vec<String> {
+    pub fn for_quorum(cluster: &str, folder: &str, voters: &BTreeMap<String, MemberState>) -> Self {
+        let servers = |wanted: &dyn Fn(&MemberState) -> bool| -> Vec<String> {
             let found = voters.iter().filter(|(_, standing)| wanted(standing));
             found.map(|(name, _)| name.clone()).collect()
         };
-        let count = |wanted: Standing| servers(&|standing| *standing == wanted).len();
-        let (running, stopped) = (servers(&Standing::runs).len(), count(Standing::Stopped));
-        let mut survivors = servers(&Standing::has_vote);
-        let lost: BTreeSet<String> = servers(&|one| *one == Standing::NotReached).into_iter().collect();
+        let count = |wanted: MemberState| servers(&|standing| *standing == wanted).len();
+        let (running, stopped) = (servers(&MemberState::runs).len(), count(MemberState::Stopped));
+        let mut survivors = servers(&MemberState::has_vote);
+        let lost: BTreeSet<String> = servers(&|one| *one == MemberState::NotReached).into_iter().collect();
         let needed = quorum(voters.len());
         // Without a member list, a server without data may be one that never had a member.
-        let may_suffice = quorum(voters.len() - count(Standing::NoData));
+        let may_suffice = quorum(voters.len() - count(MemberState::NoData));
         if stopped > 0 && running + stopped >= may_suffice {
             return Self::Apply;
         }
@@ -80,7 +80,7 @@ impl Remedy {
             return Self::Connect;
         }
         let repair = survivors.iter().find_map(|server| match &voters[server] {
-            Standing::CannotStart(cause) => Some((server.clone(), cause.clone())),
+            MemberState::CannotStart(cause) => Some((server.clone(), cause.clone())),
             _ => None,
         });
         if let Some((server, cause)) = repair.filter(|_| survivors.len() >= may_suffice || running + stopped == 0) {
@@ -89,9 +89,9 @@ impl Remedy {
         if survivors.len() + lost.len() >= needed {
             return Self::BringBack { servers: lost };
         }
-        survivors.retain(|server| !matches!(voters[server], Standing::CannotStart(_)));
+        survivors.retain(|server| !matches!(voters[server], MemberState::CannotStart(_)));
         let cluster = cluster.to_owned();
-        match servers(&Standing::has_damaged_files).into_iter().next() {
+        match servers(&MemberState::has_damaged_files).into_iter().next() {
             _ if !survivors.is_empty() => Self::Recover {
                 cluster,
                 survivors,
@@ -198,7 +198,7 @@ impl fmt::Display for Remedy {
                 "`terraform apply -replace='{block}.<name>[\"{server}\"]'` removes the member from the cluster and moves its data aside. The member then \
                  joins again and gets its data from the other members."
             ),
-            Self::MoveAway { server, unit, folder } => write!(
+            Self::MoveDataAsideByHand { server, unit, folder } => write!(
                 f,
                 "The Terraform state does not have this member yet. On {server}, stop the service {unit}, and move the directory `member` out of \
                  {folder}. Then apply: the member joins again and gets its data from the other members."
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_repair_comes_first_if_empty_servers_may_never_have_voted() {
-        use Standing::{CannotStart, NoData, NoQuorum};
+        use MemberState::{CannotStart, NoData, NoQuorum};
         let standings = [CannotStart(Cause::Exits), NoQuorum, NoData, NoData];
         let voters = ["a", "b", "c", "d"].map(str::to_owned).into_iter().zip(standings);
         let remedy = Remedy::for_quorum("main", "/data", &voters.collect());
@@ -285,9 +285,9 @@ mod tests {
 
     #[test]
     fn a_recovery_is_the_last_way_to_a_quorum() {
-        use Standing::{CannotStart, NoData, NoQuorum, NotReached, Stopped};
+        use MemberState::{CannotStart, NoData, NoQuorum, NotReached, Stopped};
         let damaged = || CannotStart(Cause::Damaged(Damage::Files));
-        let remedy = |standings: [Standing; 3]| {
+        let remedy = |standings: [MemberState; 3]| {
             let voters = ["a", "b", "c"].map(str::to_owned).into_iter().zip(standings).collect();
             Remedy::for_quorum("main", "/data", &voters)
         };

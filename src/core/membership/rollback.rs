@@ -10,8 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::member_state::Cause;
 use super::recovery::{BUMP, Holding, ObservedServer, RecoveryRefusal, admit};
-use super::standing::Cause;
 
 /// The bytes that a new member's write-ahead log takes: etcd allocates two files of 64 MB.
 const LOG_SIZE: u64 = 128_000_000;

@@ -12,19 +12,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::clear::{Clear, Failure, Left};
+use super::cleanup::{CleanupBackend, Failure, Left};
 use super::ports::Admin;
 use super::session::Session;
 use crate::core::membership::bootstrap::{self, Holding};
 use crate::core::membership::k3s::{self, addresses::NotRetired};
 use crate::core::membership::preflight::{Findings, Verdict};
 use crate::core::membership::rerouting::NewPath;
-use crate::core::membership::vacating::{self, Vacating};
-use crate::core::membership::whereabouts::{Machine, Misplaced, Server};
+use crate::core::membership::server_location::{Machine, Misplaced, Server};
+use crate::core::membership::server_removal::{self, ServerRemovalDecision};
 
 /// Performs the steps, on all servers at once. Its [`Admin`] asks the cluster as it was, and may need a certificate from [`Backend::observe`].
 #[async_trait]
-pub trait Backend: Clear + Admin<Error = String> {
+pub trait Backend: CleanupBackend + Admin<Error = String> {
     /// The answers of all servers.
     type Observations: Send + Sync;
     /// A snapshot that a cluster is founded from.
@@ -59,7 +59,7 @@ pub trait Backend: Clear + Admin<Error = String> {
     /// Ends what listens for the preflight.
     async fn end_preflight(&self, look: &Self::Observations);
     /// Brings the snapshot to all servers. Returns those that it could not be brought to.
-    async fn bring(&self, snapshot: &Self::Snapshot) -> BTreeMap<String, String>;
+    async fn upload_snapshot(&self, snapshot: &Self::Snapshot) -> BTreeMap<String, String>;
     /// Writes the view of each server, with the right to found the cluster if there is one. Ends what listens for the preflight, if the
     /// servers were observed.
     async fn write(
@@ -188,7 +188,7 @@ pub enum ReconcileClusterError {
     #[strum(serialize = "founding")]
     BootstrapRefused(BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>),
     #[strum(serialize = "vacating")]
-    Vacating(BTreeMap<String, vacating::VacatingRefusal>),
+    ServerRemovalRefused(BTreeMap<String, server_removal::ServerRemovalRefusal>),
     /// The previous members of [`Change::renewed`] are still listed.
     #[strum(serialize = "previous-member-listed")]
     NotRetired(NotRetired),
@@ -301,7 +301,7 @@ struct Decided<S> {
     snapshot: Option<S>,
     /// Whether members may have a vote.
     votes: bool,
-    vacating: BTreeMap<String, Vacating>,
+    server_removals: BTreeMap<String, ServerRemovalDecision>,
 }
 
 impl<B: Backend> ClusterReconciler<'_, B> {
@@ -356,7 +356,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         if let Some(snapshot) = &decided.snapshot {
             // From here on there is something to take away again.
             done.wrote = true;
-            done.not_brought = self.backend.bring(snapshot).await;
+            done.not_brought = self.backend.upload_snapshot(snapshot).await;
         }
         if done.not_brought.is_empty() {
             let snapshot = decided.snapshot.as_ref();
@@ -371,7 +371,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         }
         done.stranded = decided.permits && !(done.failed.is_empty() && done.not_brought.is_empty());
         done.restored = decided.snapshot;
-        done.left = self.remove(&decided.vacating, decided.votes, &look).await;
+        done.left = self.remove(&decided.server_removals, decided.votes, &look).await;
         Ok(())
     }
 

@@ -1,18 +1,18 @@
 //! The loops that change a cluster and its members: observe, decide, perform, one step at a time. [`crate::core::membership`] decides. A backend
 //! performs: etcd under systemd, k3s, or the simulated servers of the tests. The tests drive the loops that ship.
 
-pub mod bring_up;
-pub mod clear;
+pub mod cleanup;
 pub mod cluster;
 pub mod leave;
 pub mod limits;
 pub mod list_change;
+pub mod maintenance;
+pub mod member;
 pub mod ports;
 pub mod recover;
 pub mod roll_back;
 pub mod session;
 pub mod turn;
-pub mod upkeep;
 
 #[cfg(test)]
 mod world;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 
-use super::clear::Failure;
+use super::cleanup::Failure;
 use crate::core::membership::recovery::{self, ObservedServer, Recovery, RecoveryRefusal, RecoveryRequest};
 
 /// Performs the steps. It decides nothing. An error says why a step failed on the survivor.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 
-use super::clear::Failure;
+use super::cleanup::Failure;
 use super::recover::RecoveryError;
 use crate::core::membership::rollback::{self, FirstMember, Observed, Record, Rollback, Steps};
 

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bastion_of_a_home_is_not_taken_away_without_a_word() {
+    fn changing_the_bastion_relay_of_a_linked_server_is_reported() {
         let prior = cluster("192.0.2.1".into(), |_| ());
         let said = |bastion: Value, attribute: &'static str| {
             let planned = cluster(bastion, |servers| match attribute {

@@ -13,8 +13,8 @@ use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::damage::{Damage, copied};
+use crate::core::membership::member_state::{Cause, MemberState};
 use crate::core::membership::remedy::Remedy;
-use crate::core::membership::standing::{Cause, Standing};
 use crate::core::membership::voters::{self, MembershipReport};
 use crate::core::membership::{ObservedVoters, quorum};
 use crate::etcd::api::{Alarm, Api, Status};
@@ -29,7 +29,7 @@ const LONGEST_ELECTION: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Down {
     pub server: String,
-    pub standing: Standing,
+    pub state: MemberState,
     /// Whether its etcd answers, without a leader.
     pub responds_without_leader: bool,
     /// What was seen, for messages.
@@ -39,10 +39,10 @@ pub struct Down {
 }
 
 impl Down {
-    fn new(server: &str, standing: Standing, seen: impl ToString) -> Self {
+    fn new(server: &str, state: MemberState, seen: impl ToString) -> Self {
         Self {
             server: server.to_owned(),
-            standing,
+            state,
             responds_without_leader: false,
             description: seen.to_string(),
             folder: None,
@@ -51,23 +51,23 @@ impl Down {
 
     fn unreached(server: &str, error: impl fmt::Display) -> Self {
         let seen = format!("the server could not be reached ({error})");
-        Self::new(server, Standing::NotReached, seen)
+        Self::new(server, MemberState::NotReached, seen)
     }
 
     fn leaderless(server: &str) -> Self {
         Self {
             responds_without_leader: true,
-            ..Self::new(server, Standing::NoQuorum, "its etcd is running, but has no leader")
+            ..Self::new(server, MemberState::NoQuorum, "its etcd is running, but has no leader")
         }
     }
 
     /// Whether a longer wait is of no use. A running member may still recover, and this run brings up the members of `coming`.
     pub fn stays_down(&self, coming: &BTreeSet<String>) -> bool {
-        match &self.standing {
-            Standing::NotReached | Standing::OtherCluster(_) => true,
-            Standing::CannotStart(Cause::Damaged(Damage::Files | Damage::Copied { .. }) | Cause::Clock) => true,
-            Standing::CannotStart(_) | Standing::Stopped | Standing::NoData => !coming.contains(&self.server),
-            Standing::Serves | Standing::NoQuorum => false,
+        match &self.state {
+            MemberState::NotReached | MemberState::OtherCluster(_) => true,
+            MemberState::CannotStart(Cause::Damaged(Damage::Files | Damage::Copied { .. }) | Cause::Clock) => true,
+            MemberState::CannotStart(_) | MemberState::Stopped | MemberState::NoData => !coming.contains(&self.server),
+            MemberState::Serves | MemberState::NoQuorum => false,
         }
     }
 }
@@ -93,7 +93,7 @@ pub(crate) fn not_well(all: &[Down]) -> String {
 
 /// How the members of a cluster are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standings {
+pub struct MemberStates {
     /// Those that take no part.
     pub down: Vec<Down>,
     /// The servers of those that vote. A voter that is not in the configuration has no name.
@@ -104,7 +104,7 @@ pub struct Standings {
     suspect: Option<String>,
 }
 
-impl Standings {
+impl MemberStates {
     /// `listed` is what the member list says: the server of each member, and whether it votes. Without a list every server counts as a voter's.
     fn new(servers: Vec<String>, listed: Option<Vec<(Option<String>, bool)>>, mut down: Vec<Down>) -> Self {
         let Some(listed) = listed else {
@@ -141,7 +141,7 @@ impl Standings {
     }
 
     pub fn unreached_voters(&self) -> usize {
-        let unreached = self.down.iter().filter(|one| one.standing == Standing::NotReached);
+        let unreached = self.down.iter().filter(|one| one.state == MemberState::NotReached);
         unreached
             .filter(|one| self.voters.iter().any(|name| name.as_ref() == Some(&one.server)))
             .count()
@@ -158,18 +158,18 @@ impl Standings {
 
     /// The standings if no member knows a leader.
     fn leaderless(servers: BTreeSet<String>, said: &BTreeMap<String, MembershipReport>, mut down: Vec<Down>) -> Self {
-        let has_data = |name: &&String| down.iter().all(|one| one.server != **name || one.standing.has_vote());
+        let has_data = |name: &&String| down.iter().all(|one| one.server != **name || one.state.has_vote());
         let voters = voters::count(
             servers.clone(),
             &servers.iter().filter(has_data).cloned().collect(),
             said,
         );
-        down.retain(|one| voters.contains(&one.server) || one.standing != Standing::NoData);
+        down.retain(|one| voters.contains(&one.server) || one.state != MemberState::NoData);
         let strangers = voters.difference(&servers);
         down.extend(strangers.map(|name| {
             Down::new(
                 name,
-                Standing::NotReached,
+                MemberState::NotReached,
                 "it votes, and the state does not have its server",
             )
         }));
@@ -200,16 +200,16 @@ impl Standings {
         let standing = |name: &String| {
             let down = self.down.iter().find(|one| one.server == *name);
             match damaged.filter(|(server, _)| server == name) {
-                Some((_, damage)) => Standing::CannotStart(Cause::Damaged(damage.clone())),
-                None => down.map_or(Standing::Serves, |one| one.standing.clone()),
+                Some((_, damage)) => MemberState::CannotStart(Cause::Damaged(damage.clone())),
+                None => down.map_or(MemberState::Serves, |one| one.state.clone()),
             }
         };
         let voters = self.voters.iter().flatten();
-        let voters: BTreeMap<String, Standing> = voters.map(|name| (name.clone(), standing(name))).collect();
+        let voters: BTreeMap<String, MemberState> = voters.map(|name| (name.clone(), standing(name))).collect();
         let mut damaged_first = self
             .down
             .iter()
-            .filter(|one| one.standing.has_damaged_files())
+            .filter(|one| one.state.has_damaged_files())
             .chain(&self.down);
         let folder = damaged_first.find_map(|one| one.folder.clone());
         let folder = folder.unwrap_or_else(|| format!("/var/lib/etcd/{cluster}"));
@@ -218,7 +218,7 @@ impl Standings {
 
     /// The same for a message.
     pub fn way_to_quorum(&self, kind: Kind, cluster: &str, damaged: Option<(&str, &Damage)>) -> String {
-        let has_unreached = self.down.iter().any(|one| one.standing == Standing::NotReached);
+        let has_unreached = self.down.iter().any(|one| one.state == MemberState::NotReached);
         match self.remedy(cluster, damaged) {
             remedy if remedy.starts_over() && kind == Kind::K3s => kind.lost_for_good().to_owned(),
             remedy if !remedy.starts_over() && has_unreached => format!("{remedy} {}", kind.lost_for_good()),
@@ -259,7 +259,7 @@ async fn part_of(
     (cluster, unit): (&ClusterModel, &str),
     (name, server): (&str, &ServerModel),
 ) -> Part {
-    let of_clock = |far_off: FarOff| Part::No(Down::new(name, Standing::CannotStart(Cause::Clock), far_off));
+    let of_clock = |far_off: FarOff| Part::No(Down::new(name, MemberState::CannotStart(Cause::Clock), far_off));
     let answered = match etcd_client {
         Some(etcd_client) => Some(etcd_client.query_status(name, QUERY_TIMEOUT).await),
         None => None,
@@ -288,17 +288,19 @@ async fn part_of(
         Ok(seen) => seen,
         Err(error) => return Part::No(Down::unreached(name, error)),
     };
-    let (standing, service) = (seen.member.standing(&[cluster.token()]), &seen.service);
+    let (standing, service) = (seen.member.member_state(&[cluster.token()]), &seen.service);
     let words = match (&standing, status_error) {
-        (Standing::Serves | Standing::NoQuorum, None) => return Part::Runs,
-        (Standing::Serves | Standing::NoQuorum, Some(error)) => format!("its etcd does not answer ({error})"),
-        (Standing::CannotStart(cause), _) if service == "activating" => format!("its process keeps exiting. {cause}"),
-        (Standing::CannotStart(cause), _) => format!("its service is {service}. {cause}"),
-        (Standing::NoData, _) => format!("its service is {service}, and the server has no member data"),
-        (Standing::OtherCluster(token), _) => {
+        (MemberState::Serves | MemberState::NoQuorum, None) => return Part::Runs,
+        (MemberState::Serves | MemberState::NoQuorum, Some(error)) => format!("its etcd does not answer ({error})"),
+        (MemberState::CannotStart(cause), _) if service == "activating" => {
+            format!("its process keeps exiting. {cause}")
+        }
+        (MemberState::CannotStart(cause), _) => format!("its service is {service}. {cause}"),
+        (MemberState::NoData, _) => format!("its service is {service}, and the server has no member data"),
+        (MemberState::OtherCluster(token), _) => {
             format!("the server belongs to a different cluster, with the token {token:?}")
         }
-        (Standing::Stopped | Standing::NotReached, _) => format!("its service is {service}"),
+        (MemberState::Stopped | MemberState::NotReached, _) => format!("its service is {service}"),
     };
     Part::No(Down {
         folder: seen.folder,
@@ -313,7 +315,7 @@ pub(crate) async fn who_is_down(
     connections: &Connections,
     cluster: &ClusterModel,
     unit: &str,
-) -> Standings {
+) -> MemberStates {
     let election = Duration::from_millis(cluster.election_timeout.unwrap_or(5000).into());
     let until = Instant::now() + (election * 5).min(LONGEST_ELECTION);
     loop {
@@ -332,7 +334,7 @@ async fn observe_member_states_once(
     connections: &Connections,
     cluster: &ClusterModel,
     unit: &str,
-) -> Standings {
+) -> MemberStates {
     let servers = cluster.servers.iter();
     let asked = servers.map(|(name, server)| part_of(etcd_client, connections, (cluster, unit), (name, server)));
     let (mut answers, mut down) = (Vec::new(), Vec::new());
@@ -347,7 +349,7 @@ async fn observe_member_states_once(
     down.extend(leaderless.iter().map(|(name, ..)| Down::leaderless(name)));
     down.sort_by(|one, other| one.server.cmp(&other.server));
     let Some((etcd_client, (_, api, _))) = etcd_client.zip(answers.first()) else {
-        let (running, answers) = (down.iter().filter(|one| one.standing.runs()), &leaderless);
+        let (running, answers) = (down.iter().filter(|one| one.state.runs()), &leaderless);
         let asked = running.map(|one| async move {
             Some((
                 one.server.clone(),
@@ -357,7 +359,7 @@ async fn observe_member_states_once(
             ))
         });
         let said = join_all(asked).await.into_iter().flatten().collect();
-        return Standings::leaderless(cluster.servers.keys().cloned().collect(), &said, down);
+        return MemberStates::leaderless(cluster.servers.keys().cloned().collect(), &said, down);
     };
     // A learner gives no list.
     let voter = answers.iter().find(|(.., status)| !status.is_learner);
@@ -375,17 +377,17 @@ async fn observe_member_states_once(
         };
         let seen = format!("its etcd has a copy of the data of {from}, and runs as that member");
         let cause = Cause::Damaged(Damage::Copied { from });
-        Some(Down::new(server, Standing::CannotStart(cause), seen))
+        Some(Down::new(server, MemberState::CannotStart(cause), seen))
     }));
     down.sort_by(|one, other| one.server.cmp(&other.server));
     let listed = members.map(|members| {
         let listed = members.iter().map(|one| (names.get(&one.id).cloned(), !one.is_learner));
         listed.collect()
     });
-    Standings {
+    MemberStates {
         led: true,
         suspect,
-        ..Standings::new(cluster.servers.keys().cloned().collect(), listed, down)
+        ..MemberStates::new(cluster.servers.keys().cloned().collect(), listed, down)
     }
 }
 
@@ -394,7 +396,7 @@ mod tests {
     use super::*;
 
     fn down(server: &str) -> Down {
-        Down::new(server, Standing::Stopped, "its service is inactive")
+        Down::new(server, MemberState::Stopped, "its service is inactive")
     }
 
     #[test]
@@ -403,25 +405,29 @@ mod tests {
         let voter = |name: &str| (Some(name.to_owned()), true);
         let listed = vec![voter("a"), voter("b"), voter("c"), (Some("d".to_owned()), false)];
         let all = vec![down("c"), down("d"), down("e")];
-        let standing = Standings::new(servers(), Some(listed.clone()), all.clone());
+        let standing = MemberStates::new(servers(), Some(listed.clone()), all.clone());
         assert_eq!(standing.down, [down("c"), down("d")], "e has no member");
         assert_eq!(standing.voters(), (3, 2));
         assert_eq!([standing.without("c"), standing.without("a")], [(2, 2), (2, 1)]);
 
         // A member that can't be told from others may be the one on any server.
         let unnamed = [listed, vec![(None, true)]].concat();
-        let standing = Standings::new(servers(), Some(unnamed), all.clone());
+        let standing = MemberStates::new(servers(), Some(unnamed), all.clone());
         assert_eq!((standing.down.len(), standing.voters()), (3, (4, 2)));
-        assert_eq!(Standings::new(servers(), None, all).voters(), (5, 2), "without a list");
+        assert_eq!(
+            MemberStates::new(servers(), None, all).voters(),
+            (5, 2),
+            "without a list"
+        );
     }
 
     #[test]
-    fn a_server_that_was_not_reached_takes_no_quorum_away() {
+    fn an_unreachable_server_does_not_prove_quorum_loss() {
         let unreached = |server| Down::unreached(server, "no answer");
         let standing = |led, down: &[Down]| {
             let servers = ["a", "b", "c"].map(str::to_owned).to_vec();
-            let all = Standings::new(servers, None, down.to_vec());
-            Standings { led, ..all }.has_quorum()
+            let all = MemberStates::new(servers, None, down.to_vec());
+            MemberStates { led, ..all }.has_quorum()
         };
         assert_eq!(
             standing(true, &[down("a"), unreached("b")]),

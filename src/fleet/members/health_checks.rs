@@ -9,7 +9,7 @@ use time::OffsetDateTime;
 
 use super::closed;
 use super::comparison;
-use super::down::{Standings, lines, who_is_down};
+use super::down::{MemberStates, lines, who_is_down};
 use super::etcd_client::EtcdClient;
 use super::observe_service;
 use super::survey::{Survey, survey_as};
@@ -44,7 +44,7 @@ pub struct ClusterHealthChecks<'a> {
 }
 
 impl ClusterHealthChecks<'_> {
-    pub async fn standing(&self) -> Standings {
+    pub async fn observe_member_states(&self) -> MemberStates {
         who_is_down(Some(self.etcd_client), self.connections, self.cluster, &self.unit).await
     }
 
@@ -52,18 +52,18 @@ impl ClusterHealthChecks<'_> {
     pub async fn survey_after_election(&self, server: &str, id: Option<u64>) -> Option<Survey> {
         let survey = || survey_as(self.etcd_client, server, id, self.etcd_client.topology());
         match survey().await {
-            None if self.standing().await.has_quorum() == Some(true) => survey().await,
+            None if self.observe_member_states().await.has_quorum() == Some(true) => survey().await,
             found => found,
         }
     }
 
     /// A warning if the cluster has no quorum.
     pub async fn quorum(&self) -> Option<Diagnostic> {
-        self.lack(&self.standing().await).await
+        self.lack(&self.observe_member_states().await).await
     }
 
     /// A warning if the cluster is known to have no quorum. Once for a cluster and run.
-    pub async fn lack(&self, standing: &Standings) -> Option<Diagnostic> {
+    pub async fn lack(&self, standing: &MemberStates) -> Option<Diagnostic> {
         if standing.has_quorum() != Some(false) || !self.claim_message("quorum") {
             return None;
         }
@@ -72,12 +72,7 @@ impl ClusterHealthChecks<'_> {
             .observations
             .note_no_quorum();
         let (voters, well) = standing.voters();
-        let runs = |server: &str| {
-            standing
-                .down
-                .iter()
-                .all(|one| one.server != server || one.standing.runs())
-        };
+        let runs = |server: &str| standing.down.iter().all(|one| one.server != server || one.state.runs());
         let closed = closed::find(self.etcd_client, |from, to| runs(from) && runs(to)).await;
         let down = lines(&standing.down) + &closed::paragraphs(&closed) + &self.dialled_names();
         let (kind, name) = (self.kind, self.name);
@@ -118,7 +113,7 @@ impl ClusterHealthChecks<'_> {
     /// Of a member that answers: whether it knows no leader, or an alarm.
     pub async fn of_status(&self, server: &str, api: &Api, status: &Status) -> Diagnostics {
         if !status.has_leader() {
-            let standing = self.standing().await;
+            let standing = self.observe_member_states().await;
             // The second look leaves out a member that was only met during an election.
             if standing.has_quorum() != Some(false) && standing.down.iter().any(|one| one.server == server) {
                 return Diagnostic::from(Warning::MemberCutOff { server }).into();
@@ -144,7 +139,7 @@ impl ClusterHealthChecks<'_> {
         if !matches!(failure, Failure::Stalled) {
             return None;
         }
-        let standing = self.standing().await;
+        let standing = self.observe_member_states().await;
         let (voters, _) = standing.voters();
         let (_, healthy_followers) = standing.without(leader.as_deref().unwrap_or_default());
         let stall = Stall {
@@ -323,7 +318,7 @@ impl ClusterHealthChecks<'_> {
             server: server.to_owned(),
         };
         let advice = self
-            .standing()
+            .observe_member_states()
             .await
             .advice((self.kind, self.name), (server, damage), remedy);
         match (self.kind, damage) {

@@ -1,4 +1,4 @@
-//! Looks at a member's server, for its [`Standing`].
+//! Looks at a member's server, for its [`MemberState`].
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use futures::future::join_all;
 
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::damage::Damage;
-use crate::core::membership::standing::{Cause, MemberObservation, Standing, Strangers};
+use crate::core::membership::member_state::{Cause, MemberObservation, MemberState, Strangers};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::scripts::TOKEN;
@@ -106,15 +106,15 @@ pub(crate) async fn leave_out_strangers(connections: &Connections, cluster: &mut
     let Ok(shared) = connections.shared_connection(cluster.token(), None) else {
         return Strangers::default();
     };
-    let mut standings = shared.standings.lock().await;
+    let mut standings = shared.member_states.lock().await;
     let (unit, model) = (&format!("etcd-{}.service", cluster.name), &*cluster);
     let unknown = model.servers.iter().filter(|(name, _)| !standings.contains_key(*name));
     let asked = unknown.map(|(name, server)| async move {
         let host = connections.connect(server, REACH, false).await.ok()?;
         let seen = observe_member_service(&host, model, unit).await.ok()?;
-        Some((name.clone(), seen.member.standing(&[model.token()])))
+        Some((name.clone(), seen.member.member_state(&[model.token()])))
     });
-    let asked: Vec<Option<(String, Standing)>> = join_all(asked).await;
+    let asked: Vec<Option<(String, MemberState)>> = join_all(asked).await;
     standings.extend(asked.into_iter().flatten());
     let strangers = Strangers::among(&standings);
     cluster.servers.retain(|name, _| !strangers.servers.contains(name));

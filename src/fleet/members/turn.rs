@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::survey::{QUERY_TIMEOUT, Survey};
 use crate::config::kind::Kind;
-use crate::core::membership::upkeep::{UNKNOWN_MEMBER, differing};
+use crate::core::membership::maintenance::{UNKNOWN_MEMBER, differing};
 use crate::core::reconcile::session::Session;
 use crate::core::reconcile::turn::{self, Late};
 use crate::etcd::api::Alarm;

@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn one_alias_learns_what_another_one_takes_away() {
+    fn one_alias_learns_what_another_one_deletes() {
         let folder = tempfile::tempdir().unwrap();
         let add = |(process, refreshed), event, subject: &Subject| {
             let notes = notes(folder.path(), process, refreshed);

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use super::connections::Connections;
 use super::dialling::{self, Target};
 use crate::config::model::server::ServerModel;
-use crate::core::membership::whereabouts::Misplaced;
+use crate::core::membership::server_location::Misplaced;
 use crate::core::topology::{Dialled, Topology};
 use crate::etcd::member_probe::member_at;
 use crate::host::Script;

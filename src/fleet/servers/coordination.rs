@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::core::membership::standing::Standing;
+use crate::core::membership::member_state::MemberState;
 use crate::core::reconcile::session::Session;
 use crate::etcd::api::Api;
 
@@ -26,7 +26,7 @@ pub struct SharedConnection {
     /// When a refresh gave up, and why.
     pub outage: Mutex<Option<(Instant, Outage)>>,
     /// The standings that the first delete of this run found, by server.
-    pub standings: Mutex<BTreeMap<String, Standing>>,
+    pub member_states: Mutex<BTreeMap<String, MemberState>>,
 }
 
 #[derive(Clone)]

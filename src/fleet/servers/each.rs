@@ -3,7 +3,7 @@
 use super::connections::{ConnectionError, Connections};
 use crate::ambient::clock;
 use crate::config::model::server::ServerModel;
-use crate::core::reconcile::clear::{Cause, Failure};
+use crate::core::reconcile::cleanup::{Cause, Failure};
 use crate::host::{FileSpec, Host, RunError};
 use futures::FutureExt as _;
 use futures::future::join_all;

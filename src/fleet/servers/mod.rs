@@ -2,7 +2,7 @@
 
 pub mod address_check;
 pub mod blind;
-pub mod cleared;
+pub mod cleanup_report;
 pub mod clock;
 pub mod connections;
 pub mod contact;
@@ -13,4 +13,4 @@ pub mod mounted;
 pub mod new_paths;
 pub mod ports;
 pub mod round_trips;
-pub mod whereabouts;
+pub mod server_location;

@@ -44,7 +44,7 @@ fn a_quorum_moves_to_new_machines_one_server_at_a_time() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_clone_is_cleared_and_the_original_stays() -> Result<()> {
+fn a_clone_is_cleaned_up_and_the_original_stays() -> Result<()> {
     let hosts = ["a1", "a2"];
     let lab = Builder::standard(&prefix("clone"))
         .two_interfaces(&hosts)

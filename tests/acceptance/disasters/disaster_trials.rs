@@ -54,12 +54,12 @@ impl<'a> Trials<'a> {
             keys,
             usual: [Duration::from_secs(12), Duration::from_secs(12), Duration::from_secs(3)],
         };
-        trials.clear()?;
+        trials.destroy_and_wipe()?;
         eprintln!("ACCEPTANCE_SEED={}", trials.chance.seed());
         Ok(trials)
     }
 
-    fn clear(&self) -> Result<()> {
+    fn destroy_and_wipe(&self) -> Result<()> {
         let command = [
             "destroy",
             "-auto-approve",
@@ -142,7 +142,7 @@ impl<'a> Trials<'a> {
         }
         self.terraform.nothing_to_do().with_context(what)?;
         let at = killed.as_ref().map(|(_, after)| *after);
-        self.clear()?;
+        self.destroy_and_wipe()?;
         eprintln!("restore: killed after {at:.2?}, converged");
         Ok(at.is_some())
     }
@@ -182,7 +182,7 @@ impl<'a> Trials<'a> {
             self.lab.power_on(host)?;
             self.lab.exec(host, FORGET)?.ok()?;
         }
-        self.clear()?;
+        self.destroy_and_wipe()?;
         self.lab.exec("a2", "rm -rf /var/lib/etcd")?.ok()?;
         eprintln!("recovery: killed after {at:.2?}, converged");
         Ok(at.is_some())
@@ -216,7 +216,7 @@ impl<'a> Trials<'a> {
         ensure!(left.count() == 0, "a piece is left: {}", what());
         let at = killed.as_ref().map(|(_, after)| *after);
         fs::remove_file(&path)?;
-        self.clear()?;
+        self.destroy_and_wipe()?;
         eprintln!("snapshot: killed after {at:.2?}, converged");
         Ok(at.is_some())
     }

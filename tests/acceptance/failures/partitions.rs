@@ -135,7 +135,7 @@ fn while_a_dead_server_is_taken_out() -> Result<()> {
 }
 
 /// Delays site B's connection to Terraform, so that parallel steps happen there last.
-fn further_away(lab: &Lab) -> Result<()> {
+fn delay_site_b(lab: &Lab) -> Result<()> {
     lab.wan("B", CONTROLLER, Delay::ms(400.0))
 }
 
@@ -148,7 +148,7 @@ fn while_addresses_move() -> Result<()> {
     let mut moved = Lab::attach(lab.prefix())?;
     moved.set_public("b1", [203, 0, 113, 29].into())?;
     moved.set_public("c1", [203, 0, 113, 39].into())?;
-    further_away(&moved)?;
+    delay_site_b(&moved)?;
     let scene = Scene { lab: &moved, ..scene };
     let wanted = Configuration::new(&moved, &FIVE, VERSION)?;
     let mut change = Change::new(scene, "two public addresses", wanted, &FIVE);
@@ -187,7 +187,7 @@ fn while_certificates_are_issued_anew() -> Result<()> {
     let scene = Scene::bootstrap(&lab, &FIVE)?;
     grow_old(&scene)?;
     let (old, processes) = (sums(&lab, &FIVE, "peer.crt")?, started(&lab, &FIVE)?);
-    further_away(&lab)?;
+    delay_site_b(&lab)?;
     let mut change = Change::new(
         scene,
         "certificates that end soon",

@@ -170,7 +170,7 @@ fn serve(arguments: &[String]) -> Result<()> {
     let own = options.one("node-ip").context("no node-ip")?.to_owned();
     let token = options.token()?;
     let node = options.one("node-name").context("no node-name")?;
-    let was_removed = put_away_what_was_removed()?;
+    let was_removed = move_aside_removed_member_data()?;
     let has_log = fs::read_dir(format!("{SERVER}/db/etcd/member/wal")).is_ok_and(|mut files| files.next().is_some());
     let kept = fs::read_to_string(format!("{SERVER}/token")).unwrap_or_default();
     let kept = if has_log { kept } else { String::new() };
@@ -323,7 +323,7 @@ fn check_secrets(options: &Options, kept: &str) -> Result<()> {
 }
 
 /// Puts away the data of a member that was removed, as k3s does wherever it finds its note of that.
-fn put_away_what_was_removed() -> Result<bool> {
+fn move_aside_removed_member_data() -> Result<bool> {
     let etcd = format!("{SERVER}/db/etcd");
     if !Path::new(&etcd).join("tombstone").exists() {
         return Ok(false);

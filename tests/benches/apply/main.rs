@@ -138,7 +138,7 @@ impl<'a> Bench<'a> {
             provisioners,
             gathered,
         };
-        bench.clear()?;
+        bench.clean_up()?;
         Ok(bench)
     }
 
@@ -169,12 +169,12 @@ impl<'a> Bench<'a> {
         let took = start.elapsed();
         // A way that is quick because it did not do its work is not quick.
         pushed::healthy(self.lab, self.etcd).with_context(|| format!("the cluster formed by {way}"))?;
-        self.clear()?;
+        self.clean_up()?;
         Ok(took)
     }
 
-    fn clear(&self) -> Result<()> {
-        pushed::clear(self.lab)?;
+    fn clean_up(&self) -> Result<()> {
+        pushed::clean_up_servers(self.lab)?;
         self.providers.iter().try_for_each(Terraform::forget)?;
         self.provisioners.forget()
     }

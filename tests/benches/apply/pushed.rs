@@ -81,7 +81,7 @@ pub(crate) fn healthy(lab: &Lab, etcd: &str) -> Result<()> {
 }
 
 /// Makes all servers what they were.
-pub(crate) fn clear(lab: &Lab) -> Result<()> {
+pub(crate) fn clean_up_servers(lab: &Lab) -> Result<()> {
     for host in lab.hosts() {
         lab.exec(host, include_str!("clear.sh"))?
             .ok()

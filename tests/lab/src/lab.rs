@@ -37,7 +37,7 @@ struct Holder {
 }
 
 impl Lab {
-    pub(crate) fn bring_up(spec: Builder) -> Result<Self> {
+    pub(crate) fn start(spec: Builder) -> Result<Self> {
         if !rustix::process::geteuid().is_root() {
             bail!("a lab needs root");
         }

@@ -296,7 +296,7 @@ impl Builder {
     /// When this process isn't root, a program is missing, the lab is up already, or a host doesn't come up in 30 seconds.
     pub fn up(self) -> Result<Lab> {
         self.check()?;
-        Lab::bring_up(self)
+        Lab::start(self)
     }
 
     /// The name of the host's site.

@@ -183,7 +183,7 @@ fn a_bastion_a_host_without_systemd_and_no_hairpin() -> Result<()> {
 }
 
 #[test]
-fn a_lab_that_is_up_is_not_taken_away_and_leftovers_are() -> Result<()> {
+fn a_running_lab_is_not_replaced_and_an_abandoned_one_is() -> Result<()> {
     let lab = Builder::standard("t-twice").only(&["a1"]).up()?;
     let again = Builder::standard("t-twice")
         .only(&["a1"])

@@ -1,7 +1,7 @@
 //! Observes and changes the servers of an `etcd_cluster`.
 
 pub(crate) mod certificates;
-pub(crate) mod clearing;
+pub(crate) mod cleanup;
 pub(crate) mod observation;
 mod preflight;
 pub(crate) mod reconcile;

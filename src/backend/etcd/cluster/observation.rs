@@ -8,7 +8,7 @@ use time::OffsetDateTime;
 use crate::core::membership::bootstrap::Holding;
 use crate::core::membership::older_state::Shown;
 use crate::core::membership::preflight::Server;
-use crate::core::membership::whereabouts::Machine;
+use crate::core::membership::server_location::Machine;
 use crate::core::reconcile::cluster::Observed;
 use crate::etcd::certificates::have_ended;
 use crate::fleet::members::etcd_client::Lent;

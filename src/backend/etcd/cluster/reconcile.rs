@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 
-use super::clearing::{Before, Previous};
+use super::cleanup::{Before, Previous};
 use super::observation::Observation;
 use super::preflight::Preflight;
 use super::restoring::Restoring;
@@ -18,8 +18,8 @@ use crate::core::membership::member_list::MemberList;
 use crate::core::membership::phase::Phase;
 use crate::core::membership::preflight::{Findings, Verdict, judge};
 use crate::core::membership::rerouting::{self, NewPath};
-use crate::core::membership::whereabouts::Misplaced;
-use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
+use crate::core::membership::server_location::Misplaced;
+use crate::core::reconcile::cleanup::{Cause, CleanupBackend, CleanupReport, Failure, Members};
 use crate::core::reconcile::cluster::{self, Backend, Change, Kind, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
@@ -35,7 +35,7 @@ use crate::fleet::servers::address_check::MemberIdentifier;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each, with_causes};
 use crate::fleet::servers::new_paths::NewPaths;
-use crate::fleet::servers::whereabouts;
+use crate::fleet::servers::server_location;
 
 /// A cluster that is made or changed.
 pub(crate) struct ClusterBackend<'a> {
@@ -130,7 +130,7 @@ impl<'a> ClusterBackend<'a> {
             renewed: BTreeSet::new(),
             kind: Kind::Etcd,
             token: self.cluster.token().to_owned(),
-            servers: whereabouts::servers(self.topology, |name| self.fresh.contains(name), |_| None),
+            servers: server_location::servers(self.topology, |name| self.fresh.contains(name), |_| None),
             before,
             fresh: self.fresh.clone(),
             moved: self.moved.clone(),
@@ -242,7 +242,7 @@ impl<'a> ClusterBackend<'a> {
 }
 
 #[async_trait]
-impl Clear for ClusterBackend<'_> {
+impl CleanupBackend for ClusterBackend<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         match &self.previous {
             Some(previous) => previous.is_bootstrapped().await,
@@ -250,9 +250,13 @@ impl Clear for ClusterBackend<'_> {
         }
     }
 
-    async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+    async fn clean_up(
+        &self,
+        servers: &BTreeSet<String>,
+        members: Members,
+    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
         match &self.previous {
-            Some(previous) => previous.clear(servers, members).await,
+            Some(previous) => previous.clean_up(servers, members).await,
             None => BTreeMap::new(),
         }
     }
@@ -384,8 +388,10 @@ impl Backend for ClusterBackend<'_> {
         tokio::join!(self.preflight.end(&look.staying, self.within), self.unlink());
     }
 
-    async fn bring(&self, snapshot: &Restoring) -> BTreeMap<String, String> {
-        snapshot.bring(self.connections, self.cluster, self.within).await
+    async fn upload_snapshot(&self, snapshot: &Restoring) -> BTreeMap<String, String> {
+        snapshot
+            .upload_to_all_servers(self.connections, self.cluster, self.within)
+            .await
     }
 
     async fn write(

@@ -7,10 +7,10 @@ use futures::future::join_all;
 
 use super::servers::{MAKE_DIRECTORY, observe};
 use super::survivor::{self, QUERY_TIMEOUT, Recovering};
+use crate::core::membership::member_state::Cause;
 use crate::core::membership::recovery::{Holding, ObservedServer, RecoveryRequest};
-use crate::core::membership::standing::Cause;
 use crate::core::membership::unmounted;
-use crate::core::reconcile::clear::Failure;
+use crate::core::reconcile::cleanup::Failure;
 use crate::core::reconcile::recover::Backend;
 use crate::core::topology::{Dialled, ServerName};
 use crate::etcd::api::Status;

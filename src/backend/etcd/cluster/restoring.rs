@@ -53,7 +53,7 @@ impl Restoring {
     }
 
     /// Brings the file to all servers at once; where it is already it stays. Returns the servers that it could not be brought to.
-    pub(super) async fn bring(
+    pub(super) async fn upload_to_all_servers(
         &self,
         connections: &Connections,
         cluster: &ClusterModel,

@@ -10,7 +10,7 @@ use super::survivor::{self, Recovering};
 use crate::config::model::server::ServerModel;
 use crate::core::membership::recovery::ObservedServer;
 use crate::core::membership::rollback::{Installed, Observed, Record, Rollback, ServerFacts, Steps};
-use crate::core::reconcile::clear::Failure;
+use crate::core::reconcile::cleanup::Failure;
 use crate::core::reconcile::roll_back::Backend;
 use crate::core::topology::Topology;
 use crate::etcd::config::{CONFIG_VALUE, quota_of};

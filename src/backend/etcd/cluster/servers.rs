@@ -10,7 +10,7 @@ use crate::ambient::clock;
 use crate::backend::etcd::member::parts::with_removal;
 use crate::core::membership::bootstrap::{Holding, ObservedServer};
 use crate::core::membership::preflight::{checked, network};
-use crate::core::reconcile::clear::{Cleared, Members};
+use crate::core::reconcile::cleanup::{CleanupReport, Members};
 use crate::core::reconcile::cluster::Permit;
 use crate::core::topology::links::Traffic;
 use crate::core::topology::{ClusterName, Topology};
@@ -21,7 +21,7 @@ use crate::fleet::links;
 use crate::fleet::members::etcd_client::Lent;
 use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, REMOVE_MEMBER, STOPPED, TOKEN};
 use crate::fleet::servers::each::{Each, root_file, stamp};
-use crate::fleet::servers::{cleared, ports, whereabouts};
+use crate::fleet::servers::{cleanup_report, ports, server_location};
 use crate::host::hosts_file::{self, look_up};
 use crate::host::{
     ClockOffset, Fragment, Host, MOUNTS, Output, RunError, Script, ServiceState, missing_mount, remote_text,
@@ -43,7 +43,7 @@ const OBSERVE: Fragment = Fragment::steps(
 pub(super) const MAKE_DIRECTORY: &str =
     "umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"";
 const FAIL_IF_BOOTSTRAPPED_SCRIPT: Fragment = Fragment::steps(include_str!("not_founded.sh"), &[CONFIG_VALUE, HAS_LOG]);
-const CLEAR: Fragment = Fragment::steps(
+const CLEANUP_SCRIPT: Fragment = Fragment::steps(
     include_str!("clear.sh"),
     &[
         missing_mount::SCRIPT,
@@ -113,7 +113,7 @@ async fn observe_with(
     script = hosts_file::with_marks(script, cluster)
         .include(OBSERVE)
         .line(hosts_file::REPORT_BLOCK_SCRIPT)
-        .line(whereabouts::SCRIPT);
+        .line(server_location::SCRIPT);
     let units = finding(topology, server);
     if !units.is_empty() {
         script = script.set("units", units.join(" ")).include(STOPPED);
@@ -167,7 +167,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         unmounted: missing_mount::read(output),
         token_damaged: output.value("token-damaged").is_some(),
     };
-    let machine = whereabouts::machine(output, |name| Some(remote_text::name(name)));
+    let machine = server_location::machine(output, |name| Some(remote_text::name(name)));
     let runs = ServiceState::of(output).process().is_some();
     Observation {
         holding,
@@ -268,13 +268,13 @@ fn argument(members: Members) -> &'static str {
 ///
 /// # Errors
 /// If the script fails.
-pub(crate) async fn clear(
+pub(crate) async fn clean_up_server(
     host: &Host,
     topology: &Topology,
     server: &str,
     token: &str,
     members: Members,
-) -> Result<Cleared, RunError> {
+) -> Result<CleanupReport, RunError> {
     let name = topology.cluster();
     let script = hosts_file::with_editor(Script::new("taking the cluster off the server"))
         .set("cluster", name.as_str())
@@ -283,8 +283,10 @@ pub(crate) async fn clear(
     let script = hosts_file::with_marks(script, name)
         .set("stamp", stamp())
         .set("members", argument(members));
-    let script = with_removal(script, name).line(hosts_file::REMOVE).include(CLEAR);
-    Ok(cleared::read(&host.run_checked(&script).await?))
+    let script = with_removal(script, name)
+        .line(hosts_file::REMOVE)
+        .include(CLEANUP_SCRIPT);
+    Ok(cleanup_report::read(&host.run_checked(&script).await?))
 }
 
 /// Whether this data directory has a member's write-ahead log.

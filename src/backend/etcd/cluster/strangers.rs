@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::READ;
-use super::clearing::Before;
+use super::cleanup::Before;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::older_state::keeps_name;
 use crate::core::topology::{ServerName, Topology};

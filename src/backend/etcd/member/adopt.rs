@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::MemberApply;
+use super::errors::MemberApplyError;
 use super::membership_changes::own_entry;
 use super::observation::ObservedMemberServer;
 use super::parts::old_service::DropIn;
@@ -30,7 +30,7 @@ const NOT_STARTED: i32 = 3;
 const ADOPT: Fragment = Fragment::steps(include_str!("adopt.sh"), &[MOUNTS, PRIVILEGE]);
 const HAND_OVER: Fragment = Fragment::steps(include_str!("hand_over.sh"), &[MOUNTS, PRIVILEGE]);
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// How far the adoption of this member has come; `None` for a member of this provider's own, and for one that was adopted.
     pub(super) fn adoption(&self, seen: &ObservedMemberServer) -> Option<Adoption> {
         self.member.cluster.adopted_from.as_ref()?;
@@ -64,7 +64,7 @@ impl BringUp<'_> {
         host: &Host,
         survey: Option<&Survey>,
         seen: &ObservedMemberServer,
-    ) -> Result<ObservedMemberServer, BringUpError> {
+    ) -> Result<ObservedMemberServer, MemberApplyError> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
         let seen = &self.with_program(host, seen).await?;
         let mut script = self
@@ -114,7 +114,7 @@ impl BringUp<'_> {
             .include(START);
         let started = self.run_and_observe(host, script, seen).await;
         // A service that has exited or never ran is for the loop to decide on.
-        if let Err(BringUpError::Run(RunError::Failed {
+        if let Err(MemberApplyError::Run(RunError::Failed {
             exit_code: NOT_STARTED, ..
         })) = &started
             && let Ok(now) = self.observe(host).await
@@ -139,13 +139,13 @@ impl BringUp<'_> {
     }
 
     /// With another minor version or data directory, the old service could not get its data back.
-    fn fits_record(&self, seen: &ObservedMemberServer, service: &str) -> Result<(), BringUpError> {
+    fn fits_record(&self, seen: &ObservedMemberServer, service: &str) -> Result<(), MemberApplyError> {
         let (setting, value) = match (seen.hand_over.minor.or(seen.last_minor()), seen.configured_data_dir()) {
             (Some(minor), _) if minor != self.version.number().1 => ("version", format!("a release of 3.{minor}")),
             (_, Some(data)) if data != self.layout.data_dir().as_str() => ("data_dir", format!("{data:?}")),
             _ => return Ok(()),
         };
-        Err(BringUpError::Adoption {
+        Err(MemberApplyError::Adoption {
             server: self.member.server.clone(),
             service: service.to_owned(),
             why: format!("the handover began with a different `{setting}`. Set it to {value}, and apply again"),
@@ -169,8 +169,8 @@ impl BringUp<'_> {
     }
 
     /// The data directory of what runs, if that is the member which was imported and can still be adopted.
-    async fn still_the_same(&self, host: &Host, survey: &Survey, service: &str) -> Result<String, BringUpError> {
-        let coded = |why: String, code: Option<&'static str>| BringUpError::Adoption {
+    async fn still_the_same(&self, host: &Host, survey: &Survey, service: &str) -> Result<String, MemberApplyError> {
+        let coded = |why: String, code: Option<&'static str>| MemberApplyError::Adoption {
             server: self.member.server.clone(),
             service: service.to_owned(),
             why,
@@ -202,7 +202,7 @@ impl BringUp<'_> {
     }
 
     /// Makes the member's name its peer URL, when every other server can connect to it by that. Returns whether it was another one.
-    pub(super) async fn rename(&self, host: &Host, survey: &Survey) -> Result<bool, BringUpError> {
+    pub(super) async fn rename(&self, host: &Host, survey: &Survey) -> Result<bool, MemberApplyError> {
         let (Some(own), url) = (own_entry(survey), self.own_peer_url()?) else {
             return Ok(false);
         };
@@ -226,7 +226,7 @@ impl BringUp<'_> {
     }
 
     /// Notes on the server that the member was adopted.
-    pub(super) async fn end_adoption(&self, host: &Host) -> Result<(), BringUpError> {
+    pub(super) async fn end_adoption(&self, host: &Host) -> Result<(), MemberApplyError> {
         let script = Script::new("noting that the member was adopted")
             .set("adopting", self.layout.adopting().as_str())
             .set("way_back", self.way_back())
@@ -234,8 +234,8 @@ impl BringUp<'_> {
         Ok(host.run_checked(&script).await.map(drop)?)
     }
 
-    fn refused(&self, refusal: MemberRefusal) -> BringUpError {
-        BringUpError::Refused {
+    fn refused(&self, refusal: MemberRefusal) -> MemberApplyError {
+        MemberApplyError::Refused {
             server: self.member.server.clone(),
             refusal,
             down: Vec::new(),
@@ -244,8 +244,8 @@ impl BringUp<'_> {
 
     /// Sees on every server with a member that the name is in its hosts file for as long as etcd may not look there again, and leads to
     /// the member.
-    async fn dialled_by_name(&self, survey: &Survey, own: &Member) -> Result<(), BringUpError> {
-        let refuse = |why: Vec<String>| BringUpError::Rename {
+    async fn dialled_by_name(&self, survey: &Survey, own: &Member) -> Result<(), MemberApplyError> {
+        let refuse = |why: Vec<String>| MemberApplyError::Rename {
             server: self.member.server.clone(),
             url: own.peer_urls.join(","),
             why: why.join("; "),
@@ -304,7 +304,7 @@ impl BringUp<'_> {
         }
         let wait = RESOLVER.saturating_sub(age);
         let waited = self.connections.pause(wait).await;
-        waited.map_err(|_| BringUpError::Stopped { runs: true })
+        waited.map_err(|_| MemberApplyError::Stopped { runs: true })
     }
 
     /// Closes the others' connections to the member, so that it shows at once whether they dial it by its name.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::bring_up::BringUp;
+use super::apply_context::MemberApply;
 use super::model::MemberModel;
 use super::observation::ObservedMemberServer;
 use crate::core::membership::damage::{Damage, copied};
@@ -12,7 +12,7 @@ use crate::core::topology::Topology;
 use crate::etcd::api::Status;
 use crate::fleet::members::survey::Survey;
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// Of a member that answers. The others are asked only if the state has it by another ID.
     pub(super) async fn detect_wrong_identity(&self, status: &Status) -> Option<Damage> {
         let known = self.member.member_id.as_deref().filter(|_| !self.suspect);

@@ -1,9 +1,9 @@
 //! The member's plan, in the form that the decisions take.
 
-use super::bring_up::BringUp;
+use super::apply_context::MemberApply;
 use crate::core::membership::member::Desired;
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     pub(super) fn desired(&self) -> Desired {
         Desired {
             token: self.member.cluster.token().to_owned(),

@@ -8,7 +8,7 @@ use crate::config::model::keys::KeyError;
 use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::restart_reason::RestartReason;
-use crate::core::reconcile::bring_up::{MOST_INSTALLS, ReconcileMemberError};
+use crate::core::reconcile::member::{MOST_INSTALLS, ReconcileMemberError};
 use crate::core::reconcile::turn::Late;
 use crate::core::topology::ViewError;
 use crate::etcd::certificates::CertificateError;
@@ -40,7 +40,7 @@ pub(crate) enum DesiredFilesError {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BringUpError {
+pub(crate) enum MemberApplyError {
     #[error(transparent)]
     Connections(#[from] ConnectionError),
     #[error(transparent)]
@@ -266,7 +266,7 @@ pub(crate) enum StepCode {
     ChangedSincePlan,
 }
 
-impl BringUpError {
+impl MemberApplyError {
     /// The code of the refusal or obstacle behind this error.
     pub(crate) fn code(&self) -> &'static str {
         let obstacle = match self {
@@ -325,7 +325,7 @@ impl BringUpError {
     }
 }
 
-impl From<EtcdClientError> for BringUpError {
+impl From<EtcdClientError> for MemberApplyError {
     fn from(error: EtcdClientError) -> Self {
         Self::EtcdClient(Box::new(error))
     }

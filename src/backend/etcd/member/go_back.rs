@@ -1,7 +1,7 @@
 //! A member whose own service exits during its adoption goes back to its old service.
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::MemberApply;
+use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
 use crate::etcd::installation::drop_in_file;
 use crate::etcd::wal::HAS_LOG;
@@ -9,17 +9,21 @@ use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, Script};
 
 const GO_BACK: Fragment = Fragment::steps(include_str!("go_back.sh"), &[MOUNTS, PRIVILEGE, HAS_LOG]);
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// The file with the owners and modes from before the hand-over. Without it, the member stays with its own service.
     pub(super) fn way_back(&self) -> String {
         format!("{}/way-back", self.layout.etc_dir())
     }
 
     /// Returns the error that reports the failed hand-over.
-    pub(super) async fn go_back(&self, host: &Host, seen: &ObservedMemberServer) -> Result<BringUpError, BringUpError> {
+    pub(super) async fn go_back(
+        &self,
+        host: &Host,
+        seen: &ObservedMemberServer,
+    ) -> Result<MemberApplyError, MemberApplyError> {
         let (server, log) = (self.member.server.clone(), self.log(host).await);
         if !seen.hand_over.can_go_back && !seen.hand_over.goes_back {
-            return Err(BringUpError::Failed { server, log });
+            return Err(MemberApplyError::Failed { server, log });
         }
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
         let script = self
@@ -27,8 +31,8 @@ impl BringUp<'_> {
             .set("drop_in", drop_in_file(&service, &self.member.cluster.name))
             .include(GO_BACK);
         match host.run_checked(&script).await {
-            Ok(_) => Ok(BringUpError::WentBack { server, service, log }),
-            Err(error) => Err(BringUpError::NotBack {
+            Ok(_) => Ok(MemberApplyError::WentBack { server, service, log }),
+            Err(error) => Err(MemberApplyError::NotBack {
                 server,
                 why: error.to_string(),
                 log,
@@ -37,7 +41,7 @@ impl BringUp<'_> {
     }
 
     /// The old service does not fit the peer URL that the member is about to get.
-    pub(super) async fn close_way_back(&self, host: &Host) -> Result<(), BringUpError> {
+    pub(super) async fn close_way_back(&self, host: &Host) -> Result<(), MemberApplyError> {
         let script = Script::new("noting that the member stays with its own service")
             .set("way_back", self.way_back())
             .line("remove_files \"$way_back\"");

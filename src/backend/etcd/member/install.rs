@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use super::apply_context::MemberApply;
 use super::binary::{self, BinaryError};
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::errors::MemberApplyError;
 use super::file::{CertificateFiles, DesiredFile};
 use super::observation::{self, ObservedMemberServer};
 use super::observe::{self, ObserveOptions};
@@ -56,7 +56,7 @@ impl Plan {
     }
 }
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     pub(crate) async fn observe(&self, host: &Host) -> Result<ObservedMemberServer, RunError> {
         let look = ObserveOptions {
             binary: &binary::path(self.member, self.version),
@@ -88,12 +88,12 @@ impl BringUp<'_> {
     }
 
     /// Compares the server's desired state with the observed one.
-    pub(super) fn plan(&self, seen: &ObservedMemberServer) -> Result<Plan, BringUpError> {
+    pub(super) fn plan(&self, seen: &ObservedMemberServer) -> Result<Plan, MemberApplyError> {
         self.plan_for(seen, &[])
     }
 
     /// The same for a member that is dialled at these hosts too: its certificate for peers carries them.
-    pub(super) fn plan_for(&self, seen: &ObservedMemberServer, hosts: &[String]) -> Result<Plan, BringUpError> {
+    pub(super) fn plan_for(&self, seen: &ObservedMemberServer, hosts: &[String]) -> Result<Plan, MemberApplyError> {
         // An installed member can still be changed. Its refresh warns.
         if let Some(reset) = seen
             .reset_at_boot
@@ -101,20 +101,20 @@ impl BringUp<'_> {
             .filter(|_| seen.configuration.is_none() || seen.closed.is_some())
         {
             let server = self.member.server.clone();
-            return Err(BringUpError::ResetAtBoot {
+            return Err(MemberApplyError::ResetAtBoot {
                 server,
                 reset,
                 is_closed: seen.closed.is_some(),
             });
         }
         if let Some(closed) = &seen.closed {
-            return Err(BringUpError::Closed {
+            return Err(MemberApplyError::Closed {
                 server: self.member.server.clone(),
                 closed: remote_text::one_line(closed),
             });
         }
         binary::is_roots(self.member, self.version, seen)?;
-        let configuration = configuration::configurations(self.decoded)?.standing;
+        let configuration = configuration::configurations(self.decoded)?.normal;
         let certificates = certificates::issue(self.decoded, self.keys, seen, hosts)?;
         let (mut files, mut differing) = (Vec::new(), Vec::new());
         let mut restarts = BTreeSet::from_iter(seen.restart_pending.then_some(RestartReason::Pending));
@@ -131,7 +131,7 @@ impl BringUp<'_> {
         }
         if self.keeps_running && seen.service == Service::Running && !seen.restart_pending && !restarts.is_empty() {
             let reasons = restarts.into_iter().collect();
-            return Err(BringUpError::ChangedSincePlan(self.member.server.clone(), reasons));
+            return Err(MemberApplyError::ChangedSincePlan(self.member.server.clone(), reasons));
         }
         Ok(Plan {
             installed: differing.is_empty() && files.iter().all(|file| file.is_up_to_date(seen)),
@@ -159,7 +159,7 @@ impl BringUp<'_> {
         plan: Option<&Plan>,
         seen: &ObservedMemberServer,
         stage: Stage,
-    ) -> Result<Script, BringUpError> {
+    ) -> Result<Script, MemberApplyError> {
         let Some(plan) = plan else { return Ok(script) };
         let mut parts = plan.differing.iter().filter(|part| part.stage() == stage);
         parts.try_fold(script, |script, part| {
@@ -174,7 +174,7 @@ impl BringUp<'_> {
     }
 
     /// Brings new certificates into place in place of those that have ended: etcd reads them at each handshake.
-    pub(super) async fn renew(&self, host: &Host, plan: &Plan) -> Result<ObservedMemberServer, BringUpError> {
+    pub(super) async fn renew(&self, host: &Host, plan: &Plan) -> Result<ObservedMemberServer, MemberApplyError> {
         tracing::info!(
             server = self.member.server,
             "certificates have expired: new ones are installed first"
@@ -189,7 +189,7 @@ impl BringUp<'_> {
 
     /// Uploads the programs to a server of this cluster, before the member takes any turn. Returns the time for that, which is not the member's: on a
     /// slow line it takes longer than `timeouts` allows.
-    pub(super) async fn upload_ahead(&self, host: &Host) -> Result<Duration, BringUpError> {
+    pub(super) async fn upload_ahead(&self, host: &Host) -> Result<Duration, MemberApplyError> {
         if self.member.binary.as_ref().is_none_or(|binary| binary.upload.is_none()) {
             return Ok(Duration::ZERO);
         }
@@ -207,7 +207,7 @@ impl BringUp<'_> {
         &self,
         host: &Host,
         seen: &ObservedMemberServer,
-    ) -> Result<ObservedMemberServer, BringUpError> {
+    ) -> Result<ObservedMemberServer, MemberApplyError> {
         let bring = self.program.is_to_be_brought(self.version, seen);
         if bring {
             binary::provide(host, self.member, self.version, seen, &self.program, self.remaining()).await?;
@@ -227,7 +227,7 @@ impl BringUp<'_> {
         seen: &ObservedMemberServer,
         start: Start,
         survey: Option<&Survey>,
-    ) -> Result<ObservedMemberServer, BringUpError> {
+    ) -> Result<ObservedMemberServer, MemberApplyError> {
         let as_it_is = start == Start::AsItIs;
         if !as_it_is {
             let earlier = snapshots::try_bucket(host, self.decoded, seen).await?;
@@ -348,7 +348,7 @@ impl BringUp<'_> {
         host: &Host,
         script: Script,
         seen: &ObservedMemberServer,
-    ) -> Result<ObservedMemberServer, BringUpError> {
+    ) -> Result<ObservedMemberServer, MemberApplyError> {
         // The checksum of a new member's program is computed now, while etcd elects a leader.
         let binary = match seen.binary_sum {
             None => binary::path(self.member, self.version),
@@ -372,7 +372,7 @@ impl BringUp<'_> {
         mut script: Script,
         plan: &Plan,
         seen: &ObservedMemberServer,
-    ) -> Result<Script, BringUpError> {
+    ) -> Result<Script, MemberApplyError> {
         let trust = |file: &&DesiredFile| self.layout.is_of_trust(&file.path);
         for file in plan.files.iter().filter(trust) {
             script = file.put(script, self.layout);
@@ -394,16 +394,16 @@ impl BringUp<'_> {
 
     /// # Errors
     /// If etcd could not be run, or did not accept the configuration.
-    pub(super) fn accepted(&self, output: &Output) -> Result<(), BringUpError> {
+    pub(super) fn accepted(&self, output: &Output) -> Result<(), MemberApplyError> {
         if let Some(why) = check::not_run(output) {
-            return Err(BringUpError::Binary(BinaryError::NotRun {
+            return Err(MemberApplyError::Binary(BinaryError::NotRun {
                 server: self.member.server.clone(),
                 user: self.layout.user().to_owned(),
                 path: binary::path(self.member, self.version),
                 why: remote_text::one_line(&why),
             }));
         }
-        let refused = |cause: String| BringUpError::Configuration {
+        let refused = |cause: String| MemberApplyError::Configuration {
             server: self.member.server.clone(),
             version: self.version.to_string(),
             cause: remote_text::one_line(&cause),
@@ -412,9 +412,14 @@ impl BringUp<'_> {
     }
 
     /// Makes the member's data of the snapshot that lies on its server, unless an earlier run did.
-    fn restoring(&self, script: Script, order: &Order, seen: &ObservedMemberServer) -> Result<Script, BringUpError> {
+    fn restoring(
+        &self,
+        script: Script,
+        order: &Order,
+        seen: &ObservedMemberServer,
+    ) -> Result<Script, MemberApplyError> {
         if let Some(needs) = order.minor.filter(|needs| self.version.number().1 < *needs) {
-            return Err(BringUpError::OldForSnapshot {
+            return Err(MemberApplyError::OldForSnapshot {
                 server: self.member.server.clone(),
                 version: self.version.to_string(),
                 needs,

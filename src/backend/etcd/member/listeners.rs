@@ -2,12 +2,12 @@
 
 use futures::future::join_all;
 
-use super::bring_up::BringUp;
+use super::apply_context::MemberApply;
 use crate::core::topology::Dialled;
 use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::dialling::{Target, dial_peers};
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     pub(super) async fn closed_peers(&self, survey: &Survey) -> Vec<String> {
         self.refusing(survey, &self.member.server, survey.list.healthy_servers())
             .await

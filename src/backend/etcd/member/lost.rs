@@ -1,6 +1,6 @@
 //! Whether a member that finds no cluster would wait in vain.
 
-use super::bring_up::BringUp;
+use super::apply_context::MemberApply;
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
@@ -11,7 +11,7 @@ use crate::host::{Script, missing_mount};
 const FIND_MEMBER_DATA_SCRIPT: &str = r#"locate_data "$cluster"
 if has_log "$data" || has_log "$own" || [ -n "$(missing_mount "$data/member")$(missing_mount "$own/member")" ]; then tell data yes; fi"#;
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// Whether all servers of the cluster answer, and none has a member's data or lacks its disk.
     pub(super) async fn is_all_data_gone(&self) -> bool {
         let script = &Script::new("looking for the cluster's data")

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::MemberApply;
+use super::errors::MemberApplyError;
 use super::join_facts;
 use crate::core::membership::joining;
 use crate::core::membership::member::PeerUrl;
@@ -24,7 +24,7 @@ use crate::host::{Host, RunError, Script};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// Which peer URLs the member list has of this member.
     pub(super) fn listed_url(&self, survey: &Survey) -> PeerUrl {
         match (own_entry(survey), self.own_peer_url()) {
@@ -37,14 +37,14 @@ impl BringUp<'_> {
     }
 
     /// Adds the wanted peer URL to what the member list has of it.
-    pub(super) async fn add_url(&self, survey: &Survey) -> Result<(), BringUpError> {
+    pub(super) async fn add_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         let Some(own) = own_entry(survey) else { return Ok(()) };
         let urls = [own.peer_urls.as_slice(), &[self.own_peer_url()?]].concat();
         self.update_urls("adding the new peer URL", survey, own.id, &urls).await
     }
 
     /// Makes the wanted peer URL the only one.
-    pub(super) async fn settle_url(&self, survey: &Survey) -> Result<(), BringUpError> {
+    pub(super) async fn settle_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         let Some(own) = own_entry(survey) else { return Ok(()) };
         let urls = [self.own_peer_url()?];
         self.update_urls("removing the previous peer URL", survey, own.id, &urls)
@@ -57,7 +57,7 @@ impl BringUp<'_> {
         survey: &Survey,
         id: u64,
         urls: &[String],
-    ) -> Result<(), BringUpError> {
+    ) -> Result<(), MemberApplyError> {
         let wanted: BTreeSet<&String> = urls.iter().collect();
         let changed = |members: &[Member]| {
             let own = members.iter().find(|one| one.id == id);
@@ -94,7 +94,7 @@ impl BringUp<'_> {
     }
 
     /// Takes a member out of the member list: this one, which lost its data, or one that never voted.
-    pub(crate) async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+    pub(crate) async fn remove(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
         let what = match Some(id) == survey.list.own {
             true => "removing the old member from the cluster",
             false => "removing a member that never became a voter",
@@ -106,12 +106,12 @@ impl BringUp<'_> {
     }
 
     /// Adds the member as a learner, and waits until the others can resolve its name.
-    pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
+    pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         let quota = Some(self.member.quota());
         let facts = join_facts::room(self.etcd_client()?, quota, &survey.healthy_members).await;
         if let Some(refusal) = joining::join_refusal(&facts) {
             let server = self.member.server.clone();
-            return Err(BringUpError::Join { server, refusal });
+            return Err(MemberApplyError::Join { server, refusal });
         }
         let urls = [self.own_peer_url()?];
         self.until_listed(
@@ -123,7 +123,7 @@ impl BringUp<'_> {
         .await?;
         self.until_resolved()
             .await
-            .map_err(|_| BringUpError::Stopped { runs: false })
+            .map_err(|_| MemberApplyError::Stopped { runs: false })
     }
 
     /// Waits until the other members have read their hosts files again. If a server does not report its file's age, this waits the full time.
@@ -156,7 +156,7 @@ impl BringUp<'_> {
 
     /// Makes a voter of a learner, when it has caught up. Only the leader knows whether it has. A follower forwards the request without credentials,
     /// which fails with access control (before 3.5.28 and 3.6.6).
-    pub(super) async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+    pub(super) async fn promote(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
         let what = match Some(id) == survey.list.own {
             true => "promoting the learner to a voter",
             false => "promoting a learner that an earlier apply left",
@@ -177,14 +177,14 @@ impl BringUp<'_> {
         voters: &[Api],
         done: impl Fn(&[Member]) -> bool,
         ask: impl Fn() -> F,
-    ) -> Result<(), BringUpError> {
+    ) -> Result<(), MemberApplyError> {
         let outcome = until_listed(self.connections, self.deadline, voters, done, ask, || {
             self.end_stale_connections()
         })
         .await;
         outcome.map_err(|unlisted| match unlisted {
-            Unlisted::Stopped => BringUpError::Stopped { runs: false },
-            Unlisted::Late(last) => BringUpError::Membership {
+            Unlisted::Stopped => MemberApplyError::Stopped { runs: false },
+            Unlisted::Late(last) => MemberApplyError::Membership {
                 server: self.member.server.clone(),
                 what,
                 last: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {

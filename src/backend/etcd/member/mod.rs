@@ -1,8 +1,8 @@
 //! Observes and changes a member of `etcd_member` on its server.
 
 mod adopt;
+pub(crate) mod apply_context;
 pub(crate) mod binary;
-pub(crate) mod bring_up;
 mod close_stale_connections;
 pub(crate) mod copied;
 mod desired;

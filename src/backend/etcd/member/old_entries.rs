@@ -1,7 +1,7 @@
 //! Entries in a member's log that the next version of etcd can't read.
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::MemberApply;
+use super::errors::MemberApplyError;
 use super::file::DesiredFile;
 use super::observation::ObservedMemberServer;
 use super::parts::unit::guard_file;
@@ -11,11 +11,15 @@ use crate::host::{Fragment, Host, PRIVILEGE, Script};
 
 const OLD_ENTRIES: Fragment = Fragment::steps(include_str!("old_entries.sh"), &[PRIVILEGE]);
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// Whether the member's log holds entries that the wanted version of etcd can't read: 3.7 knows nothing of the
     /// requests of etcd's second API that a member up to 3.5 wrote when it started (its `apply.Apply` panics:
     /// "unmarshal should never fail").
-    pub(super) async fn has_old_entries(&self, host: &Host, seen: &ObservedMemberServer) -> Result<bool, BringUpError> {
+    pub(super) async fn has_old_entries(
+        &self,
+        host: &Host,
+        seen: &ObservedMemberServer,
+    ) -> Result<bool, MemberApplyError> {
         if self.version.minor() < Minor::V3_7 {
             return Ok(false);
         }
@@ -40,7 +44,7 @@ impl BringUp<'_> {
         &self,
         host: &Host,
         seen: &ObservedMemberServer,
-    ) -> Result<ObservedMemberServer, BringUpError> {
+    ) -> Result<ObservedMemberServer, MemberApplyError> {
         let before = seen.configuration.as_deref().unwrap_or_default();
         let lines = before.lines().filter(|line| !line.starts_with("snapshot-count:"));
         let file = DesiredFile {

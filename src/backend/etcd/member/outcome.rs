@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use time::OffsetDateTime;
 
-use super::bring_up::BringUp;
+use super::apply_context::MemberApply;
 use super::own_data::Accepted;
 use super::verify::Verified;
 use crate::core::membership::identity::{ClusterId, MemberId, initial_cluster_id, initial_member_id};
@@ -43,7 +43,7 @@ pub(crate) struct Up {
     pub snapshots_unmounted: Option<String>,
 }
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// The IDs that the founding gives it and its cluster.
     pub(super) fn bootstrap_ids(&self) -> (Option<MemberId>, Option<ClusterId>) {
         let founders = self.member.initial_members();

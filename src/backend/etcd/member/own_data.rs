@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::apply_context::MemberApply;
 use super::binary;
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
 use super::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
@@ -28,7 +28,7 @@ pub(crate) struct Accepted {
     pub revision: Option<i64>,
 }
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// The IDs that its data should have. A member that is not in the state may be a founder.
     pub(super) fn expected_ids(&self) -> Option<Ids> {
         self.previous.ids.or_else(|| {
@@ -44,7 +44,7 @@ impl BringUp<'_> {
         &self,
         seen: &ObservedMemberServer,
         survey: Option<&Survey>,
-    ) -> Result<Inquiry, BringUpError> {
+    ) -> Result<Inquiry, MemberApplyError> {
         let id = seen.ids.map(|ids| ids.member);
         let runs_elsewhere = self.runs_on_previous_machine(id).await;
         let (Some(survey), Some(id)) = (survey, id) else {
@@ -86,7 +86,7 @@ impl BringUp<'_> {
         host: &Host,
         seen: &ObservedMemberServer,
         has_quorum: bool,
-    ) -> Result<Option<Accepted>, BringUpError> {
+    ) -> Result<Option<Accepted>, MemberApplyError> {
         let (layout, token) = (self.layout, self.member.cluster.token());
         let unconfirmed = seen.is_returned() && !has_quorum;
         let mut script = Script::new("writing the cluster's token again")

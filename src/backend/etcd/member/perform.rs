@@ -1,4 +1,4 @@
-//! Performs the steps of bringing a member up. [`crate::core::reconcile::bring_up`] says which and when.
+//! Performs the steps of bringing a member up. [`crate::core::reconcile::member`] says which and when.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -7,9 +7,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::OnceCell;
 
-use super::bring_up::BringUp;
+use super::apply_context::MemberApply;
 use super::close_stale_connections::close_stale_connections;
-use super::errors::BringUpError;
+use super::errors::MemberApplyError;
 use super::install::Plan;
 use super::observation::ObservedMemberServer;
 use super::observe::{self, ObserveOptions};
@@ -26,8 +26,8 @@ use crate::core::membership::member::{
     Adoption, Inquiry, MemberRefusal, Observed, PeerUrl, ReportedRole, Start, Versions,
 };
 use crate::core::membership::member_list::MemberList;
-use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Pairs, ReconcileMemberError};
 use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::member::{self, Backend, DesiredState, Pairs, ReconcileMemberError};
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
 use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
@@ -47,7 +47,7 @@ pub(super) struct ObservationWithPlan {
 }
 
 struct Reached<'a, 'b> {
-    member: &'a BringUp<'b>,
+    member: &'a MemberApply<'b>,
     host: &'a Host,
     /// Warnings about moved peers that the member did not connect to.
     left: Mutex<Vec<String>>,
@@ -55,12 +55,12 @@ struct Reached<'a, 'b> {
     clock_checked: OnceCell<()>,
 }
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// Brings the member up.
     ///
     /// # Errors
-    /// [`BringUpError`]; whatever it is, the next try goes on from there.
-    pub(crate) async fn run(&mut self) -> Result<Up, BringUpError> {
+    /// [`MemberApplyError`]; whatever it is, the next try goes on from there.
+    pub(crate) async fn run(&mut self) -> Result<Up, MemberApplyError> {
         let host = self.connect().await?;
         self.deadline += Box::pin(self.upload_ahead(&host)).await?;
         let host = host.until(self.deadline);
@@ -68,14 +68,14 @@ impl BringUp<'_> {
         self.reconcile(&host).await
     }
 
-    async fn connect(&self) -> Result<Host, BringUpError> {
+    async fn connect(&self) -> Result<Host, MemberApplyError> {
         let model = self.member.cluster.server(&self.member.server)?;
         tracing::debug!(server = self.member.server, "bringing the member up");
         Ok(self.connections.connect(model, self.remaining(), false).await?)
     }
 
     /// Hands over to the loop, which observes, decides, and calls the operations of [`Reached`] until the member is up.
-    async fn reconcile(&self, host: &Host) -> Result<Up, BringUpError> {
+    async fn reconcile(&self, host: &Host) -> Result<Up, MemberApplyError> {
         let backend = Reached {
             member: self,
             host,
@@ -90,7 +90,7 @@ impl BringUp<'_> {
         let (session, limits) = (self.session(), self.connections.limits(self.deadline)?);
         let outcome = {
             // In a box: with all that is awaited in it, it is too large to lie in the caller's.
-            let mut run = Box::pin(bring_up::etcd::bring_up(&backend, &session, &desired, &limits));
+            let mut run = Box::pin(member::etcd::reconcile_member(&backend, &session, &desired, &limits));
             tokio::select! {
                 outcome = &mut run => outcome,
                 () = self.connect_early() => run.await,
@@ -106,23 +106,23 @@ impl BringUp<'_> {
         }
     }
 
-    async fn explain(&self, obstacle: ReconcileMemberError<BringUpError>) -> BringUpError {
+    async fn explain(&self, obstacle: ReconcileMemberError<MemberApplyError>) -> MemberApplyError {
         let server = self.member.server.clone();
         match obstacle {
             ReconcileMemberError::Refused(refusal, damage) => self.refusal(refusal, damage).await,
-            ReconcileMemberError::Halted(failed) => BringUpError::Halted { server, failed },
-            ReconcileMemberError::Late(_) => BringUpError::Turn {
+            ReconcileMemberError::Halted(failed) => MemberApplyError::Halted { server, failed },
+            ReconcileMemberError::Late(_) => MemberApplyError::Turn {
                 server,
                 source: TurnError::late(&self.session()),
             },
-            ReconcileMemberError::Stopped { runs } => BringUpError::Stopped { runs },
+            ReconcileMemberError::Stopped { runs } => MemberApplyError::Stopped { runs },
             ReconcileMemberError::Step(error) => error,
         }
     }
 
     /// The authority's key may be missing, as after an import or during a rotation. Then the member's own
     /// certificate is used to connect to the others.
-    async fn borrow_certificate(&self, host: &Host) -> Result<(), BringUpError> {
+    async fn borrow_certificate(&self, host: &Host) -> Result<(), MemberApplyError> {
         let Some(authorities) = &self.member.cluster.certificate_authorities else {
             return Ok(());
         };
@@ -141,13 +141,13 @@ impl BringUp<'_> {
         Ok(())
     }
 
-    fn compared(&self, observed: ObservedMemberServer) -> Result<ObservationWithPlan, BringUpError> {
+    fn compared(&self, observed: ObservedMemberServer) -> Result<ObservationWithPlan, MemberApplyError> {
         let plan = self.plan(&observed)?;
         Ok(ObservationWithPlan { observed, plan })
     }
 
     /// The values for the state. Before the member answers, its IDs are those that its founding gives it.
-    fn up(&self, up: bring_up::Up<Reached<'_, '_>>, left: Vec<String>, accepted: Option<Accepted>) -> Up {
+    fn up(&self, up: member::Up<Reached<'_, '_>>, left: Vec<String>, accepted: Option<Accepted>) -> Up {
         let responded_with_quorum = up.status.is_some();
         let (member_id, cluster_id) = match (&up.status, accepted) {
             (Some(status), _) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
@@ -179,14 +179,14 @@ impl BringUp<'_> {
 impl Admin for Reached<'_, '_> {
     type Survey = Survey;
     type Lock = Lock;
-    type Error = BringUpError;
+    type Error = MemberApplyError;
 
-    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, BringUpError> {
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, MemberApplyError> {
         let etcd_client = self.member.etcd_client()?;
         let (own, id) = (own.unwrap_or_default(), self.member.member.id());
         let survey = survey_as(etcd_client, own, id, self.member.topology).await;
         match survey.is_none() && etcd_client.is_in_doubt() {
-            true => Err(BringUpError::InDoubt {
+            true => Err(MemberApplyError::InDoubt {
                 server: self.member.member.server.clone(),
             }),
             false => Ok(survey),
@@ -197,8 +197,8 @@ impl Admin for Reached<'_, '_> {
         survey.list.clone()
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, BringUpError> {
-        let refused = |source: TurnError| BringUpError::Turn {
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, MemberApplyError> {
+        let refused = |source: TurnError| MemberApplyError::Turn {
             server: self.member.member.server.clone(),
             source,
         };
@@ -216,7 +216,7 @@ impl Admin for Reached<'_, '_> {
 
 #[async_trait]
 impl RemoveMember for Reached<'_, '_> {
-    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
         self.member.remove(survey, id).await
     }
 }
@@ -228,7 +228,7 @@ impl Fleet for Reached<'_, '_> {
     }
 
     async fn disconnect_member(&self, survey: &Survey) {
-        let BringUp {
+        let MemberApply {
             connections,
             member,
             topology,
@@ -255,7 +255,7 @@ impl Backend for Reached<'_, '_> {
     type Verified = Verified;
     type MissingPairs = Lacks;
 
-    async fn observe(&self) -> Result<ObservationWithPlan, BringUpError> {
+    async fn observe(&self) -> Result<ObservationWithPlan, MemberApplyError> {
         let seen = self.member.observe(self.host).await?;
         let check = || Box::pin(self.member.check_clock(self.host));
         self.clock_checked.get_or_try_init(check).await?;
@@ -305,7 +305,7 @@ impl Backend for Reached<'_, '_> {
         sight.observed.object.clone()
     }
 
-    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, BringUpError> {
+    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, MemberApplyError> {
         let folder = self.member.layout.etc_dir().as_str();
         Ok(self.member.claim.take(self.host, folder, now).await?)
     }
@@ -319,20 +319,20 @@ impl Backend for Reached<'_, '_> {
         self.member.claim.give_back(self.host, folder, before).await;
     }
 
-    fn still_differs_error(&self, sight: &ObservationWithPlan) -> BringUpError {
+    fn still_differs_error(&self, sight: &ObservationWithPlan) -> MemberApplyError {
         let differing = sight
             .plan
             .files
             .iter()
             .filter(|file| !file.is_up_to_date(&sight.observed));
-        BringUpError::StillDiffers {
+        MemberApplyError::StillDiffers {
             server: self.member.member.server.clone(),
             files: differing.map(|file| file.path.clone()).collect(),
         }
     }
 
-    fn left_running(&self, error: &BringUpError) -> bool {
-        matches!(error, BringUpError::Stopped { runs: true })
+    fn left_running(&self, error: &MemberApplyError) -> bool {
+        matches!(error, MemberApplyError::Stopped { runs: true })
     }
 
     fn peer_url(&self, survey: &Survey) -> PeerUrl {
@@ -352,7 +352,7 @@ impl Backend for Reached<'_, '_> {
         sight: &ObservationWithPlan,
         start: Start,
         survey: Option<&Survey>,
-    ) -> Result<ObservationWithPlan, BringUpError> {
+    ) -> Result<ObservationWithPlan, MemberApplyError> {
         let (host, ObservationWithPlan { observed, plan }) = (self.host, sight);
         if start == Start::Bootstrap {
             self.member.bootstrap_signal.notify_one();
@@ -368,16 +368,16 @@ impl Backend for Reached<'_, '_> {
         self.member.is_any_list_old(survey).await
     }
 
-    async fn set_aside(&self) -> Result<(), BringUpError> {
+    async fn set_aside(&self) -> Result<(), MemberApplyError> {
         *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = None;
         Ok(self.member.set_aside(self.host).await?)
     }
 
-    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
         self.member.promote(survey, id).await
     }
 
-    async fn query_status(&self, caught_up: bool) -> Result<Result<Status, EtcdClientError>, BringUpError> {
+    async fn query_status(&self, caught_up: bool) -> Result<Result<Status, EtcdClientError>, MemberApplyError> {
         Ok(self.member.well(self.member.etcd_client()?, caught_up).await)
     }
 
@@ -392,7 +392,7 @@ impl Backend for Reached<'_, '_> {
         self.member.detect_wrong_identity(status).await
     }
 
-    async fn runs(&self) -> Result<bool, BringUpError> {
+    async fn runs(&self) -> Result<bool, MemberApplyError> {
         self.member.runs(self.host).await
     }
 
@@ -407,14 +407,14 @@ impl Backend for Reached<'_, '_> {
         !self.member.blocking_quorum(mending).await.is_empty()
     }
 
-    async fn exited_error(&self) -> BringUpError {
-        BringUpError::Failed {
+    async fn exited_error(&self) -> MemberApplyError {
+        MemberApplyError::Failed {
             server: self.member.member.server.clone(),
             log: self.member.log(self.host).await,
         }
     }
 
-    async fn no_response_error(&self, waited: Duration, last: EtcdClientError) -> BringUpError {
+    async fn no_response_error(&self, waited: Duration, last: EtcdClientError) -> MemberApplyError {
         self.member.no_health(self.host, waited, last).await
     }
 
@@ -422,22 +422,22 @@ impl Backend for Reached<'_, '_> {
         &self,
         scope: Option<&BTreeSet<String>>,
         last: Option<Lacks>,
-    ) -> Result<Pairs<Verified, Lacks>, BringUpError> {
+    ) -> Result<Pairs<Verified, Lacks>, MemberApplyError> {
         self.member.pairs(self.host, scope, last).await
     }
 
-    async fn not_connected_error(&self, waited: Duration, last: Lacks) -> BringUpError {
+    async fn not_connected_error(&self, waited: Duration, last: Lacks) -> MemberApplyError {
         match last.what {
-            Missing::Pairs(lines) => BringUpError::Pairs(lines),
+            Missing::Pairs(lines) => MemberApplyError::Pairs(lines),
             Missing::NoMemberList(last) => self.member.no_health(self.host, waited, last).await,
         }
     }
 }
 
 #[async_trait]
-impl bring_up::etcd::Backend for Reached<'_, '_> {
-    async fn bring_program(&self, sight: &ObservationWithPlan) -> Result<Option<ObservationWithPlan>, BringUpError> {
-        let BringUp {
+impl member::etcd::Backend for Reached<'_, '_> {
+    async fn fetch_binary(&self, sight: &ObservationWithPlan) -> Result<Option<ObservationWithPlan>, MemberApplyError> {
+        let MemberApply {
             member,
             version,
             program,
@@ -451,17 +451,17 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
         self.observe().await.map(Some)
     }
 
-    async fn has_old_entries(&self, sight: &ObservationWithPlan) -> Result<bool, BringUpError> {
+    async fn has_old_entries(&self, sight: &ObservationWithPlan) -> Result<bool, MemberApplyError> {
         let has_traces = Box::pin(self.member.has_v2_traces(self.host, &sight.observed, false)).await?;
         Ok(has_traces || self.member.has_old_entries(self.host, &sight.observed).await?)
     }
 
-    async fn present_minor(&self, sight: &ObservationWithPlan) -> Result<Option<u64>, BringUpError> {
+    async fn present_minor(&self, sight: &ObservationWithPlan) -> Result<Option<u64>, MemberApplyError> {
         let version = self.member.present_version(self.host, &sight.observed).await?;
         Ok(version.map(|version| version.number().1))
     }
 
-    async fn versions(&self, from: Option<u64>) -> Result<Versions, BringUpError> {
+    async fn versions(&self, from: Option<u64>) -> Result<Versions, MemberApplyError> {
         Ok(self
             .member
             .examined(self.host)
@@ -469,29 +469,29 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
             .await?)
     }
 
-    async fn set_downgrade(&self, begins: bool) -> Result<(), BringUpError> {
+    async fn set_downgrade(&self, begins: bool) -> Result<(), MemberApplyError> {
         self.member.set_downgrade(begins).await
     }
 
-    async fn inquire(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Result<Inquiry, BringUpError> {
+    async fn inquire(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Result<Inquiry, MemberApplyError> {
         self.member.inquire(&sight.observed, survey).await
     }
 
-    async fn write_token(&self, sight: &ObservationWithPlan, has_quorum: bool) -> Result<(), BringUpError> {
+    async fn write_token(&self, sight: &ObservationWithPlan, has_quorum: bool) -> Result<(), MemberApplyError> {
         let accepted = self.member.write_token(self.host, &sight.observed, has_quorum).await?;
         *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = accepted;
         Ok(())
     }
 
-    async fn renew(&self, sight: &ObservationWithPlan) -> Result<ObservationWithPlan, BringUpError> {
+    async fn renew(&self, sight: &ObservationWithPlan) -> Result<ObservationWithPlan, MemberApplyError> {
         self.member.compared(self.member.renew(self.host, &sight.plan).await?)
     }
 
-    async fn stop(&self) -> Result<(), BringUpError> {
+    async fn stop(&self) -> Result<(), MemberApplyError> {
         Ok(self.member.stop(self.host).await?)
     }
 
-    async fn redial(&self) -> Result<(), BringUpError> {
+    async fn redial(&self) -> Result<(), MemberApplyError> {
         let left = self.member.redial(self.host).await?;
         *self.left.lock().unwrap_or_else(PoisonError::into_inner) = left;
         Ok(())
@@ -501,16 +501,16 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
         &self,
         sight: &ObservationWithPlan,
         survey: Option<&Survey>,
-    ) -> Result<ObservationWithPlan, BringUpError> {
+    ) -> Result<ObservationWithPlan, MemberApplyError> {
         let seen = self.member.adopt(self.host, survey, &sight.observed).await?;
         self.member.compared(seen)
     }
 
-    async fn rename(&self, survey: &Survey) -> Result<bool, BringUpError> {
+    async fn rename(&self, survey: &Survey) -> Result<bool, MemberApplyError> {
         self.member.rename(self.host, survey).await
     }
 
-    async fn go_back(&self, sight: &ObservationWithPlan) -> Result<BringUpError, BringUpError> {
+    async fn go_back(&self, sight: &ObservationWithPlan) -> Result<MemberApplyError, MemberApplyError> {
         self.member.go_back(self.host, &sight.observed).await
     }
 
@@ -518,7 +518,7 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
         self.member.undo_rename(survey).await;
     }
 
-    async fn end_adoption(&self) -> Result<(), BringUpError> {
+    async fn end_adoption(&self) -> Result<(), MemberApplyError> {
         self.member.end_adoption(self.host).await
     }
 
@@ -530,15 +530,15 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
         self.member.is_closed_to_others(survey).await
     }
 
-    async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
+    async fn add_learner(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         self.member.add_learner(survey).await
     }
 
-    async fn add_url(&self, survey: &Survey) -> Result<(), BringUpError> {
+    async fn add_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         self.member.add_url(survey).await
     }
 
-    async fn settle_url(&self, survey: &Survey) -> Result<(), BringUpError> {
+    async fn settle_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         self.member.settle_url(survey).await
     }
 }

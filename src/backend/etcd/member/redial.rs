@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::MemberApply;
+use super::errors::MemberApplyError;
 use super::moved::dialled;
 use crate::core::topology::Endpoint;
 use crate::host::hosts_file::{DNS_LOOKUP_FUNCTIONS, HOSTS_AGE, RESOLVER, hosts_age};
@@ -14,19 +14,19 @@ use crate::host::{Fragment, Host, Script};
 const PATIENCE: u32 = 100;
 const REDIAL: Fragment = Fragment::steps(include_str!("redial.sh"), &[DNS_LOOKUP_FUNCTIONS]);
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// Closes connections to addresses that are no longer those of peers, and sees that the peers that moved are dialled where they are now. Returns
     /// a message for each part that failed.
     ///
     /// # Errors
     /// If the script can't run, or Terraform asks to stop.
-    pub(super) async fn redial(&self, host: &Host) -> Result<Vec<String>, BringUpError> {
+    pub(super) async fn redial(&self, host: &Host) -> Result<Vec<String>, MemberApplyError> {
         let look = Script::new("checking the age of the hosts file").line(HOSTS_AGE);
         let age = hosts_age(&host.run_checked(&look).await?);
         // Until etcd reads the new file, it would connect to the old address again.
         let wait = RESOLVER.saturating_sub(age);
         if self.connections.pause(wait).await.is_err() {
-            return Err(BringUpError::Stopped { runs: true });
+            return Err(MemberApplyError::Stopped { runs: true });
         }
         let peers = dialled(&self.member.server, self.topology);
         let own = self.member.server();

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::MemberApply;
+use super::errors::MemberApplyError;
 use super::observe::{self, ObserveOptions};
 use crate::ambient::clock;
 use crate::config::kind::Kind;
@@ -16,7 +16,7 @@ use crate::core::membership::health::{Fsyncs, Remark, remarks};
 use crate::core::membership::member::Service;
 use crate::core::membership::pairs;
 use crate::core::membership::remedy::Remedy;
-use crate::core::reconcile::bring_up::Pairs;
+use crate::core::reconcile::member::Pairs;
 use crate::core::topology::{Dialled, timing};
 use crate::etcd::api::{ApiError, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
@@ -60,7 +60,7 @@ pub(crate) enum Missing {
     NoMemberList(EtcdClientError),
 }
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     /// Connects to the founders during the seconds that they take to start. The verification then waits only for their answers.
     pub(super) async fn connect_early(&self) {
         self.bootstrap_signal.notified().await;
@@ -113,7 +113,7 @@ impl BringUp<'_> {
     }
 
     /// Whether the member's process still runs. Nothing is changed here, so a connection that was lost is only made again.
-    pub(super) async fn runs(&self, host: &Host) -> Result<bool, BringUpError> {
+    pub(super) async fn runs(&self, host: &Host) -> Result<bool, MemberApplyError> {
         match observe::observe(host, self.member, self.layout, ObserveOptions::default()).await {
             Ok(seen) => Ok(seen.service == Service::Running),
             Err(error) if error.is_of_the_connection() => {
@@ -124,10 +124,10 @@ impl BringUp<'_> {
         }
     }
 
-    pub(super) async fn no_health(&self, host: &Host, waited: Duration, last: EtcdClientError) -> BringUpError {
+    pub(super) async fn no_health(&self, host: &Host, waited: Duration, last: EtcdClientError) -> MemberApplyError {
         if let Some(arrived) = super::transfer::arrived(host, &self.member.cluster.name).await {
             let server = self.member.server.clone();
-            return BringUpError::StillJoining {
+            return MemberApplyError::StillJoining {
                 server,
                 waited,
                 arrived,
@@ -136,7 +136,7 @@ impl BringUp<'_> {
         let down = self.blocking_quorum(&BTreeSet::new()).await;
         if !down.is_empty() {
             let server = self.member.server.clone();
-            return BringUpError::OthersCannotStart { server, down };
+            return MemberApplyError::OthersCannotStart { server, down };
         }
         let (log, all) = tokio::join!(self.log(host), self.who_is_down());
         let advice = match all.has_quorum() {
@@ -146,7 +146,7 @@ impl BringUp<'_> {
             }
             _ => "Usually a peer port is blocked. Check that the servers reach each other on their peer ports, and apply again.".to_owned(),
         };
-        BringUpError::NoHealth {
+        MemberApplyError::NoHealth {
             advice,
             server: self.member.server.clone(),
             waited,
@@ -161,7 +161,7 @@ impl BringUp<'_> {
         host: &Host,
         scope: Option<&BTreeSet<String>>,
         last: Option<Lacks>,
-    ) -> Result<Pairs<Verified, Lacks>, BringUpError> {
+    ) -> Result<Pairs<Verified, Lacks>, MemberApplyError> {
         let etcd_client = self.etcd_client()?;
         let in_scope = |name: &String| *name == self.member.server || scope.is_none_or(|scope| scope.contains(name));
         let first = last.is_none();
@@ -349,7 +349,7 @@ impl BringUp<'_> {
                 block: Kind::Etcd.block(),
                 server,
             },
-            false => Remedy::MoveAway {
+            false => Remedy::MoveDataAsideByHand {
                 server,
                 unit: self.layout.unit_name(),
                 folder: self.layout.data_dir().to_string(),

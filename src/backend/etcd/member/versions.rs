@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use etcd_client::DowngradeOptions;
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::MemberApply;
+use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
 use crate::core::membership::member::{MemberVersionReport, Versions};
 use crate::core::topology::Topology;
@@ -110,7 +110,7 @@ impl Examined<'_> {
     }
 }
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     pub(super) fn examined<'e>(&'e self, host: &'e Host) -> Examined<'e> {
         Examined {
             etcd_client: self.etcd_client().ok(),
@@ -152,7 +152,7 @@ impl BringUp<'_> {
         host: &Host,
         seen: &ObservedMemberServer,
         has_snapshot: bool,
-    ) -> Result<bool, BringUpError> {
+    ) -> Result<bool, MemberApplyError> {
         if self.version.minor() != Minor::V3_6 {
             return Ok(false);
         }
@@ -161,7 +161,7 @@ impl BringUp<'_> {
             return Ok(false);
         }
         match Box::pin(self.examined(host).old_api(has_snapshot)).await? {
-            OldApi::Keys => Err(BringUpError::Version {
+            OldApi::Keys => Err(MemberApplyError::Version {
                 server: self.member.server.clone(),
                 refusal: Box::new(self.member.v2_refusal(self.layout)),
             }),
@@ -170,7 +170,7 @@ impl BringUp<'_> {
     }
 
     /// Has the cluster begin its downgrade to this member's version, or cancel one. Only members of 3.6 and later can do that.
-    pub(super) async fn set_downgrade(&self, begins: bool) -> Result<(), BringUpError> {
+    pub(super) async fn set_downgrade(&self, begins: bool) -> Result<(), MemberApplyError> {
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
         let answers = self.etcd_client()?.query_statuses(&servers, QUERY_TIMEOUT).await;
         let Some((_, api, _)) = answers.iter().find(|(.., status)| status.storage_minor.is_some()) else {
@@ -185,7 +185,7 @@ impl BringUp<'_> {
             false => vec![DowngradeOptions::Cancel],
         };
         for request in requests {
-            let refused = |error| BringUpError::Membership {
+            let refused = |error| MemberApplyError::Membership {
                 server: self.member.server.clone(),
                 what: if begins {
                     "beginning the cluster's downgrade"

@@ -2,59 +2,59 @@
 
 use std::collections::BTreeSet;
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::MemberApply;
+use super::errors::MemberApplyError;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::member_state::MemberState;
 use crate::core::membership::quorum;
-use crate::core::membership::standing::Standing;
-use crate::fleet::members::down::{Down, Standings, lines, who_is_down};
+use crate::fleet::members::down::{Down, MemberStates, lines, who_is_down};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::fleet::servers::clock::FarOff;
 use crate::host::Host;
 
-impl BringUp<'_> {
-    pub(super) async fn who_is_down(&self) -> Standings {
+impl MemberApply<'_> {
+    pub(super) async fn who_is_down(&self) -> MemberStates {
         let unit = self.layout.unit_name();
         who_is_down(self.etcd_client().ok(), self.connections, &self.member.cluster, &unit).await
     }
 
     /// Refuses a server whose clock would have the run wait in vain. A member that answers accepts this run's certificate.
-    pub(super) async fn check_clock(&self, host: &Host) -> Result<(), BringUpError> {
+    pub(super) async fn check_clock(&self, host: &Host) -> Result<(), MemberApplyError> {
         let server = &self.member.server;
         if self.member.cluster.tls_enabled()
             && let Some(far_off) = FarOff::on(host, server).await
             && self.etcd_client()?.query_status(server, QUERY_TIMEOUT).await.is_err()
         {
-            return Err(BringUpError::Clock(far_off));
+            return Err(MemberApplyError::Clock(far_off));
         }
         Ok(())
     }
 
     /// Names those that are down. Of several members of one cluster the first one does.
-    pub(crate) async fn refusal(&self, refusal: MemberRefusal, damage: Option<Damage>) -> BringUpError {
+    pub(crate) async fn refusal(&self, refusal: MemberRefusal, damage: Option<Damage>) -> MemberApplyError {
         let server = self.member.server.clone();
         if let Some(damage) = damage {
             let advice = self.advice(&damage).await;
-            return BringUpError::Copied { server, advice };
+            return MemberApplyError::Copied { server, advice };
         }
         if !refusal.may_pass() {
             let down = Vec::new();
-            return BringUpError::Refused { server, refusal, down };
+            return MemberApplyError::Refused { server, refusal, down };
         }
         let lost =
             refusal == MemberRefusal::NoCluster && self.first_member().is_none() && self.is_all_data_gone().await;
         let refusal = if lost { MemberRefusal::ClusterLost } else { refusal };
         if let Some(first) = self.session().once.note_refusal(&server) {
             let code: &'static str = refusal.into();
-            return BringUpError::AsAnother { server, first, code };
+            return MemberApplyError::AsAnother { server, first, code };
         }
         let down = match lost {
             true => Vec::new(),
             false => self.who_is_down().await.down,
         };
-        BringUpError::Refused { server, refusal, down }
+        MemberApplyError::Refused { server, refusal, down }
     }
 
     /// Says for which members this one waits. Returns whether all of those stay down.
@@ -73,7 +73,7 @@ impl BringUp<'_> {
         let (voters, has_none) = (all.voters().0, all.has_quorum() == Some(false));
         let mut stuck = all.down;
         stuck.retain(|one| {
-            matches!(one.standing, Standing::CannotStart(_))
+            matches!(one.state, MemberState::CannotStart(_))
                 && one.server != self.member.server
                 && !mending.contains(&one.server)
         });

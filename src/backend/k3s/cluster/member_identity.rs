@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Decoded;
 use crate::backend::k3s::observe::Observation;
-use crate::core::membership::whereabouts::Server;
+use crate::core::membership::server_location::Server;
 use crate::fleet::servers::address_check::MemberIdentifier;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::Each;

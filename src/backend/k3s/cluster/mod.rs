@@ -1,7 +1,7 @@
 //! Observes and changes the servers of an `etcd_k3s_cluster`.
 
 mod addresses;
-pub(crate) mod clearing;
+pub(crate) mod cleanup;
 mod links;
 mod member_identity;
 mod own_data;

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::Decoded;
-use super::clearing::{Before, Clearing, InUse, in_use, places};
+use super::cleanup::{Before, InUse, K3sClusterCleanup, in_use, places};
 use super::member_identity::member_identifier;
 use super::prepare::{Parts, prepare};
 use crate::backend::k3s::etcd_client::end_stale_connections;
@@ -22,8 +22,8 @@ use crate::core::membership::k3s::Data;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::preflight::Findings;
 use crate::core::membership::rerouting::NewPath;
-use crate::core::membership::whereabouts::{Misplaced, Server};
-use crate::core::reconcile::clear::{Clear, Cleared, Failure, Members};
+use crate::core::membership::server_location::{Misplaced, Server};
+use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, Failure, Members};
 use crate::core::reconcile::cluster::{self, Backend, Change, Kind, Observed, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
@@ -39,7 +39,7 @@ use crate::fleet::servers::each::{Each, on_each, with_causes};
 use crate::fleet::servers::new_paths::NewPaths;
 
 pub(crate) struct K3sClusterBackend<'a> {
-    pub previous: Clearing<'a>,
+    pub previous: K3sClusterCleanup<'a>,
     pub before: Option<&'a Before>,
     pub decoded: &'a Decoded,
     /// The servers at a new place. `None` if the cluster is new.
@@ -212,13 +212,17 @@ impl K3sClusterBackend<'_> {
 }
 
 #[async_trait]
-impl Clear for K3sClusterBackend<'_> {
+impl CleanupBackend for K3sClusterBackend<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.previous.is_bootstrapped().await
     }
 
-    async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
-        self.previous.clear(servers, members).await
+    async fn clean_up(
+        &self,
+        servers: &BTreeSet<String>,
+        members: Members,
+    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
+        self.previous.clean_up(servers, members).await
     }
 }
 
@@ -347,7 +351,7 @@ impl Backend for K3sClusterBackend<'_> {
 
     async fn end_preflight(&self, _: &FleetObservations) {}
 
-    async fn bring(&self, snapshot: &Infallible) -> BTreeMap<String, String> {
+    async fn upload_snapshot(&self, snapshot: &Infallible) -> BTreeMap<String, String> {
         match *snapshot {}
     }
 

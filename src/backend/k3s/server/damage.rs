@@ -1,7 +1,7 @@
 //! The advice for a k3s server whose data is damaged or copied.
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::K3sServerApply;
+use super::errors::K3sApplyError;
 use crate::backend::k3s::etcd_client;
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
@@ -13,11 +13,11 @@ use crate::fleet::members::observe_service;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 
-impl BringUp<'_> {
+impl K3sServerApply<'_> {
     /// Says what is wrong with the server's data, and what to do.
-    pub(super) async fn not_itself(&self, tls: Option<&TlsMaterial>, damage: &Damage) -> BringUpError {
+    pub(super) async fn not_itself(&self, tls: Option<&TlsMaterial>, damage: &Damage) -> K3sApplyError {
         let advice = self.advice(tls, damage).await;
-        BringUpError::Copied {
+        K3sApplyError::Copied {
             server: self.server.server.clone(),
             advice,
         }

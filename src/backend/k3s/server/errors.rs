@@ -6,7 +6,7 @@ use crate::core::membership::k3s::shared::Difference;
 use crate::core::membership::k3s::tokens::Mismatch;
 use crate::core::membership::k3s::versions::VersionRefusal;
 use crate::core::membership::member::MemberRefusal;
-use crate::core::reconcile::bring_up::ReconcileMemberError;
+use crate::core::reconcile::member::ReconcileMemberError;
 use crate::core::reconcile::turn::Late;
 use crate::fleet::members::down::{Down, not_well};
 use crate::fleet::members::etcd_client::EtcdClientError;
@@ -16,7 +16,7 @@ use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BringUpError {
+pub(crate) enum K3sApplyError {
     #[error(transparent)]
     Connections(#[from] ConnectionError),
     /// Its own server was not reached, so this step changed nothing.
@@ -133,7 +133,7 @@ fn format_differences(differences: &[Difference]) -> String {
     all.join(", ")
 }
 
-impl BringUpError {
+impl K3sApplyError {
     /// Whether its own server was not reached, and this step changed nothing.
     pub(crate) fn is_unreached(&self) -> bool {
         matches!(self, Self::Unreached(ConnectionError::Connect(_)))
@@ -168,14 +168,14 @@ mod tests {
 
     #[test]
     fn a_refused_version_or_token_has_its_own_code() {
-        let version = BringUpError::Version {
+        let version = K3sApplyError::Version {
             server: "a1".to_owned(),
             from: "v1.33.8".to_owned(),
             to: "v1.32.9".to_owned(),
             refusal: VersionRefusal::Back,
         };
         assert_eq!(version.code(), "k3s-version-downgrade");
-        let token = BringUpError::Token(Mismatch::NotRotated);
+        let token = K3sApplyError::Token(Mismatch::NotRotated);
         assert_eq!(token.code(), "k3s-token-not-rotated");
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::K3sServerApply;
+use super::errors::K3sApplyError;
 use super::install::{self, Installed};
 use super::model::{TOKEN, shared};
 use crate::backend::k3s::peers::{Object, delete_object, peers};
@@ -17,9 +17,9 @@ use crate::host::{Host, Script, Secret};
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const TRY_WIREGUARD: &str = "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try";
 
-impl BringUp<'_> {
+impl K3sServerApply<'_> {
     /// Refuses a server that lacks what its options need.
-    pub(super) async fn check_needs(&self, host: &Host, seen: &Installed) -> Result<(), BringUpError> {
+    pub(super) async fn check_needs(&self, host: &Host, seen: &Installed) -> Result<(), K3sApplyError> {
         let before = seen.configuration.as_deref();
         // With an external datastore, the token file is the sign that k3s has run.
         let has_data = seen.has_data || (!self.server.has_etcd() && seen.join_token.is_some());
@@ -54,7 +54,7 @@ impl BringUp<'_> {
                 .line(format!("if {trial}; then tell has yes; fi"));
             if host.run_checked(&script).await?.value("has").is_none() {
                 let server = self.server.server.clone();
-                return Err(BringUpError::Lacks { server, need });
+                return Err(K3sApplyError::Lacks { server, need });
             }
             if need == Need::WireGuard
                 && before
@@ -68,7 +68,7 @@ impl BringUp<'_> {
     }
 
     /// If only some servers left VXLAN, their pods would not reach those of the others.
-    async fn check_all_have_wireguard(&self) -> Result<(), BringUpError> {
+    async fn check_all_have_wireguard(&self) -> Result<(), K3sApplyError> {
         let script = &Script::new("trying WireGuard").line(format!(
             "if ip link show dev flannel.1 >/dev/null 2>&1 && ! {{ {TRY_WIREGUARD}; }}; then tell lacks yes; fi"
         ));
@@ -81,7 +81,7 @@ impl BringUp<'_> {
             .into_iter()
             .find(|(_, told)| told.as_ref().is_ok_and(|told| told.value("lacks").is_some()));
         lacking.map_or(Ok(()), |(server, _)| {
-            Err(BringUpError::Lacks {
+            Err(K3sApplyError::Lacks {
                 server,
                 need: Need::WireGuard,
             })
@@ -89,7 +89,7 @@ impl BringUp<'_> {
     }
 
     /// Gives the server a token that was rotated. It gets that before its turn: from now on, any restart needs it.
-    pub(super) async fn fit_token(&self, host: &Host) -> Result<(), BringUpError> {
+    pub(super) async fn fit_token(&self, host: &Host) -> Result<(), K3sApplyError> {
         let (cluster, token) = (&self.server.cluster, self.token.map(Secret::expose));
         if let (true, Some(token)) = (
             tokens::is_new(token, &self.server.server, &peers(self.connections, cluster).await)?,
@@ -107,7 +107,7 @@ impl BringUp<'_> {
     }
 
     /// Refuses a version that is too far from the others. Has the cluster forget the node password of a previous machine with this name.
-    pub(super) async fn fit_in(&self, seen: &Installed, version: &str) -> Result<(), BringUpError> {
+    pub(super) async fn fit_in(&self, seen: &Installed, version: &str) -> Result<(), K3sApplyError> {
         let is_new_node = self.server.has_agent() && !seen.runs() && !seen.node_password;
         let is_new_version = self.previous != Some(version);
         if !is_new_node && !is_new_version {
@@ -124,7 +124,7 @@ impl BringUp<'_> {
             // A server that is behind may catch up.
             Some((.., VersionRefusal::Back)) if !seen.is_nothing() => {}
             Some((other, runs, refusal)) => {
-                return Err(BringUpError::Skew {
+                return Err(K3sApplyError::Skew {
                     to: version.to_owned(),
                     other: other.to_owned(),
                     runs: runs.to_owned(),
@@ -159,7 +159,7 @@ impl BringUp<'_> {
 
     /// Before a join: k3s' network policy controller exits if the Node has the address of a previous machine. And once k3s finalizes a deleted
     /// Node, it removes the member that the Node names by then.
-    pub(super) async fn delete_stale_node(&self, survey: &Survey) -> Result<(), BringUpError> {
+    pub(super) async fn delete_stale_node(&self, survey: &Survey) -> Result<(), K3sApplyError> {
         let (node, answering) = (self.server.node(), survey.list.healthy_servers());
         let has_member = survey
             .members

@@ -1,6 +1,6 @@
 //! Observes and changes k3s on one server.
 
-pub(crate) mod bring_up;
+pub(crate) mod apply_context;
 pub(crate) mod damage;
 pub(crate) mod errors;
 mod fitting;

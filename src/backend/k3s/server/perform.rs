@@ -1,4 +1,4 @@
-//! Performs the steps of bringing a k3s server up. [`crate::core::reconcile::bring_up`] says which and when.
+//! Performs the steps of bringing a k3s server up. [`crate::core::reconcile::member`] says which and when.
 
 mod k3s;
 
@@ -9,8 +9,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::OnceCell;
 
-use super::bring_up::{BringUp, Up};
-use super::errors::BringUpError;
+use super::apply_context::{K3sServerApply, Up};
+use super::errors::K3sApplyError;
 use super::install::{self, Installed, Permit};
 use super::program::{Program, provide, upload_ahead};
 use crate::backend::k3s::{directory, etcd_client};
@@ -21,9 +21,9 @@ use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::{Data, Desired, MemberRefusal, Observed, PeerUrl, ReportedRole, Service, Start};
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::pairs;
-use crate::core::reconcile::bring_up::k3s::bring_up;
-use crate::core::reconcile::bring_up::{Backend, DesiredState, Pairs};
 use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::member::k3s::reconcile_member;
+use crate::core::reconcile::member::{Backend, DesiredState, Pairs};
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
 use crate::core::reconcile::session::Fetching;
 use crate::etcd::api::Member;
@@ -42,7 +42,7 @@ use crate::host::{Host, Script, Secret};
 const AGAIN: Duration = Duration::from_millis(400);
 
 struct Reached<'a, 'b> {
-    up: &'a BringUp<'b>,
+    up: &'a K3sServerApply<'b>,
     host: &'a Host,
     fetching: Fetching,
     program: OnceCell<Program>,
@@ -60,12 +60,12 @@ struct Last {
     healthy_servers: BTreeSet<String>,
 }
 
-impl BringUp<'_> {
+impl K3sServerApply<'_> {
     /// Brings the server up.
     ///
     /// # Errors
     /// If that failed, or is not allowed.
-    pub(crate) async fn run(&mut self) -> Result<Up, BringUpError> {
+    pub(crate) async fn run(&mut self) -> Result<Up, K3sApplyError> {
         let session = self.session();
         session.departures.announce_coming(&self.server.server);
         let fetching = session.restarts.begin_fetching(&self.server.server);
@@ -91,7 +91,7 @@ impl BringUp<'_> {
             },
         };
         let limits = self.connections.limits(self.deadline)?;
-        let unverified = match Box::pin(bring_up(&backend, &session, &desired, &limits)).await {
+        let unverified = match Box::pin(reconcile_member(&backend, &session, &desired, &limits)).await {
             Ok(up) => up.verified.unwrap_or_default(),
             Err(obstacle) => return Err(self.explain(obstacle).await),
         };
@@ -117,14 +117,14 @@ impl<'b> Reached<'_, 'b> {
     }
 
     /// The first call brings the program to the server.
-    async fn program(&self) -> Result<&Program, BringUpError> {
+    async fn program(&self) -> Result<&Program, K3sApplyError> {
         self.program
             .get_or_try_init(|| provide(self.host, self.up.server, self.up.remaining()))
             .await
     }
 
     /// The same. A server that runs another program then waits for the others of this run: no restart begins if one of them gets none.
-    async fn program_with_others(&self, seen: &Installed) -> Result<&Program, BringUpError> {
+    async fn program_with_others(&self, seen: &Installed) -> Result<&Program, K3sApplyError> {
         let program = self.program().await;
         self.fetching.end(program.is_err() && seen.runs());
         let program = program?;
@@ -148,7 +148,7 @@ impl<'b> Reached<'_, 'b> {
     }
 
     /// The error has the log of k3s, if k3s is not ready.
-    async fn failure(&self, otherwise: &str) -> BringUpError {
+    async fn failure(&self, otherwise: &str) -> K3sApplyError {
         let error = self.up.until_ready(self.host).await.err();
         error.unwrap_or_else(|| self.up.not_now(otherwise.to_owned()))
     }
@@ -158,9 +158,9 @@ impl<'b> Reached<'_, 'b> {
 impl Admin for Reached<'_, '_> {
     type Survey = Survey;
     type Lock = Lock;
-    type Error = BringUpError;
+    type Error = K3sApplyError;
 
-    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, BringUpError> {
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, K3sApplyError> {
         self.last().in_doubt = false;
         let Some(etcd_client) = self.etcd_client().await else {
             return Ok(None);
@@ -181,11 +181,11 @@ impl Admin for Reached<'_, '_> {
         list
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, BringUpError> {
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, K3sApplyError> {
         let server = self.name().to_owned();
         take_lock(survey, limits.deadline, Kind::K3s)
             .await
-            .map_err(|source| BringUpError::Turn { server, source })
+            .map_err(|source| K3sApplyError::Turn { server, source })
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
@@ -200,7 +200,7 @@ impl Admin for Reached<'_, '_> {
 #[async_trait]
 impl RemoveMember for Reached<'_, '_> {
     /// Only the server's own previous member is removed.
-    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), K3sApplyError> {
         let script = install::stop_joining(&self.up.server.cluster.name);
         self.host.run_checked(&script).await?;
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
@@ -233,7 +233,7 @@ impl Backend for Reached<'_, '_> {
     type Verified = Vec<String>;
     type MissingPairs = Vec<String>;
 
-    async fn observe(&self) -> Result<Installed, BringUpError> {
+    async fn observe(&self) -> Result<Installed, K3sApplyError> {
         // The checksum of the program is needed only before it may be replaced.
         let program = self.up.left.filter(|_| !self.program.initialized());
         let seen =
@@ -244,7 +244,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     fn observed(&self, seen: &Installed) -> Observed {
-        let BringUp {
+        let K3sServerApply {
             server, configuration, ..
         } = self.up;
         let has_another_agent_token =
@@ -279,7 +279,7 @@ impl Backend for Reached<'_, '_> {
         seen.object.clone()
     }
 
-    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, BringUpError> {
+    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, K3sApplyError> {
         Ok(self.up.claim.take(self.host, &self.folder(), now).await?)
     }
 
@@ -299,7 +299,7 @@ impl Backend for Reached<'_, '_> {
         self.up.claim.give_back(self.host, &self.folder(), before).await;
     }
 
-    fn left_running(&self, _: &BringUpError) -> bool {
+    fn left_running(&self, _: &K3sApplyError) -> bool {
         false
     }
 
@@ -315,7 +315,7 @@ impl Backend for Reached<'_, '_> {
         survey?.damage((self.name(), seen.runs()), seen.data_id)
     }
 
-    fn still_differs_error(&self, _: &Installed) -> BringUpError {
+    fn still_differs_error(&self, _: &Installed) -> K3sApplyError {
         self.up.not_now(
             "its files still differ from the configuration after each time that the provider writes them. Check whether another program changes the files, \
              and apply again".to_owned(),
@@ -327,7 +327,7 @@ impl Backend for Reached<'_, '_> {
         seen: &Installed,
         start: Start,
         survey: Option<&Survey>,
-    ) -> Result<Installed, BringUpError> {
+    ) -> Result<Installed, K3sApplyError> {
         let program = self.program().await?;
         let (token, permit) = match (start, survey) {
             (Start::Bootstrap, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Bootstrap),
@@ -347,12 +347,12 @@ impl Backend for Reached<'_, '_> {
         self.observe().await
     }
 
-    async fn set_aside(&self) -> Result<(), BringUpError> {
+    async fn set_aside(&self) -> Result<(), K3sApplyError> {
         self.up.set_aside(self.host).await
     }
 
     /// k3s promotes learners too, every 15 seconds.
-    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), K3sApplyError> {
         let votes = |members: &[Member]| members.iter().any(|one| one.id == id && !one.is_learner);
         self.up
             .listed("promoting a learner", survey, votes, || {
@@ -362,7 +362,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     /// A k3s that is ready has caught up.
-    async fn query_status(&self, _: bool) -> Result<Result<ReportedRole, ()>, BringUpError> {
+    async fn query_status(&self, _: bool) -> Result<Result<ReportedRole, ()>, K3sApplyError> {
         let survey = self.survey(Some(self.name())).await?;
         match survey.and_then(|survey| survey.list.own().cloned()) {
             Some(own) if own.voter && own.healthy => Ok(Ok(ReportedRole::Voter)),
@@ -380,19 +380,19 @@ impl Backend for Reached<'_, '_> {
         None
     }
 
-    async fn runs(&self) -> Result<bool, BringUpError> {
+    async fn runs(&self) -> Result<bool, K3sApplyError> {
         let script = Script::new("waiting for k3s")
             .line("tell unit.ActiveState \"$(service_value ActiveState k3s.service)\"")
             .line("tell unit.NRestarts \"$(service_value NRestarts k3s.service)\"");
         Ok(!install::has_failed(&self.host.run_checked(&script).await?))
     }
 
-    async fn exited_error(&self) -> BringUpError {
+    async fn exited_error(&self) -> K3sApplyError {
         self.failure("k3s exited several times on this server, and its etcd member is not a voter yet. Apply again")
             .await
     }
 
-    async fn no_response_error(&self, _: Duration, (): ()) -> BringUpError {
+    async fn no_response_error(&self, _: Duration, (): ()) -> K3sApplyError {
         if let Some(error) = self.up.unplugged().await {
             return error;
         }
@@ -406,7 +406,7 @@ impl Backend for Reached<'_, '_> {
         &self,
         _: Option<&BTreeSet<String>>,
         _: Option<Vec<String>>,
-    ) -> Result<Pairs<Vec<String>, Vec<String>>, BringUpError> {
+    ) -> Result<Pairs<Vec<String>, Vec<String>>, K3sApplyError> {
         let servers: Vec<String> = self.last().healthy_servers.iter().cloned().collect();
         let connected =
             active_peers(&etcd_client::metrics_of(self.up.connections, &self.up.server.cluster, &servers).await);
@@ -439,7 +439,7 @@ impl Backend for Reached<'_, '_> {
         })
     }
 
-    async fn not_connected_error(&self, _: Duration, missing: Vec<String>) -> BringUpError {
-        self.up.unplugged().await.unwrap_or(BringUpError::Pairs(missing))
+    async fn not_connected_error(&self, _: Duration, missing: Vec<String>) -> K3sApplyError {
+        self.up.unplugged().await.unwrap_or(K3sApplyError::Pairs(missing))
     }
 }

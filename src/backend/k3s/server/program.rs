@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::errors::BringUpError;
+use super::errors::K3sApplyError;
 use super::install::{Installed, PLACE_OF, observe_installation, version_text};
 use super::model::{Install, K3sServerModel, installed_at};
 use super::release;
@@ -52,9 +52,9 @@ pub(crate) fn desired_path_and_checksum(server: &K3sServerModel) -> Option<(Stri
 ///
 /// # Errors
 /// If it can't be brought there, or is none.
-pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Duration) -> Result<Program, BringUpError> {
+pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Duration) -> Result<Program, K3sApplyError> {
     let install = &server.install.clone().unwrap_or_default();
-    let failed = |why: String| BringUpError::Binary {
+    let failed = |why: String| K3sApplyError::Binary {
         server: server.server.clone(),
         why,
     };
@@ -130,7 +130,7 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
 }
 
 /// Uploads a program that the server does not have. Returns the time for that, which does not count against `timeouts`.
-pub(super) async fn upload_ahead(host: &Host, server: &K3sServerModel) -> Result<Duration, BringUpError> {
+pub(super) async fn upload_ahead(host: &Host, server: &K3sServerModel) -> Result<Duration, K3sApplyError> {
     let began = Instant::now();
     if server.install.as_ref().is_some_and(|install| install.upload.is_some())
         && let Some((path, _)) = desired_path_and_checksum(server)

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
+use super::apply_context::K3sServerApply;
+use super::errors::K3sApplyError;
 use super::install::{self, Installed, Permit, Tokens};
 use crate::backend::k3s::{directory, etcd_client};
 use crate::config::model::k3s::DATA;
@@ -19,7 +19,7 @@ use crate::host::{Host, PRIVILEGE, Script, Secret, ServiceState};
 
 const AGAIN: Duration = Duration::from_secs(1);
 
-impl<'a> BringUp<'a> {
+impl<'a> K3sServerApply<'a> {
     /// The client for the cluster's etcd, with this certificate.
     pub(crate) fn etcd_client(&self, tls: Option<&TlsMaterial>) -> Option<EtcdClient<'a>> {
         let etcd_client = EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls?.clone()));
@@ -27,7 +27,7 @@ impl<'a> BringUp<'a> {
     }
 
     /// Takes the right to found from a server. Returns whether it was still there.
-    pub(super) async fn take_permit(&self, other: &str) -> Result<bool, BringUpError> {
+    pub(super) async fn take_permit(&self, other: &str) -> Result<bool, K3sApplyError> {
         let host = self.host(other).await?;
         // The rename is atomic, so only one caller gets the permit. Starting k3s there removes the permit too.
         let script = Script::new("removing the bootstrap permit")
@@ -44,7 +44,7 @@ impl<'a> BringUp<'a> {
         binary: &str,
         token: Option<&Secret>,
         permit: &Permit,
-    ) -> Result<(), BringUpError> {
+    ) -> Result<(), K3sApplyError> {
         let object = self.claim.file(&directory(&self.server.cluster.name));
         let tokens = Tokens {
             server: token,
@@ -56,7 +56,7 @@ impl<'a> BringUp<'a> {
     }
 
     /// For a k3s that can't be ready before other servers run. If it refuses its options, it ends at once, and again 5 s later.
-    pub(super) async fn note_started(&self, host: &Host) -> Result<(), BringUpError> {
+    pub(super) async fn note_started(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("noting that k3s was started")
             .set("etc", directory(&self.server.cluster.name))
             .line("ended() { sleep \"$1\"; case $(service_value SubState k3s.service) in auto-restart* | failed) ;; *) return 1 ;; esac; }")
@@ -69,7 +69,7 @@ impl<'a> BringUp<'a> {
     }
 
     /// Waits until k3s says that it is ready.
-    pub(super) async fn until_ready(&self, host: &Host) -> Result<(), BringUpError> {
+    pub(super) async fn until_ready(&self, host: &Host) -> Result<(), K3sApplyError> {
         let etc = directory(&self.server.cluster.name);
         // This mark records that the cluster was founded, even if the data is lost later.
         let done = Script::new("noting that k3s runs")
@@ -102,7 +102,7 @@ impl<'a> BringUp<'a> {
                 if !failed && self.server.has_etcd() {
                     lines.extend(self.unplugged().await.map(|cause| format!("\n{cause}")));
                 }
-                return Err(BringUpError::NotReady {
+                return Err(K3sApplyError::NotReady {
                     server: self.server.server.clone(),
                     what,
                     log: lines.join("\n"),
@@ -118,14 +118,14 @@ impl<'a> BringUp<'a> {
         survey: &Survey,
         done: impl Fn(&[Member]) -> bool,
         ask: impl Fn() -> F,
-    ) -> Result<(), BringUpError> {
+    ) -> Result<(), K3sApplyError> {
         let outcome = until_listed(self.connections, self.deadline, &survey.voters, done, ask, || {
             self.end_stale_connections(&survey.names)
         })
         .await;
         outcome.map_err(|unlisted| match unlisted {
             Unlisted::Stopped => ConnectionError::Stopped.into(),
-            Unlisted::Late(last) => BringUpError::Membership {
+            Unlisted::Late(last) => K3sApplyError::Membership {
                 server: self.server.server.clone(),
                 what,
                 last: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
@@ -140,7 +140,7 @@ impl<'a> BringUp<'a> {
     }
 
     /// The error for the servers whose private address is on no interface that is up and has a carrier, if there are any.
-    pub(super) async fn unplugged(&self) -> Option<BringUpError> {
+    pub(super) async fn unplugged(&self) -> Option<K3sApplyError> {
         let servers = &self.server.cluster.servers;
         let asked = on_each(
             self.connections,
@@ -159,11 +159,11 @@ impl<'a> BringUp<'a> {
         );
         let unplugged = asked.await.into_iter().filter(|(_, told)| matches!(told, Ok(true)));
         let servers: Vec<String> = unplugged.map(|(name, _)| name).collect();
-        (!servers.is_empty()).then_some(BringUpError::Unplugged(servers))
+        (!servers.is_empty()).then_some(K3sApplyError::Unplugged(servers))
     }
 
     /// Keeps the data of a server aside that was taken out of the cluster.
-    pub(super) async fn set_aside(&self, host: &Host) -> Result<(), BringUpError> {
+    pub(super) async fn set_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("moving the removed member's data aside")
             .set("db", format!("{DATA}/server/db"))
             .set("aside", format!("{DATA}/server/db.removed-{}", stamp()))
@@ -177,7 +177,7 @@ impl<'a> BringUp<'a> {
     }
 
     /// Sets aside the leftovers on a server that lost its data, such as the old member's name.
-    pub(super) async fn forget(&self, host: &Host) -> Result<(), BringUpError> {
+    pub(super) async fn forget(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("clearing what the old member left")
             .set("etcd", format!("{DATA}/server/db/etcd"))
             .set("aside", format!("{DATA}/server/db/etcd.removed-{}", stamp()))

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use crate::config::kind::Kind;
+use crate::core::membership::maintenance::{Member, VersionAndProgress};
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::upkeep::{Member, VersionAndProgress};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
 use crate::core::reconcile::session::Session;
@@ -27,7 +27,7 @@ use super::Invocation;
 /// How long the new leader may take to show.
 const SHOWS: Duration = Duration::from_secs(30);
 
-/// The members of the cluster, as the backend of [`crate::core::reconcile::upkeep`]. Each action adds its own operations.
+/// The members of the cluster, as the backend of [`crate::core::reconcile::maintenance`]. Each action adds its own operations.
 pub(in crate::blocks::action) struct Members<'a> {
     pub invocation: &'a Invocation<'a>,
     pub etcd_client: EtcdClient<'a>,

@@ -13,9 +13,9 @@ use crate::backend::etcd::status::{Rejected, StatusObservation, agreement};
 use crate::config::kind::Kind;
 use crate::config::schema::member::CERTIFICATES;
 use crate::core::membership::damage::copied;
-use crate::core::membership::health::{self, Elsewhere, Pair, Standing, judge};
+use crate::core::membership::health::{self, Elsewhere, MemberRole, Pair, judge};
+use crate::core::membership::maintenance::UNKNOWN_MEMBER;
 use crate::core::membership::sockets;
-use crate::core::membership::upkeep::UNKNOWN_MEMBER;
 use crate::core::topology::diagram::{Condition, Diagram, ObservedConnection};
 use crate::core::topology::{Dialled, Server, ServerName, Topology, address};
 use crate::etcd::api::{Alarm, Member, Status};
@@ -199,9 +199,9 @@ impl<'a> ObservedCluster<'a> {
         let server = self.topology.servers().get(name);
         let id = self.id(name);
         let listed = |members: &[Member]| match members.iter().find(|member| Some(member.id) == id) {
-            Some(member) if member.is_learner => Standing::Learner,
-            Some(_) => Standing::Voter,
-            None => Standing::Stranger,
+            Some(member) if member.is_learner => MemberRole::Learner,
+            Some(_) => MemberRole::Voter,
+            None => MemberRole::Stranger,
         };
         let active = look.server.is_active();
         let no_leader = look.status.as_ref().filter(|status| !status.has_leader());
@@ -235,7 +235,7 @@ impl<'a> ObservedCluster<'a> {
             unhealthy,
             writes_stall: look.writes_stall,
             id,
-            standing: self.members.map(listed),
+            role: self.members.map(listed),
             leader: look.status.as_ref().map(|status| status.leader),
             ports_taken: look.server.ports_taken.clone(),
             election_timeout_ms: look.server.election_timeout_ms,
@@ -454,7 +454,7 @@ impl<'a> ObservedCluster<'a> {
                 Condition::Down
             } else if status.is_some_and(Status::is_leader) {
                 Condition::Leader
-            } else if judged.standing == Some(Standing::Learner) {
+            } else if judged.role == Some(MemberRole::Learner) {
                 Condition::Learner
             } else {
                 Condition::Healthy

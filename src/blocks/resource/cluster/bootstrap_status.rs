@@ -2,7 +2,7 @@
 
 use super::refusals::ClusterRefusal;
 use super::{ClusterResource, to_model};
-use crate::backend::etcd::cluster::clearing::Before;
+use crate::backend::etcd::cluster::cleanup::Before;
 use crate::blocks::ownership::bootstrapped::{is_lost, observed_bootstrapped};
 use crate::config::model::bootstrap_phase::phase;
 use crate::config::model::cluster as model;

@@ -8,7 +8,7 @@ use super::preflight;
 use super::refusals::ClusterRefusal;
 use super::restoring::unusable;
 use super::warnings::Warning;
-use crate::backend::etcd::cluster::clearing::Before;
+use crate::backend::etcd::cluster::cleanup::Before;
 use crate::backend::etcd::cluster::reconcile::ClusterBackend;
 use crate::backend::etcd::cluster::restoring::Restoring;
 use crate::blocks::ownership::previous::{how_to_keep, set_aside};
@@ -17,14 +17,14 @@ use crate::config::kind::Kind;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::whereabouts::Misplaced;
-use crate::core::membership::{bootstrap, vacating};
-use crate::core::reconcile::clear::{Cause, Cleared, Failure, Left, Untouched};
+use crate::core::membership::server_location::Misplaced;
+use crate::core::membership::{bootstrap, server_removal};
+use crate::core::reconcile::cleanup::{Cause, CleanupReport, Failure, Left, Untouched};
 use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::layout::Layout;
-use crate::etcd::put_away;
-use crate::fleet::servers::{mounted, whereabouts};
+use crate::etcd::manual_cleanup;
+use crate::fleet::servers::{mounted, server_location};
 use crate::host::by_hand;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -38,8 +38,8 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
         Some(ReconcileClusterError::Snapshot(why)) => diagnostics.push(unusable(why)),
         Some(ReconcileClusterError::Misplaced(wrong)) => diagnostics.push(match of_other_clusters(wrong) {
             Some(tokens) => left_by_previous_cluster(change.topology.cluster(), &tokens),
-            None => whereabouts::refuse_copies(cluster, wrong, &clearing_command(change.topology.cluster()))
-                .unwrap_or_else(|| whereabouts::refusal(cluster, wrong, &change.cluster.servers)),
+            None => server_location::refuse_copies(cluster, wrong, &cleanup_command(change.topology.cluster()))
+                .unwrap_or_else(|| server_location::refusal(cluster, wrong, &change.cluster.servers)),
         }),
         Some(
             obstacle @ (ReconcileClusterError::NewPathClosed(_)
@@ -55,10 +55,10 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
         Some(ReconcileClusterError::BootstrapRefused(reasons)) => {
             diagnostics.append(refusals(change.topology.cluster(), &change.cluster.servers, reasons));
         }
-        Some(ReconcileClusterError::Vacating(refused)) => {
+        Some(ReconcileClusterError::ServerRemovalRefused(refused)) => {
             let refusal = change
                 .before()
-                .and_then(|before| vacating(before, change.topology, refused));
+                .and_then(|before| server_removal_error(before, change.topology, refused));
             diagnostics.extend(refusal);
         }
     }
@@ -80,8 +80,8 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
     diagnostics
 }
 
-fn clearing_command(cluster: &ClusterName) -> String {
-    let command = Layout::new(cluster, None).map(|layout| put_away::command(&layout));
+fn cleanup_command(cluster: &ClusterName) -> String {
+    let command = Layout::new(cluster, None).map(|layout| manual_cleanup::command(&layout));
     command.unwrap_or_default()
 }
 
@@ -118,7 +118,7 @@ fn left_by_previous_cluster(cluster: &ClusterName, tokens: &[(&str, &str)]) -> D
         "\nThat cluster may be this cluster as it was before a `recovery`. If that member is still in use, give the server the addresses of a \
          different machine. Otherwise, run this as root on the server:\n\n  {}\n\nThen apply again. The command moves the member's data aside, and \
          does not delete it.",
-        clearing_command(cluster)
+        cleanup_command(cluster)
     );
     let summary = format!("Servers belong to a different cluster that is also named {cluster}");
     Diagnostic::error(summary, detail).at(CLUSTER.servers())
@@ -161,10 +161,10 @@ fn refusals(
 }
 
 /// One error for all servers that may not leave the map.
-fn vacating(
+fn server_removal_error(
     before: &Before,
     now: &Topology,
-    refused: &BTreeMap<String, vacating::VacatingRefusal>,
+    refused: &BTreeMap<String, server_removal::ServerRemovalRefusal>,
 ) -> Option<Diagnostic> {
     let (first, reason) = refused.first_key_value()?;
     let cluster = &before.cluster.name;
@@ -180,7 +180,7 @@ fn vacating(
          into `servers`, with an etcd_member on it, and apply. The provider takes the member over as it is. Then remove both, and apply."
     );
     let listed = refused.iter().find_map(|(name, refusal)| match refusal {
-        vacating::VacatingRefusal::Listed(id) => Some((name, id)),
+        server_removal::ServerRemovalRefusal::Listed(id) => Some((name, id)),
         _ => None,
     });
     let other = now
@@ -223,8 +223,8 @@ fn vacating(
 /// The diagnostics for the servers that were to leave the cluster named `cluster`.
 pub(super) fn left<'a>(cluster: &str, left: impl IntoIterator<Item = &'a (String, Left)>) -> Diagnostics {
     let said = left.into_iter().map(|(name, left)| match left {
-        Left::Cleared(found) => cleared(name, found),
-        Left::Behind(why) => Diagnostic::from(Warning::ServerNotCleared { cluster, name, why }).into(),
+        Left::Ran(found) => cleanup_report_diagnostics(name, found),
+        Left::Behind(why) => Diagnostic::from(Warning::ServerNotCleanedUp { cluster, name, why }).into(),
         Left::Failed(why) => {
             let summary = format!("Server {name} could not be cleaned up");
             Diagnostic::error(summary, why.as_str()).at(at(name)).into()
@@ -236,7 +236,7 @@ pub(super) fn left<'a>(cluster: &str, left: impl IntoIterator<Item = &'a (String
     diagnostics
 }
 
-fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
+fn cleanup_report_diagnostics(name: &str, cleared: &CleanupReport) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let mounted = mounted::refusal(name, &cleared.mounted, "This step changed nothing there.");
     if cleared.runs {

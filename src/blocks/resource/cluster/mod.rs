@@ -34,7 +34,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::backend::etcd::cluster::READ;
-use crate::backend::etcd::cluster::clearing::{Before, Previous};
+use crate::backend::etcd::cluster::cleanup::{Before, Previous};
 use crate::backend::etcd::cluster::reconcile::ClusterBackend;
 use crate::backend::etcd::cluster::refreshing::observed;
 use crate::backend::etcd::cluster::servers::bootstrap_decision_input;
@@ -53,7 +53,7 @@ use crate::config::model::{cluster as model, unfinished};
 use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::schema::timeouts;
 use crate::core::membership::recovery::BUMP;
-use crate::core::reconcile::clear::{Left, clear_all, remaining};
+use crate::core::reconcile::cleanup::{Left, clean_up_all_servers, remaining};
 use crate::core::reconcile::cluster::reconcile_cluster;
 use crate::core::topology::{ClusterName, Topology};
 use crate::fleet::links;
@@ -408,7 +408,7 @@ impl Resource for ClusterResource {
                 within,
             };
             let servers = before.cluster.servers.keys().cloned().collect();
-            let left = clear_all(&previous, &servers).await;
+            let left = clean_up_all_servers(&previous, &servers).await;
             diagnostics.append(diagnostics::left(&before.cluster.name, &left));
         }
         ApplyResponse::deleted(request.prior, request.private, diagnostics)

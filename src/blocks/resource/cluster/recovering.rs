@@ -17,7 +17,7 @@ use crate::core::membership::recovery::{RecoveryRefusal, RecoveryRequest};
 use crate::core::reconcile::recover::{RecoveryError, recover};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
-use crate::etcd::put_away;
+use crate::etcd::manual_cleanup;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
@@ -325,7 +325,7 @@ fn of_another(cluster: &str, server: &str, reason: &RecoveryRefusal) -> Option<S
     Some(format!(
         "\n\n{ours}If the data on {server} is not needed, run as root on {server}:\n\n  {}\n\nThen apply again. The command moves the data aside, and does not \
          delete it.",
-        put_away::command(&layout)
+        manual_cleanup::command(&layout)
     ))
 }
 

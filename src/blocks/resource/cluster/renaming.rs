@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 
-use crate::backend::etcd::cluster::clearing::Before;
+use crate::backend::etcd::cluster::cleanup::Before;
 use crate::backend::etcd::cluster::servers::observe;
 use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::renamed::{models, shifted};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::whereabouts::Misplaced;
+use crate::core::membership::server_location::Misplaced;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::whereabouts;
+use crate::fleet::servers::server_location;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -42,7 +42,7 @@ pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -
     if wrong.is_empty() {
         return None;
     }
-    Some(whereabouts::refusal(&before.cluster.name, &wrong, &models(planned)))
+    Some(server_location::refusal(&before.cluster.name, &wrong, &models(planned)))
 }
 
 /// The member that the machine of a server holds, as the state has that server.

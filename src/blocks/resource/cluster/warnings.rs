@@ -4,7 +4,7 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
-use crate::etcd::put_away;
+use crate::etcd::manual_cleanup;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -83,7 +83,7 @@ pub(crate) enum Warning<'a> {
         why: &'a str,
     },
     #[strum(serialize = "server-not-cleared")]
-    ServerNotCleared {
+    ServerNotCleanedUp {
         cluster: &'a str,
         name: &'a str,
         why: &'a str,
@@ -302,11 +302,13 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(name))
             }
-            Warning::ServerNotCleared { cluster, name, why } => {
+            Warning::ServerNotCleanedUp { cluster, name, why } => {
                 let layout = ClusterName::parse(cluster)
                     .ok()
                     .and_then(|name| Layout::new(&name, None).ok());
-                let command = layout.map(|layout| put_away::command(&layout)).unwrap_or_default();
+                let command = layout
+                    .map(|layout| manual_cleanup::command(&layout))
+                    .unwrap_or_default();
                 let detail = format!(
                     "The server could not be reached, so the cluster's block in its /etc/hosts, /etc/etcd/{cluster} and any SSH links remain there: \
                      {why}\nA new machine at its address needs nothing. If the old machine comes back, run the command from the warning about its \

@@ -1,7 +1,7 @@
 //! Whether a k3s cluster was founded. Its state may be from before: a create ends before its servers start.
 
 use super::{K3sClusterResource, to_model};
-use crate::backend::k3s::cluster::clearing::query_bootstrapped;
+use crate::backend::k3s::cluster::cleanup::query_bootstrapped;
 use crate::blocks::ownership::bootstrapped::observed_bootstrapped;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::field::Field;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::clearing;
 use super::refusals::K3sClusterRefusal;
+use super::server_removal;
 use super::warnings::Warning;
-use crate::backend::k3s::cluster::clearing::InUse;
+use crate::backend::k3s::cluster::cleanup::InUse;
 use crate::backend::k3s::cluster::reconcile::FailedCheck;
 use crate::backend::k3s::unit;
 use crate::blocks::ownership::{previous, rerouting};
@@ -17,7 +17,7 @@ use crate::core::membership::k3s::K3sRefusal;
 use crate::core::membership::k3s::addresses::NotRetired;
 use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
 use crate::fleet::links::Down;
-use crate::fleet::servers::whereabouts;
+use crate::fleet::servers::server_location;
 use crate::host::by_hand;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
@@ -29,8 +29,8 @@ pub(super) fn refusal(
 ) -> Diagnostics {
     let errors: Diagnostics = match obstacle {
         ReconcileClusterError::Misplaced(wrong) => {
-            whereabouts::refuse_copies(&cluster.name, wrong, &unit::put_away(&cluster.name))
-                .unwrap_or_else(|| whereabouts::refusal(&cluster.name, wrong, &cluster.servers))
+            server_location::refuse_copies(&cluster.name, wrong, &unit::manual_cleanup_command(&cluster.name))
+                .unwrap_or_else(|| server_location::refusal(&cluster.name, wrong, &cluster.servers))
                 .into()
         }
         ReconcileClusterError::NewPathClosed(_)
@@ -42,7 +42,9 @@ pub(super) fn refusal(
                 .collect()
         }
         ReconcileClusterError::BootstrapRefused(refusals) => refusals_of(cluster, refusals),
-        ReconcileClusterError::Vacating(refused) => clearing::refusal(cluster, refused).into_iter().collect(),
+        ReconcileClusterError::ServerRemovalRefused(refused) => {
+            server_removal::refusal(cluster, refused).into_iter().collect()
+        }
         ReconcileClusterError::NotRetired(why) => not_retired(renewed, why).into(),
         ReconcileClusterError::Preflight | ReconcileClusterError::Snapshot(_) => match checks {
             Some(FailedCheck::InUse(service)) => in_use(service).into(),
@@ -71,7 +73,7 @@ pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>)
         );
         all.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(at(name)));
     }
-    all.append(clearing::explain(cluster, &done.left));
+    all.append(server_removal::explain(cluster, &done.left));
     all
 }
 

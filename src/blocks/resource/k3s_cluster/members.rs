@@ -1,8 +1,8 @@
 //! Asks the etcd members of a k3s cluster before a change of its servers.
 
-use super::clearing;
+use super::server_removal;
 use crate::backend::k3s::cluster::Decoded;
-use crate::backend::k3s::cluster::clearing::Before;
+use crate::backend::k3s::cluster::cleanup::Before;
 use crate::backend::k3s::etcd_client::borrowed;
 use crate::blocks::ownership::older_state::OlderState;
 use crate::fleet::members::down::{Down, who_is_down};
@@ -13,7 +13,7 @@ use crate::plugin::value::Value;
 
 /// The members of a state that take no part in their cluster.
 pub(super) async fn down(connections: &Connections, state: &Value) -> Vec<Down> {
-    let Some(Before { decoded, .. }) = clearing::before(state) else {
+    let Some(Before { decoded, .. }) = server_removal::before(state) else {
         return Vec::new();
     };
     let first = decoded.cluster.servers.keys().next().map_or("", String::as_str);

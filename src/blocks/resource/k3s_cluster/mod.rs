@@ -4,7 +4,6 @@
 mod addresses;
 mod agent_token;
 mod bootstrap_status;
-mod clearing;
 mod diagnostics;
 mod import;
 mod members;
@@ -12,6 +11,7 @@ mod refresh;
 pub(crate) mod refusals;
 mod rules;
 mod schema;
+mod server_removal;
 pub(crate) mod warnings;
 
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::backend::k3s::cluster::clearing::{Clearing, in_use};
+use crate::backend::k3s::cluster::cleanup::{K3sClusterCleanup, in_use};
 use crate::backend::k3s::cluster::reconcile::K3sClusterBackend;
 use crate::backend::k3s::cluster::{Decoded, READ};
 use crate::backend::k3s::peers::peers;
@@ -38,7 +38,7 @@ use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::timeouts;
 use crate::config::warnings::of_failure_domains;
 use crate::core::membership::k3s::tokens;
-use crate::core::reconcile::clear::{Left, clear_all, remaining};
+use crate::core::reconcile::cleanup::{Left, clean_up_all_servers, remaining};
 use crate::core::reconcile::cluster::reconcile_cluster;
 use crate::core::topology::{FailureDomainWarning, Translation};
 use crate::fleet::links;
@@ -96,7 +96,7 @@ impl K3sClusterResource {
         let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
             return refused(diagnostics);
         };
-        let before = clearing::before(&prior);
+        let before = server_removal::before(&prior);
         let settled = match &before {
             Some(before) => addresses::settle(&self.connections, (&before.decoded, decoded), &planned, within).await,
             None => Ok((decoded, BTreeSet::new())),
@@ -115,7 +115,7 @@ impl K3sClusterResource {
         }
         let previous = before.as_ref().map(|before| &before.decoded);
         let backend = K3sClusterBackend {
-            previous: Clearing {
+            previous: K3sClusterCleanup {
                 connections: &self.connections,
                 known_bootstrapped: by_state(&prior),
                 cluster: &previous.unwrap_or(&decoded).cluster,
@@ -140,7 +140,7 @@ impl K3sClusterResource {
             return refused(size::add_to_errors(errors, &session, decoded.cluster.servers.len()));
         }
         backend
-            .end_links(&crate::core::reconcile::clear::remaining(&done.left))
+            .end_links(&crate::core::reconcile::cleanup::remaining(&done.left))
             .await;
         let without_rules = backend.without_rules();
         planned.set(
@@ -166,7 +166,7 @@ impl K3sClusterResource {
             let is_cleared = |name: &str| {
                 done.left
                     .iter()
-                    .any(|(one, left)| one == name && matches!(left, Left::Cleared(cleared) if cleared.is_gone()))
+                    .any(|(one, left)| one == name && matches!(left, Left::Ran(cleared) if cleared.is_gone()))
             };
             previous.unlink(&self.connections, within, is_cleared).await;
         }
@@ -313,7 +313,7 @@ impl Resource for K3sClusterResource {
         if let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
             fill(&mut planned, &decoded);
             planned.set(K3S_CLUSTER.rules(), rules::planned(&prior, &decoded));
-            let before = clearing::before(&prior);
+            let before = server_removal::before(&prior);
             if let Some(refusal) = before.and_then(|before| addresses::plan(&before.decoded, &decoded, &mut planned)) {
                 diagnostics.push(refusal);
             }
@@ -368,7 +368,7 @@ impl Resource for K3sClusterResource {
             &known,
             &planned,
         ));
-        diagnostics.extend(clearing::refuse_shifted(&self.connections, &known, &planned).await);
+        diagnostics.extend(server_removal::refuse_shifted(&self.connections, &known, &planned).await);
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             let session = self.connections.session(id);
             session.plans.keep_cluster();
@@ -428,19 +428,19 @@ impl Resource for K3sClusterResource {
             Ok(cluster) => match in_use(&self.connections, &cluster, within).await {
                 Some(service) => diagnostics::in_use(service).into(),
                 None => {
-                    let backend = Clearing {
+                    let backend = K3sClusterCleanup {
                         connections: &self.connections,
                         known_bootstrapped: by_state(&request.prior),
                         cluster: &cluster,
                         within,
                     };
-                    let left = clear_all(&backend, &cluster.servers.keys().cloned().collect()).await;
-                    clearing::explain(&cluster, &left)
+                    let left = clean_up_all_servers(&backend, &cluster.servers.keys().cloned().collect()).await;
+                    server_removal::explain(&cluster, &left)
                 }
             },
             Err(error) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
         };
-        if let Some(before) = clearing::before(&request.prior).filter(|_| !diagnostics.has_errors()) {
+        if let Some(before) = server_removal::before(&request.prior).filter(|_| !diagnostics.has_errors()) {
             before.decoded.unlink(&self.connections, within, |_| true).await;
         }
         ApplyResponse::deleted(request.prior, request.private, diagnostics)

@@ -38,7 +38,7 @@ pub(crate) enum Warning<'a> {
         why: &'a str,
     },
     #[strum(serialize = "server-not-cleared")]
-    ServerNotCleared {
+    ServerNotCleanedUp {
         name: &'a str,
         command: String,
         why: &'a str,
@@ -124,7 +124,7 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry(name))
             }
-            Warning::ServerNotCleared { name, command, why } => {
+            Warning::ServerNotCleanedUp { name, command, why } => {
                 let detail = format!(
                     "The server could not be reached. If the machine ever comes back, run there as root:\n\n  {command}\n\nThen reboot the machine. \
                      Never run that command on a new machine at its address. {why}"

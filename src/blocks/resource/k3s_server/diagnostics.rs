@@ -2,7 +2,7 @@
 
 use super::shared_options::place;
 use super::warnings::Warning;
-use crate::backend::k3s::server::errors::BringUpError;
+use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::server::model::K3sServerModel;
 use crate::backend::k3s::unit;
 use crate::config::kind::Kind;
@@ -11,21 +11,21 @@ use crate::fleet::members::leaving::{Departed, failed};
 use crate::fleet::servers::mounted;
 use crate::plugin::diagnostics::Diagnostic;
 
-pub(super) fn not_up(server: &K3sServerModel, error: &BringUpError) -> Diagnostic {
+pub(super) fn not_up(server: &K3sServerModel, error: &K3sApplyError) -> Diagnostic {
     let at = match error {
-        BringUpError::Binary { .. } | BringUpError::Version { .. } | BringUpError::Skew { .. } => {
+        K3sApplyError::Binary { .. } | K3sApplyError::Version { .. } | K3sApplyError::Skew { .. } => {
             K3S_SERVER.install().to_path()
         }
-        BringUpError::Differs { differences, .. } => {
+        K3sApplyError::Differs { differences, .. } => {
             place(server.config.as_ref(), differences.first().map_or("", |one| one.option))
         }
         _ => K3S_SERVER.server().to_path(),
     };
     let name = &server.server;
     let summary = match error {
-        BringUpError::Unplugged(servers) => format!("The private network is down on server {}", servers.join(", ")),
-        BringUpError::Pairs(_) => "The etcd members of k3s are not all connected".to_owned(),
-        BringUpError::Lacks { .. } | BringUpError::Turn { .. } => format!("k3s on server {name} was not changed"),
+        K3sApplyError::Unplugged(servers) => format!("The private network is down on server {}", servers.join(", ")),
+        K3sApplyError::Pairs(_) => "The etcd members of k3s are not all connected".to_owned(),
+        K3sApplyError::Lacks { .. } | K3sApplyError::Turn { .. } => format!("k3s on server {name} was not changed"),
         _ => format!("k3s on server {name} is not up"),
     };
     Diagnostic::error(summary, error.to_string())
@@ -38,7 +38,7 @@ pub(super) fn of_departed(model: &K3sServerModel, departed: Departed) -> Option<
     match departed {
         Departed::Gone | Departed::Runs | Departed::Rests => None,
         Departed::Unreached { error, .. } => {
-            let command = unit::put_away(&cluster.name);
+            let command = unit::manual_cleanup_command(&cluster.name);
             Some(Warning::ServerLeftBehind { server, command, error }.into())
         }
         Departed::Mounted(mounts) => {

@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use crate::backend::k3s::peers::peers;
-use crate::backend::k3s::server::bring_up::BringUp;
+use crate::backend::k3s::server::apply_context::K3sServerApply;
 use crate::backend::k3s::server::leave::Leave;
 use crate::backend::k3s::server::model::K3sServerModel;
 use crate::backend::k3s::server::{install, model, thing};
@@ -121,7 +121,7 @@ impl K3sServerResource {
         let sum = [prior, planned]
             .into_iter()
             .find_map(|block| block.known(K3S_SERVER.binary_sha256()));
-        let mut bring_up = BringUp {
+        let mut bring_up = K3sServerApply {
             connections: &self.connections,
             server: &decoded.server,
             topology: &decoded.topology,

@@ -3,7 +3,7 @@
 use super::refusals::K3sServerRefusal;
 use super::warnings::Warning;
 use super::{Decoded, decoded};
-use crate::backend::k3s::server::bring_up::Restart;
+use crate::backend::k3s::server::apply_context::Restart;
 use crate::backend::k3s::server::{install, model, program};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;

@@ -1,7 +1,7 @@
 //! Builds the state of a k3s server.
 
 use super::{Decoded, agents};
-use crate::backend::k3s::server::bring_up::Up;
+use crate::backend::k3s::server::apply_context::Up;
 use crate::backend::k3s::server::install::Installed;
 use crate::config::model::k3s::API_PORT;
 use crate::config::model::reference;

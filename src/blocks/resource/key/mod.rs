@@ -86,7 +86,7 @@ impl KeyResource {
         response
     }
 
-    async fn take_away(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
+    async fn delete_key(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
         let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
         let thing = Thing::of(KIND, prior);
         for _ in 0..ATTEMPTS {
@@ -174,7 +174,7 @@ impl Resource for KeyResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let outcome = self.take_away(&request.prior, &request.private).await;
+        let outcome = self.delete_key(&request.prior, &request.private).await;
         let what = format!("The key {}", key(&request.prior));
         deleted(&self.connections, (KIND, &what), request, outcome).await
     }

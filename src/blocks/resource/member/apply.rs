@@ -1,4 +1,4 @@
-//! The create or update of a member, from Terraform's request to its response. [`BringUp::run`] is the step that changes the server.
+//! The create or update of a member, from Terraform's request to its response. [`MemberApply::run`] is the step that changes the server.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use super::model::MemberModel;
 use super::state::state_of;
 use super::warnings::{Warning, of_remarks};
 use super::{MemberResource, decoded, drift, moved, own_data, plan, program, side_services, snapshots};
-use crate::backend::etcd::member::bring_up::BringUp;
-use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::apply_context::MemberApply;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::outcome::Up;
 use crate::backend::etcd::member::{Decoded, thing};
 use crate::blocks::ownership::change::Request;
@@ -35,13 +35,13 @@ impl MemberResource {
         };
         change.announce();
         let keys = self.keys(&change.request.config, change.member());
-        let mut bring_up = change.bring_up(&keys);
+        let mut bring_up = change.member_apply(&keys);
         match change.run(&mut bring_up).await {
             Ok(up) => {
                 let alarms = self.alarms_once_up(&change, &bring_up, &up).await;
                 change.succeeded(&bring_up, &up, alarms)
             }
-            Err(error @ BringUpError::Stopped { runs: true }) => change.interrupted(&error),
+            Err(error @ MemberApplyError::Stopped { runs: true }) => change.interrupted(&error),
             Err(error) if change.can_be_postponed(&error) => change.postponed(&error),
             Err(error) => {
                 let (member, prior) = (change.member(), &change.request.prior);
@@ -55,7 +55,7 @@ impl MemberResource {
         }
     }
 
-    async fn alarms_once_up(&self, change: &Change<'_>, bring_up: &BringUp<'_>, up: &Up) -> Diagnostics {
+    async fn alarms_once_up(&self, change: &Change<'_>, bring_up: &MemberApply<'_>, up: &Up) -> Diagnostics {
         match bring_up.etcd_client() {
             // A founder without a quorum has nothing to say yet.
             Ok(etcd_client) if up.responded_with_quorum || !bring_up.verify => {
@@ -109,9 +109,9 @@ impl<'a> Change<'a> {
         session.departures.announce_coming(&self.member().server);
     }
 
-    fn bring_up<'b>(&'b self, keys: &'b Keys) -> BringUp<'b> {
+    fn member_apply<'b>(&'b self, keys: &'b Keys) -> MemberApply<'b> {
         let (prior, planned, decoded) = (&self.request.prior, &self.request.planned, &self.decoded);
-        BringUp {
+        MemberApply {
             connections: self.request.connections,
             decoded,
             member: &decoded.member,
@@ -148,16 +148,16 @@ impl<'a> Change<'a> {
             && self.request.prior.get(MEMBER.cluster().token()) == self.request.planned.get(MEMBER.cluster().token())
     }
 
-    async fn run(&self, bring_up: &mut BringUp<'_>) -> Result<Up, BringUpError> {
+    async fn run(&self, bring_up: &mut MemberApply<'_>) -> Result<Up, MemberApplyError> {
         let thing = thing(self.member().cluster.token(), &self.member().server);
         self.request
             .run(thing, Box::pin(bring_up.run()), |outcome| {
-                matches!(outcome, Ok(_) | Err(BringUpError::Stopped { runs: true }))
+                matches!(outcome, Ok(_) | Err(MemberApplyError::Stopped { runs: true }))
             })
             .await
     }
 
-    fn succeeded(&self, bring_up: &BringUp<'_>, up: &Up, mut diagnostics: Diagnostics) -> ApplyResponse {
+    fn succeeded(&self, bring_up: &MemberApply<'_>, up: &Up, mut diagnostics: Diagnostics) -> ApplyResponse {
         let member = self.member();
         if let Some(file) = bring_up.earlier_snapshot.get()
             && self.should_report_once("earlier snapshots")
@@ -189,7 +189,7 @@ impl<'a> Change<'a> {
     }
 
     /// A running member belongs in the state, and an error would make Terraform replace it.
-    fn interrupted(&self, error: &BringUpError) -> ApplyResponse {
+    fn interrupted(&self, error: &MemberApplyError) -> ApplyResponse {
         let mut state = self.request.planned.unknown_as_null();
         let issued = self.request.prior.get(MEMBER.certificates_issued()).clone();
         state.set(MEMBER.certificates_issued(), issued);
@@ -201,14 +201,14 @@ impl<'a> Change<'a> {
         }
     }
 
-    fn can_be_postponed(&self, error: &BringUpError) -> bool {
+    fn can_be_postponed(&self, error: &MemberApplyError) -> bool {
         error.is_of_the_connection()
             && !self.request.connections.stopped()
             && plan::only_views_differ(&self.request.prior, &self.request.planned)
     }
 
     /// The member as it is to be once its server can be reached again. Until then, its view of the others is out of date.
-    fn postponed(&self, error: &BringUpError) -> ApplyResponse {
+    fn postponed(&self, error: &MemberApplyError) -> ApplyResponse {
         let mut state = self.request.planned.clone();
         for name in [
             MEMBER.certificate_expiry().any(),

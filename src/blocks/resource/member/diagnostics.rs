@@ -3,8 +3,8 @@
 use super::drift;
 use super::model::MemberModel;
 use super::warnings::Warning;
-use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::errors::DesiredFilesError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::observation::Setting;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::joining::BEFORE_ROTATION;
@@ -12,7 +12,7 @@ use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
-use crate::etcd::put_away;
+use crate::etcd::manual_cleanup;
 use crate::host::by_hand;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -35,23 +35,23 @@ pub(super) fn not_dialled(member: &MemberModel, left: &[String]) -> Diagnostics 
 }
 
 /// The error with the attribute that it is about. One that has a `prior` state and was not changed may well be up.
-pub(super) fn explain(member: &MemberModel, prior: &Value, error: &BringUpError) -> Diagnostic {
+pub(super) fn explain(member: &MemberModel, prior: &Value, error: &MemberApplyError) -> Diagnostic {
     let existed = !prior.is_null();
     let at = match error {
-        BringUpError::Binary(_) => MEMBER.binary().to_path(),
-        BringUpError::Scheduled { at, .. } => match at {
+        MemberApplyError::Binary(_) => MEMBER.binary().to_path(),
+        MemberApplyError::Scheduled { at, .. } => match at {
             Setting::All => MEMBER.snapshots().to_path(),
             Setting::Schedule => MEMBER.snapshots().schedule().to_path(),
             Setting::Directory => MEMBER.snapshots().directory().to_path(),
             Setting::Bucket => MEMBER.snapshots().s3().to_path(),
         },
-        BringUpError::OldForSnapshot { .. } | BringUpError::Version { .. } => MEMBER.version().to_path(),
-        BringUpError::Join { .. } => MEMBER.config().to_path(),
-        BringUpError::DesiredFiles(DesiredFilesError::Config(_)) | BringUpError::Configuration { .. } => {
+        MemberApplyError::OldForSnapshot { .. } | MemberApplyError::Version { .. } => MEMBER.version().to_path(),
+        MemberApplyError::Join { .. } => MEMBER.config().to_path(),
+        MemberApplyError::DesiredFiles(DesiredFilesError::Config(_)) | MemberApplyError::Configuration { .. } => {
             MEMBER.config().to_path()
         }
-        BringUpError::DesiredFiles(_) => MEMBER.cluster().certificate_authorities().to_path(),
-        BringUpError::Refused { refusal, .. } => match refusal {
+        MemberApplyError::DesiredFiles(_) => MEMBER.cluster().certificate_authorities().to_path(),
+        MemberApplyError::Refused { refusal, .. } => match refusal {
             MemberRefusal::ForeignData
             | MemberRefusal::DataElsewhere(_)
             | MemberRefusal::Unmounted(_)
@@ -63,11 +63,11 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &BringUpError)
         },
         _ => MEMBER.server().to_path(),
     };
-    let what = if matches!(error, BringUpError::WentBack { .. }) {
+    let what = if matches!(error, MemberApplyError::WentBack { .. }) {
         "was not adopted"
     } else if existed && error.changed_nothing() {
         "was not changed"
-    } else if existed && matches!(error, BringUpError::Connections(_) | BringUpError::Binary(_)) {
+    } else if existed && matches!(error, MemberApplyError::Connections(_) | MemberApplyError::Binary(_)) {
         "could not be updated"
     } else if existed {
         "was not fully updated"
@@ -75,7 +75,7 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &BringUpError)
         "is not up"
     };
     let detail = match error {
-        BringUpError::Refused { refusal, .. } => format!("{error}{}", more(member, existed, refusal)),
+        MemberApplyError::Refused { refusal, .. } => format!("{error}{}", more(member, existed, refusal)),
         // An adoption needs certificates of the old CAs, so no rotation can come before it.
         _ if error.lacks_ca_key() && !drift::is_to_be_adopted(prior) => {
             format!("{error}.\n\n{} {BEFORE_ROTATION}", Remedy::RotateCas)
@@ -103,7 +103,7 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
             let layout = ClusterName::parse(cluster).ok();
             let layout = layout.and_then(|name| Layout::new(&name, Some(&data)).ok());
             layout.map_or_else(String::new, |layout| {
-                let command = put_away::command(&layout);
+                let command = manual_cleanup::command(&layout);
                 format!("\nTo move that data aside, run as root on the server:\n\n  {command}")
             })
         }

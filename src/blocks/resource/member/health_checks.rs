@@ -61,7 +61,7 @@ impl MemberHealthChecks<'_> {
     /// Examines a running member that does not answer. Returns its service's state, unless a lost quorum is the cause.
     pub(super) async fn of_unresponsive(&self, host: &Host) -> (Option<ServiceState>, Diagnostics) {
         let of_cluster = self.of_cluster();
-        let standing = of_cluster.standing().await;
+        let standing = of_cluster.observe_member_states().await;
         let has_quorum = standing.has_quorum();
         if has_quorum == Some(false) {
             return (None, of_cluster.lack(&standing).await.into_iter().collect());

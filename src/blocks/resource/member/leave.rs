@@ -10,7 +10,7 @@ use crate::config::kind::Kind;
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::warnings;
 use crate::core::membership::leaving::{ClusterPlan, Fate};
-use crate::etcd::put_away;
+use crate::etcd::manual_cleanup;
 use crate::fleet::members::claim::Owner;
 use crate::fleet::members::leave::Delete;
 use crate::fleet::members::leaving::{Departed, failed};
@@ -74,7 +74,7 @@ fn of_departed(leave: &Leave<'_>, departed: Departed) -> Option<Diagnostic> {
             name,
             was_last,
             to_revoke: revocations::listed(member),
-            command: put_away::command(leave.layout),
+            command: manual_cleanup::command(leave.layout),
             data,
             error,
         })),

@@ -2,7 +2,7 @@
 
 use super::model::MemberModel;
 use super::warnings::Warning;
-use crate::backend::etcd::member::bring_up::Previous;
+use crate::backend::etcd::member::apply_context::Previous;
 use crate::backend::etcd::member::own_data::Accepted;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::member::MEMBER;

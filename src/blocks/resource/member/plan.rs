@@ -196,7 +196,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         layout,
         version,
     }) {
-        Ok(texts) => planned.set(MEMBER.configuration(), texts.standing),
+        Ok(texts) => planned.set(MEMBER.configuration(), texts.normal),
         Err(error) => diagnostics
             .push(Diagnostic::error("The member's configuration is not valid", error.to_string()).at(MEMBER.config())),
     }

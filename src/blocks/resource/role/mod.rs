@@ -88,7 +88,7 @@ impl RoleResource {
         .await
     }
 
-    async fn take_away(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
+    async fn delete_role(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
         let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
         let name = &name(prior);
         let thing = Thing::of(KIND, prior);
@@ -177,7 +177,7 @@ impl Resource for RoleResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let outcome = self.take_away(&request.prior, &request.private).await;
+        let outcome = self.delete_role(&request.prior, &request.private).await;
         let what = format!("The role {}", name(&request.prior));
         deleted(&self.connections, (KIND, &what), request, outcome).await
     }

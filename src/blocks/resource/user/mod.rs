@@ -107,7 +107,7 @@ impl UserResource {
         updating::apply(&self.connections, (KIND, &what, USER.name().to_path()), &request, work).await
     }
 
-    async fn take_away(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
+    async fn delete_user(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
         let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
         let name = &name(prior);
         let thing = Thing::of(KIND, prior);
@@ -213,7 +213,7 @@ impl Resource for UserResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let outcome = self.take_away(&request.prior, &request.private).await;
+        let outcome = self.delete_user(&request.prior, &request.private).await;
         let what = format!("The user {}", name(&request.prior));
         deleted(&self.connections, (KIND, &what), request, outcome).await
     }

@@ -3,7 +3,7 @@ use super::*;
 fn healthy_members(layout: &[(&str, &str)]) -> BTreeMap<String, ObservedMemberHealth> {
     let look = |network: &str| ObservedMemberHealth {
         network: network.to_owned(),
-        standing: Some(Standing::Voter),
+        role: Some(MemberRole::Voter),
         leader: Some(1),
         ..ObservedMemberHealth::default()
     };
@@ -93,8 +93,8 @@ fn the_stalled_writes_of_an_unhealthy_member_are_not_the_clusters() {
 #[test]
 fn learners_and_strangers_do_not_vote_and_foreign_members_do() {
     let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
-    looks.get_mut("b1").unwrap().standing = Some(Standing::Learner);
-    looks.get_mut("c1").unwrap().standing = Some(Standing::Stranger);
+    looks.get_mut("b1").unwrap().role = Some(MemberRole::Learner);
+    looks.get_mut("c1").unwrap().role = Some(MemberRole::Stranger);
     let elsewhere = Elsewhere {
         members: vec!["old".to_owned()],
         ..Elsewhere::default()

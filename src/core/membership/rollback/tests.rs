@@ -1,5 +1,5 @@
 use super::*;
-use crate::core::membership::standing::MemberObservation;
+use crate::core::membership::member_state::MemberObservation;
 
 const INSTALLED: Installed = Installed { minor: 5, quota: 9000 };
 

@@ -11,8 +11,8 @@ use crate::core::membership::bootstrap::{
 use crate::core::membership::k3s;
 use crate::core::membership::phase::may_have_had_quorum;
 use crate::core::membership::preflight::judge;
-use crate::core::membership::vacating::{Leaving, Listed, ServerContents, Vacating, decide};
-use crate::core::membership::whereabouts::{Misplaced, Server, misplaced, stays_as};
+use crate::core::membership::server_location::{Misplaced, Server, misplaced, stays_as};
+use crate::core::membership::server_removal::{Leaving, Listed, ServerContents, ServerRemovalDecision, decide};
 
 type Places = BTreeMap<String, Server>;
 
@@ -48,7 +48,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         }
         // If in doubt, treat the cluster as founded.
         let votes = founded != Some(false) || done.is_bootstrapped;
-        let vacating = self.vacate(votes, &places, &fleet).await?;
+        let server_removals = self.decide_server_removals(votes, &places, &fleet).await?;
         self.keep_old_machines(&fleet.staying).await?;
         let empty = self.empty(&fleet.staying);
         self.try_new_paths(look, &empty).await?;
@@ -61,7 +61,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             permits,
             snapshot,
             votes,
-            vacating,
+            server_removals,
         })
     }
 
@@ -160,12 +160,12 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     }
 
     /// Decides about the servers that leave. `votes`: whether their members may have a vote.
-    async fn vacate(
+    async fn decide_server_removals(
         &self,
         votes: bool,
         places: &Places,
         fleet: &ObservedFleet,
-    ) -> Result<BTreeMap<String, Vacating>, ReconcileClusterError> {
+    ) -> Result<BTreeMap<String, ServerRemovalDecision>, ReconcileClusterError> {
         let Some(before) = self.change.before.as_ref().filter(|_| !fleet.leaving.is_empty()) else {
             return Ok(BTreeMap::new());
         };
@@ -187,7 +187,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             };
             let decision = match (by_list, contents) {
                 (true, contents) => decide(&Leaving { contents, listed }),
-                (false, None) => Vacating::LeftBehind,
+                (false, None) => ServerRemovalDecision::LeftBehind,
                 // A single k3s server may be a whole cluster.
                 (false, contents) if self.change.kind != Kind::Etcd => decide(&Leaving { contents, listed }),
                 (
@@ -195,21 +195,21 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                     Some(ServerContents {
                         stays_as: Some(name), ..
                     }),
-                ) => Vacating::Stays(name),
-                (false, Some(_)) if votes => Vacating::TakeIfEmpty,
-                (false, Some(_)) => Vacating::Take,
+                ) => ServerRemovalDecision::Stays(name),
+                (false, Some(_)) if votes => ServerRemovalDecision::TakeIfEmpty,
+                (false, Some(_)) => ServerRemovalDecision::Take,
             };
             (name.clone(), decision)
         });
-        let vacating: BTreeMap<String, Vacating> = vacating.collect();
+        let vacating: BTreeMap<String, ServerRemovalDecision> = vacating.collect();
         let refused = vacating.iter().filter_map(|(name, decision)| match decision {
-            Vacating::Refuse(refusal) => Some((name.clone(), refusal.clone())),
+            ServerRemovalDecision::Refuse(refusal) => Some((name.clone(), refusal.clone())),
             _ => None,
         });
         let refused: BTreeMap<_, _> = refused.collect();
         match refused.is_empty() {
             true => Ok(vacating),
-            false => Err(ReconcileClusterError::Vacating(refused)),
+            false => Err(ReconcileClusterError::ServerRemovalRefused(refused)),
         }
     }
 

@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Backend, ClusterReconciler};
-use crate::core::membership::vacating::Vacating;
-use crate::core::reconcile::clear::{Left, Members, Untouched, clear};
+use crate::core::membership::server_removal::ServerRemovalDecision;
+use crate::core::reconcile::cleanup::{Left, Members, Untouched, clean_up_servers};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::survey_under_lock;
 use crate::core::reconcile::turn::Turn;
@@ -17,22 +17,27 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     /// `votes`: whether members of the cluster may have a vote.
     pub(super) async fn remove(
         &self,
-        vacating: &BTreeMap<String, Vacating>,
+        vacating: &BTreeMap<String, ServerRemovalDecision>,
         votes: bool,
         look: &B::Observations,
     ) -> Vec<(String, Left)> {
-        let decided = |decision: &Vacating| -> BTreeSet<String> {
+        let decided = |decision: &ServerRemovalDecision| -> BTreeSet<String> {
             let decided = vacating.iter().filter(|(_, one)| *one == decision);
             decided.map(|(name, _)| name.clone()).collect()
         };
-        let mut left = clear(self.backend, &decided(&Vacating::TakeIfEmpty), Members::Refuse).await;
-        let remains = decided(&Vacating::Take);
+        let mut left = clean_up_servers(
+            self.backend,
+            &decided(&ServerRemovalDecision::TakeIfEmpty),
+            Members::Refuse,
+        )
+        .await;
+        let remains = decided(&ServerRemovalDecision::Take);
         if !votes {
-            left.extend(clear(self.backend, &remains, Members::Take).await);
+            left.extend(clean_up_servers(self.backend, &remains, Members::Take).await);
         } else if !remains.is_empty() {
             match self.unlisted(&remains).await {
                 Ok((turn, unlisted)) => {
-                    left.extend(clear(self.backend, &unlisted, Members::Take).await);
+                    left.extend(clean_up_servers(self.backend, &unlisted, Members::Take).await);
                     turn.end().await;
                     let listed = remains.difference(&unlisted);
                     left.extend(listed.map(|name| (name.clone(), Left::Untouched(Untouched::ListedAgain))));
@@ -41,7 +46,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             }
         }
         let mut leaving = self.fleet(look).leaving;
-        for name in decided(&Vacating::LeftBehind) {
+        for name in decided(&ServerRemovalDecision::LeftBehind) {
             if let Some(Err(why)) = leaving.remove(&name) {
                 left.push((name, Left::Behind(why)));
             }

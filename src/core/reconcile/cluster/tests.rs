@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 use super::*;
 use crate::core::membership::member_list::{Entry, MemberList};
 use crate::core::membership::preflight;
-use crate::core::reconcile::clear::{Cause, Cleared, Members};
+use crate::core::reconcile::cleanup::{Cause, CleanupReport, Members};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::turn::Lock;
 
@@ -57,16 +57,20 @@ impl Scripted {
 }
 
 #[async_trait]
-impl Clear for Scripted {
+impl CleanupBackend for Scripted {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.is_bootstrapped
     }
 
-    async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+    async fn clean_up(
+        &self,
+        servers: &BTreeSet<String>,
+        members: Members,
+    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
         self.note(format!("clear {members:?}"));
         servers
             .iter()
-            .map(|name| (name.clone(), Ok(Cleared::default())))
+            .map(|name| (name.clone(), Ok(CleanupReport::default())))
             .collect()
     }
 }
@@ -152,7 +156,7 @@ impl Backend for Scripted {
         self.note("end preflight");
     }
 
-    async fn bring(&self, (): &()) -> BTreeMap<String, String> {
+    async fn upload_snapshot(&self, (): &()) -> BTreeMap<String, String> {
         self.note("bring");
         self.not_brought.clone()
     }
@@ -358,7 +362,7 @@ async fn a_refusal_changes_nothing() {
     listed.fleet.leaving = clean(&["c1"]);
     listed.members = Some(BTreeMap::from([("c1".to_owned(), 3)]));
     let obstacle = refused(&listed, &change(&["a1", "b1"], Some(&ALL))).await;
-    assert!(matches!(obstacle, ReconcileClusterError::Vacating(refused) if refused.keys().eq(["c1"])));
+    assert!(matches!(obstacle, ReconcileClusterError::ServerRemovalRefused(refused) if refused.keys().eq(["c1"])));
 }
 
 /// A leftover member is cleared only under the lock, after the member list is read again.
@@ -386,7 +390,7 @@ async fn a_server_leaves_after_the_others_have_their_views() {
         "clear Take",
     ];
     assert_eq!(backend.calls(), calls);
-    assert!(matches!(done.left.as_slice(), [(name, Left::Cleared(_))] if name == "c1"));
+    assert!(matches!(done.left.as_slice(), [(name, Left::Ran(_))] if name == "c1"));
     backend.calls = Mutex::default();
     backend.added_again = true;
     let done = backend.reconcile_cluster(&leaves).await;
@@ -458,7 +462,9 @@ async fn a_cluster_that_may_be_bootstrapped_gets_no_new_permits() {
         before.initial_members = names(&ALL);
     }
     let done = backend.reconcile_cluster(&leaves).await;
-    assert!(matches!(done.error, Some(ReconcileClusterError::Vacating(refused)) if refused.keys().eq(["d1"])));
+    assert!(
+        matches!(done.error, Some(ReconcileClusterError::ServerRemovalRefused(refused)) if refused.keys().eq(["d1"]))
+    );
     assert!(!backend.wrote());
 }
 

@@ -1,6 +1,6 @@
 //! How a call of Terraform's comes out.
 
-use crate::core::membership::{bootstrap, joining, leaving, member, vacating};
+use crate::core::membership::{bootstrap, joining, leaving, member, server_removal};
 
 #[derive(Debug)]
 pub(super) enum Outcome {
@@ -31,7 +31,7 @@ pub(super) enum Why {
     /// Data of a member that did not leave is on a server that is to go.
     HoldsData,
     /// Servers may not leave the map.
-    Vacating(Vec<vacating::VacatingRefusal>),
+    ServerRemovalRefused(Vec<server_removal::ServerRemovalRefusal>),
     /// Something else is in the way of the cluster.
     Cluster(String),
     /// A refusal by the decisions in `membership`.

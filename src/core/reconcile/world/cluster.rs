@@ -17,8 +17,10 @@ use super::shared::Shared;
 use super::turn::{Process, name, servers};
 use crate::core::membership::bootstrap::{Holding, ObservedServer, known};
 use crate::core::membership::phase::Phase;
-use crate::core::membership::{k3s, whereabouts};
-use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Left, Members, clear_all, remaining};
+use crate::core::membership::{k3s, server_location};
+use crate::core::reconcile::cleanup::{
+    Cause, CleanupBackend, CleanupReport, Failure, Left, Members, clean_up_all_servers, remaining,
+};
 use crate::core::reconcile::cluster::{self, Before, Change, ClusterOutcome, Kind, reconcile_cluster};
 use view::View;
 
@@ -30,7 +32,7 @@ pub(super) enum ClusterCall {
     /// Creates the cluster, after clearing the leftovers of a failed create.
     Create {
         ports: Ports,
-        cleared: Option<Previous>,
+        tainted_cluster: Option<Previous>,
     },
     Update {
         ports: Ports,
@@ -81,7 +83,7 @@ pub(super) struct Previous {
 #[derive(Debug, Default)]
 pub(super) struct Made {
     /// The leftovers of a failed create were cleared.
-    pub cleared: bool,
+    pub cleaned_up_tainted: bool,
     pub wrote: bool,
     pub is_bootstrapped: bool,
     pub stranded: bool,
@@ -157,8 +159,8 @@ impl ClusterCall {
         let on = |previous| Cluster::of(previous, world, process);
         match self {
             Self::Delete(previous) => (Made::default(), on(previous).delete().await),
-            Self::Create { ports, cleared } => {
-                if let Some(previous) = cleared {
+            Self::Create { ports, tainted_cluster } => {
+                if let Some(previous) = tainted_cluster {
                     let outcome = on(previous).delete().await;
                     if !matches!(outcome, Outcome::Done) {
                         return (Made::default(), outcome);
@@ -171,8 +173,14 @@ impl ClusterCall {
                     previous: None,
                 };
                 let (made, outcome) = new.create_or_update(ports, &Places::default(), &Servers::new()).await;
-                let cleared = cleared.is_some();
-                (Made { cleared, ..made }, outcome)
+                let tainted_cluster = tainted_cluster.is_some();
+                (
+                    Made {
+                        cleaned_up_tainted: tainted_cluster,
+                        ..made
+                    },
+                    outcome,
+                )
             }
             Self::Update {
                 ports,
@@ -203,13 +211,13 @@ impl<'a> Cluster<'a> {
 
     async fn delete(&self) -> Outcome {
         let servers = self.previous.map(|previous| names(&previous.servers));
-        outcome(&clear_all(self, &servers.unwrap_or_default()).await)
+        outcome(&clean_up_all_servers(self, &servers.unwrap_or_default()).await)
     }
 
     async fn create_or_update(&self, ports: &Ports, places: &Places, moved: &Servers) -> (Made, Outcome) {
         let servers: &Servers = &ports.keys().copied().collect();
         let place = |server: &Server| {
-            let place = whereabouts::Server {
+            let place = server_location::Server {
                 network: "A".to_owned(),
                 private: address(places.machine(*server)),
                 public: None,
@@ -343,7 +351,7 @@ fn address(server: Server) -> IpAddr {
 fn made(done: &ClusterOutcome<()>) -> Made {
     let unwritten = done.unwritten.keys().chain(done.failed.keys());
     Made {
-        cleared: false,
+        cleaned_up_tainted: false,
         wrote: done.wrote,
         is_bootstrapped: done.is_bootstrapped,
         stranded: done.stranded,
@@ -358,7 +366,9 @@ fn why(obstacle: &cluster::ReconcileClusterError) -> Why {
         cluster::ReconcileClusterError::BootstrapRefused(reasons) => {
             Why::BootstrapRefused(reasons.values().flatten().cloned().collect())
         }
-        cluster::ReconcileClusterError::Vacating(refused) => Why::Vacating(refused.values().cloned().collect()),
+        cluster::ReconcileClusterError::ServerRemovalRefused(refused) => {
+            Why::ServerRemovalRefused(refused.values().cloned().collect())
+        }
         obstacle => Why::Cluster(format!("{obstacle:?}")),
     }
 }
@@ -366,9 +376,9 @@ fn why(obstacle: &cluster::ReconcileClusterError) -> Why {
 /// How it came out that the cluster was taken off servers.
 fn outcome(left: &[(String, Left)]) -> Outcome {
     let why = left.iter().find_map(|(_, left)| match left {
-        Left::Cleared(cleared) if cleared.runs => Some(Why::StillInUse),
-        Left::Cleared(cleared) if cleared.holds.is_some() => Some(Why::HoldsData),
-        Left::Cleared(_) | Left::Behind(_) => None,
+        Left::Ran(cleared) if cleared.runs => Some(Why::StillInUse),
+        Left::Ran(cleared) if cleared.holds.is_some() => Some(Why::HoldsData),
+        Left::Ran(_) | Left::Behind(_) => None,
         Left::Failed(_) => Some(Why::Unreached),
         Left::Untouched(why) => Some(Why::Cluster(format!("{why:?}"))),
     });
@@ -376,7 +386,7 @@ fn outcome(left: &[(String, Left)]) -> Outcome {
 }
 
 #[async_trait]
-impl Clear for Cluster<'_> {
+impl CleanupBackend for Cluster<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.world.moment().await;
         match self.previous {
@@ -392,11 +402,15 @@ impl Clear for Cluster<'_> {
     }
 
     /// `clear.sh` on each server.
-    async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+    async fn clean_up(
+        &self,
+        names: &BTreeSet<String>,
+        members: Members,
+    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
         let token = self.token;
         let clear = |server: Server, world: &mut World| {
             let machine = &world.machines[server];
-            let mut cleared = Cleared::default();
+            let mut cleared = CleanupReport::default();
             if let Some(other) = machine.token.filter(|other| *other != token) {
                 cleared.other = Some(other.to_string());
                 return Ok(cleared);
@@ -419,7 +433,7 @@ impl Clear for Cluster<'_> {
                 if let Err(violation) = world.may_take_data(server) {
                     world.violated(violation);
                 }
-                world.machines[server].clear();
+                world.machines[server].clean_up_cluster();
             }
             if cut {
                 world.note("cut off while it was cleared");

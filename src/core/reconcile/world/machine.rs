@@ -6,8 +6,8 @@ use super::history::{Id, List};
 use crate::core::membership::damage::Damage;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::Ids;
+use crate::core::membership::member_state::{Cause, MemberObservation, MemberState};
 use crate::core::membership::rollback::Record;
-use crate::core::membership::standing::{Cause, MemberObservation, Standing};
 
 /// A server, by its number.
 pub(super) type Server = usize;
@@ -225,10 +225,10 @@ impl Machine {
         }
     }
 
-    pub(super) fn standing(&self, token: u32) -> Standing {
+    pub(super) fn member_state(&self, token: u32) -> MemberState {
         match self.up {
-            true => self.observe_member().standing(&[&token.to_string()]),
-            false => Standing::NotReached,
+            true => self.observe_member().member_state(&[&token.to_string()]),
+            false => MemberState::NotReached,
         }
     }
 
@@ -314,7 +314,7 @@ impl Machine {
     }
 
     /// `backend/etcd/cluster/clear.sh`: that, and everything else of the cluster.
-    pub(super) fn clear(&mut self) {
+    pub(super) fn clean_up_cluster(&mut self) {
         self.remove_member();
         (self.token, self.token_damaged) = (None, false);
         (self.snapshot, self.restores) = (false, false);

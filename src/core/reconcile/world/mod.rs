@@ -1,8 +1,8 @@
 //! Whole clusters, simulated: random servers, configurations, faults and interruptions. The loops are those that ship ([`super::cluster`],
-//! [`super::bring_up`], [`super::leave`], [`super::recover`], [`super::upkeep`]), for etcd and for k3s. A violation of what must always hold ends the story.
+//! [`super::member`], [`super::leave`], [`super::recover`], [`super::maintenance`]), for etcd and for k3s. A violation of what must always hold ends the story.
 //!
 //! * [`machine`], [`history`], [`etcd`]: servers, what the members agree on, and etcd's own doing.
-//! * [`cluster`], [`bring_up`], [`leave`], [`recover`], [`roll_back`], [`upkeep`]: perform the steps of the loops.
+//! * [`cluster`], [`member`], [`leave`], [`recover`], [`roll_back`], [`maintenance`]: perform the steps of the loops.
 //! * [`cases`]: stories that were written by hand.
 //! * [`turn`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
@@ -11,7 +11,6 @@
 //!
 //! `WORLD_STORIES=100000 cargo test --lib reconcile::world` tells that many new ones.
 
-mod bring_up;
 mod call;
 mod cases;
 mod chance;
@@ -20,6 +19,8 @@ mod etcd;
 mod history;
 mod leave;
 mod machine;
+mod maintenance;
+mod member;
 mod recover;
 mod roll_back;
 mod rules;
@@ -27,7 +28,6 @@ mod shared;
 mod story;
 mod terraform;
 mod turn;
-mod upkeep;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

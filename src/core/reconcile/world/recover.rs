@@ -12,7 +12,7 @@ use super::shared::Shared;
 use super::turn::{name, servers};
 use crate::core::membership::recovery::{Holding, ObservedServer, RecoveryRequest};
 use crate::core::membership::voters::MembershipReport;
-use crate::core::reconcile::clear::{Cause, Failure};
+use crate::core::reconcile::cleanup::{Cause, Failure};
 use crate::core::reconcile::recover::Backend;
 
 pub(super) struct Recovering<'a> {

@@ -9,7 +9,7 @@ use super::machine::{Process, Server};
 use super::recover::Recovering;
 use super::turn::{name, servers};
 use crate::core::membership::rollback::{Installed, Observed, Record, Rollback, ServerFacts, Steps};
-use crate::core::reconcile::clear::{Cause, Failure};
+use crate::core::reconcile::cleanup::{Cause, Failure};
 use crate::core::reconcile::roll_back::Backend;
 
 /// Its `servers` are the old and the planned ones. It has no survivor.

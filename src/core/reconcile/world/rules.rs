@@ -13,7 +13,7 @@ impl World {
     }
 
     /// The clusters that a member of this server is one of, with its ID there.
-    fn standing(&self, server: Server) -> Option<(usize, Id)> {
+    fn active_membership(&self, server: Server) -> Option<(usize, Id)> {
         let log = self.machines[server].log.as_ref().filter(|_| !self.is_copy(server))?;
         let of = &self.histories[log.history];
         (of.led && !of.over && of.list().contains_key(&log.id)).then_some((log.history, log.id))
@@ -29,7 +29,7 @@ impl World {
         if self.is_copy(server) && is_known {
             return Err(format!("s{server} is started with the data of another member"));
         }
-        let Some((history, id)) = self.standing(server).filter(|_| !self.machines[server].runs()) else {
+        let Some((history, id)) = self.active_membership(server).filter(|_| !self.machines[server].runs()) else {
             return Ok(());
         };
         let has_copy = |other: &Machine| {
@@ -56,7 +56,7 @@ impl World {
         if let Some(lost) = self.machines.iter().position(|one| one.lost_by == Some(process)) {
             return Err(format!("s{server} is restarted after s{lost} did not come back"));
         }
-        let Some((history, id)) = self.standing(server) else {
+        let Some((history, id)) = self.active_membership(server) else {
             return Ok(());
         };
         let list = self.histories[history].list();
@@ -156,7 +156,7 @@ impl World {
 
     /// Before a member's data is moved away.
     pub(super) fn may_take_data(&mut self, server: Server) -> Result<(), Violation> {
-        match self.standing(server) {
+        match self.active_membership(server) {
             Some((history, _)) if self.teardown => {
                 self.histories[history].over = true;
                 Ok(())
@@ -253,7 +253,7 @@ impl World {
     pub(super) fn cluster_changed(&mut self, done: &ClusterOutcome<()>) {
         self.log_event(|| format!("cluster: {:?}, not written: {:?}", done.error, done.failed));
         match &done.error {
-            Some(ReconcileClusterError::Vacating(_)) => self.note("kept in the map"),
+            Some(ReconcileClusterError::ServerRemovalRefused(_)) => self.note("kept in the map"),
             Some(ReconcileClusterError::Misplaced(_)) => self.note("misplaced"),
             Some(ReconcileClusterError::NewPathClosed(_)) => self.note("closed path refused"),
             Some(ReconcileClusterError::QuorumOnOldMachines(_)) => self.note("empty machines refused"),

@@ -158,7 +158,7 @@ impl Stage {
                 self.act(act).await?;
             }
             self.log_event(|| "all faults are gone".to_owned());
-            let end = self.bring_to_its_end().await?;
+            let end = self.heal_and_converge().await?;
             self.log_event(|| format!("{end:?}; all of it is to go"));
             self.take_down().await?;
             Ok(end)

@@ -9,11 +9,11 @@ mod warnings;
 
 use std::collections::BTreeMap;
 
-use super::bring_up::BringUp;
 use super::call::{Outcome, Why};
 use super::cluster::{self, ClusterCall, Places, is_known};
 use super::etcd::World;
 use super::machine::{Addresses, MemberSettings, Ports, Server, Servers};
+use super::member::MemberPlan;
 use super::turn::Process;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::joining::JoinRefusal;
@@ -72,7 +72,7 @@ pub(super) struct Replace {
 enum Planned {
     Delete(Delete),
     Cluster(ClusterCall),
-    Up(Server, Box<BringUp>, MemberState),
+    Up(Server, Box<MemberPlan>, MemberState),
 }
 
 #[derive(Clone, Debug)]
@@ -91,7 +91,7 @@ struct Delete {
 enum Made {
     Delete(Delete),
     Cluster(cluster::Made),
-    Up(Server, Box<BringUp>, MemberState),
+    Up(Server, Box<MemberPlan>, MemberState),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -249,7 +249,7 @@ impl Run {
                 }
                 verify = !(prior.runs && prior.verified) || prior.joins_again;
             }
-            let up = BringUp {
+            let up = MemberPlan {
                 server: *server,
                 servers: after.servers.clone(),
                 ports: after.ports.clone(),
@@ -291,7 +291,7 @@ impl Run {
             // Terraform first deletes a resource whose create failed.
             self.todo.push(Planned::Cluster(ClusterCall::Create {
                 ports: config.ports(),
-                cleared: before.map(|before| before.previous(self.is_bootstrapped)),
+                tainted_cluster: before.map(|before| before.previous(self.is_bootstrapped)),
             }));
             return Ok(fresh);
         };
@@ -414,7 +414,7 @@ impl Run {
             Made::Delete(delete) if well => self.state.forget(delete.server, &delete.object),
             Made::Delete(delete) => self.skip_after(&delete),
             Made::Cluster(made) => {
-                if made.cleared {
+                if made.cleaned_up_tainted {
                     self.state.cluster = None;
                 }
                 if well || (made.wrote && matches!(outcome, Outcome::Failed(_))) {

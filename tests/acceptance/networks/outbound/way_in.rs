@@ -16,7 +16,7 @@ fn lab_of(name: &str) -> Result<Lab> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_home_is_reached_through_its_link_until_it_is_cleared() -> Result<()> {
+fn an_outbound_server_is_reached_through_its_link_until_it_is_cleaned_up() -> Result<()> {
     let mut lab = lab_of("way-in")?;
     // sshd_config names a port at which nothing listens, as if ssh.socket had another one.
     on(&lab, "b1", "sed -i '1i Port 2299' /etc/ssh/sshd_config")?;
@@ -108,7 +108,7 @@ fn the_command_for_a_home_that_was_off_leaves_nothing() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_link_that_the_ssh_configuration_uses_is_not_taken_away() -> Result<()> {
+fn a_link_that_the_ssh_configuration_uses_is_not_removed() -> Result<()> {
     let lab = lab_of("way-in-file")?;
     let listen = "1i Port 2299\\nListenAddress 127.0.0.1\\nListenAddress 10.0.0.11:22";
     on(

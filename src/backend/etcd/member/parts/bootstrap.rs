@@ -3,7 +3,7 @@
 use super::Removal;
 use super::configuration::configurations;
 use super::{Differences, OnServer, Part};
-use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::MEMBER;
@@ -20,7 +20,7 @@ impl Part for Bootstrap {
         vec![layout.bootstrap_config_file().to_string()]
     }
 
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         let mut found = Differences::default();
         if on.apply.is_some() && on.observed.permit.is_some() && on.observed.restore.is_none() {
             found.files.push(DesiredFile {

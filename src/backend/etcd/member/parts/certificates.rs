@@ -7,8 +7,8 @@ use super::{Differences, OnServer, Part};
 use crate::ambient::clock;
 use crate::backend::etcd::member::Decoded;
 use crate::backend::etcd::member::difference::{Difference, Drift, Kind};
-use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::errors::DesiredFilesError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::CertificateFiles;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
@@ -45,7 +45,7 @@ impl Part for Certificates {
         files.map(|file| pki(layout, &file)).collect()
     }
 
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         Ok(Differences {
             drift: drift(on.decoded, on.observed),
             files: on

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use super::{Differences, OnServer, Part};
 use super::{Removal, revocations};
 use crate::backend::etcd::member::Decoded;
-use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::errors::DesiredFilesError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::METRICS_OPTION;
 use crate::backend::etcd::member::model::MemberModel;
@@ -38,11 +38,11 @@ impl Part for Configuration {
     }
 
     /// A refresh shows the file in the attribute `configuration`.
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         if on.apply.is_none() {
             return Ok(Differences::default());
         }
-        let text = configurations(on.decoded)?.standing;
+        let text = configurations(on.decoded)?.normal;
         Ok(Differences {
             restart: on
                 .observed
@@ -84,7 +84,7 @@ pub(crate) const COMPACTION: [(&str, &str); 2] = [
 /// The two configuration files: one for normal starts, and one for founding.
 pub(crate) struct Configurations {
     /// With the asymmetric `initial-cluster`, and `existing`.
-    pub standing: String,
+    pub normal: String,
     /// With the names, and `new`.
     pub bootstrap: String,
 }
@@ -101,19 +101,19 @@ pub(crate) fn configurations(decoded: &Decoded) -> Result<Configurations, Desire
         version,
     } = decoded;
     let (name, server) = topology.find(&member.server)?;
-    let standing = standing(member, topology, layout, name, server)?;
+    let standing = normal_config(member, topology, layout, name, server)?;
     let founding = MemberConfig {
         initial_cluster: topology.name_form(),
         initial_cluster_state: InitialClusterState::New,
         ..standing.clone()
     };
     Ok(Configurations {
-        standing: render(&standing, version).map_err(DesiredFilesError::Config)?,
+        normal: render(&standing, version).map_err(DesiredFilesError::Config)?,
         bootstrap: render(&founding, version).map_err(DesiredFilesError::Config)?,
     })
 }
 
-fn standing(
+fn normal_config(
     member: &MemberModel,
     topology: &Topology,
     layout: &Layout,
@@ -188,7 +188,7 @@ pub(in crate::backend::etcd::member) fn joining(
     peers.sort();
     let config = MemberConfig {
         initial_cluster: peers.join(","),
-        ..standing(member, topology, layout, name, viewer)?
+        ..normal_config(member, topology, layout, name, viewer)?
     };
     let contents = render(&config, version).map_err(DesiredFilesError::Config)?;
     Ok(DesiredFile {

@@ -3,7 +3,7 @@
 use super::Removal;
 use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::difference::{Drift, Kind};
-use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
@@ -34,7 +34,7 @@ impl Part for LeaderTimer {
         script.set("leader_timer", timer.unwrap_or_default())
     }
 
-    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         Ok(Differences::of_drift(differences(
             &decoded.member,
             &decoded.layout,
@@ -42,7 +42,7 @@ impl Part for LeaderTimer {
         )))
     }
 
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
         Ok(put(script, &on.decoded.member, &on.decoded.layout))
     }
 

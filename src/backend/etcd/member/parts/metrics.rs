@@ -3,7 +3,7 @@
 use super::Removal;
 use super::revocations::FILES;
 use super::{Differences, OnServer, Part};
-use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::{Decoded, file};
@@ -24,7 +24,7 @@ impl Part for Metrics {
         vec![member_file(layout.cluster())]
     }
 
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         let wanted = desired_metrics_file(on);
         let mut found = Differences::of_drift(file::drift(wanted.as_slice(), on.observed));
         found.needs_steps |= wanted.is_none()
@@ -36,7 +36,7 @@ impl Part for Metrics {
     }
 
     /// Writes the file, or removes all of the cluster's files there.
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
         let layout = &on.decoded.layout;
         let script = script
             .set("metrics", FOLDER)

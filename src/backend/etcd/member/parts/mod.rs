@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use super::Decoded;
 use super::binary::Known;
 use super::difference::{Drift, Kind};
-use super::errors::BringUpError;
+use super::errors::MemberApplyError;
 use super::file::DesiredFile;
 use super::model::MemberModel;
 use super::observation::ObservedMemberServer;
@@ -63,7 +63,7 @@ pub(super) trait Part: Sync {
     }
 
     /// Compares what the server has with what it is to have.
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError>;
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError>;
 
     /// Why the repair of this entry of `drift` restarts the member.
     fn restart_for_drift(&self, _: &Layout, _key: &str, _: Kind) -> Option<RestartReason> {
@@ -80,7 +80,7 @@ pub(super) trait Part: Sync {
     }
 
     /// Appends its steps, if it [needs them](Differences::needs_steps).
-    fn write(&self, script: Script, _: OnServer<'_>) -> Result<Script, BringUpError> {
+    fn write(&self, script: Script, _: OnServer<'_>) -> Result<Script, MemberApplyError> {
         Ok(script)
     }
 

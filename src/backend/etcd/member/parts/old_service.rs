@@ -2,7 +2,7 @@
 
 use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::difference::{Drift, Kind};
-use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
@@ -26,7 +26,7 @@ impl Part for OldService {
     }
 
     /// A server that joined later may use a service of that name for something else.
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         let drop_in = DropIn::of(&on.decoded.member).filter(|_| on.observed.was_adopted);
         let drift = drop_in.map_or_else(Drift::default, |drop_in| file::drift(&[drop_in.0], on.observed));
         Ok(Differences::of_drift(drift))
@@ -36,7 +36,7 @@ impl Part for OldService {
         matches!(kind, Kind::NotAdopted | Kind::AdoptionBegun).then_some(RestartReason::Adoption)
     }
 
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
         Ok(DropIn::of(&on.decoded.member)
             .iter()
             .fold(script, |script, drop_in| drop_in.put(script)))

@@ -2,7 +2,7 @@
 
 use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::difference::{Difference, Drift, Kind, PROCESS};
-use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::{Decoded, binary};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::Service;
@@ -16,7 +16,7 @@ impl Part for Program {
         vec![MEMBER.version().as_str(), MEMBER.binary().as_str()]
     }
 
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         let (Decoded { member, version, .. }, seen) = (on.decoded, on.observed);
         let executable = binary::executable(member, version, seen)?;
         let Some(apply) = on.apply else {

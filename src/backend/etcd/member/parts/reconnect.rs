@@ -4,7 +4,7 @@ use super::{Differences, OnServer, Part};
 use super::{Removal, Stage};
 use crate::backend::etcd::member::Decoded;
 use crate::backend::etcd::member::difference::{Drift, Kind};
-use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
@@ -24,7 +24,7 @@ impl Part for ReconnectService {
         reconnect::observe(script, &member.cluster.name)
     }
 
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         let (service, mut found) = (desired(on.decoded), Drift::default());
         if let Some(drift) = service.drift(&on.observed.reconnect) {
             found.note(reconnect::unit_name(&service.name), Kind::from(drift));
@@ -36,7 +36,7 @@ impl Part for ReconnectService {
         Stage::AfterStart
     }
 
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
         Ok(desired(on.decoded).put(script))
     }
 

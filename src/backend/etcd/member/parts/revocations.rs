@@ -3,8 +3,8 @@
 use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::Decoded;
 use crate::backend::etcd::member::difference::{Difference, Kind};
-use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::errors::DesiredFilesError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::CERTIFICATES;
@@ -37,7 +37,7 @@ impl Part for Revocations {
         vec![layout.revoked_file().to_string()]
     }
 
-    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         let (cluster, mut found) = (&decoded.member.cluster, Differences::default());
         if !needs_revocation_list(&decoded.member) {
             return Ok(found);

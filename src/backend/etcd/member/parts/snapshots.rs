@@ -5,7 +5,7 @@ mod bucket;
 use super::Removal;
 use super::{Differences, OnServer, Part};
 use crate::backend::etcd::member::difference::{Drift, Kind};
-use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::{ObservedMemberServer, Setting};
@@ -46,7 +46,7 @@ impl Part for Snapshots {
             .set("reader", version.as_ref().map_or("etcdctl", restoring::tool))
     }
 
-    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         Ok(Differences::of_drift(differences(
             desired_setup(decoded, observed)?.as_ref(),
             &decoded.layout,
@@ -54,7 +54,11 @@ impl Part for Snapshots {
         )))
     }
 
-    fn write(&self, script: Script, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Script, BringUpError> {
+    fn write(
+        &self,
+        script: Script,
+        OnServer { decoded, observed, .. }: OnServer<'_>,
+    ) -> Result<Script, MemberApplyError> {
         Ok(put(script, desired_setup(decoded, observed)?.as_ref(), &decoded.layout))
     }
 
@@ -76,7 +80,10 @@ struct DesiredSnapshotSetup {
 ///
 /// # Errors
 /// If something on the server is in the way.
-fn desired_setup(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Option<DesiredSnapshotSetup>, BringUpError> {
+fn desired_setup(
+    decoded: &Decoded,
+    seen: &ObservedMemberServer,
+) -> Result<Option<DesiredSnapshotSetup>, MemberApplyError> {
     let Decoded {
         member,
         topology,
@@ -87,7 +94,7 @@ fn desired_setup(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Optio
         return Ok(None);
     };
     if let Some((at, why)) = &seen.scheduled.wrong {
-        return Err(BringUpError::Scheduled {
+        return Err(MemberApplyError::Scheduled {
             server: member.server.clone(),
             at: *at,
             why: why.clone(),
@@ -186,7 +193,7 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
     host: &Host,
     decoded: &Decoded,
     seen: &ObservedMemberServer,
-) -> Result<Option<String>, BringUpError> {
+) -> Result<Option<String>, MemberApplyError> {
     let (Decoded { member, layout, .. }, wanted) = (decoded, desired_setup(decoded, seen)?);
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
     let settings = [copying::script_file(layout), secret_file(layout), ca_file(layout)];
@@ -197,7 +204,7 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
     };
     let output = s3.try_out(host, &member.cluster, layout, &member.server).await?;
     match output.value("s3").map(str::to_owned) {
-        Some(why) => Err(BringUpError::Scheduled {
+        Some(why) => Err(MemberApplyError::Scheduled {
             server: member.server.clone(),
             at: Setting::Bucket,
             why,

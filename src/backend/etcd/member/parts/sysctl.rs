@@ -1,7 +1,7 @@
 //! The server's `net.ipv4.tcp_retries2`.
 
 use super::{Differences, OnServer, Part, Removal};
-use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::config::schema::member::MEMBER;
 use crate::fleet::scripts::TCP_RETRIES;
 use crate::host::Script;
@@ -14,14 +14,14 @@ impl Part for Sysctl {
     }
 
     /// A refresh shows the value in the attribute.
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         Ok(Differences {
             needs_steps: on.decoded.member.tcp_retries2 != on.observed.tcp_retries2,
             ..Differences::default()
         })
     }
 
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
         let member = &on.decoded.member;
         let script = script.set("cluster", &member.cluster.name).include(TCP_RETRIES);
         Ok(script.line(match member.tcp_retries2 {

@@ -3,7 +3,7 @@
 use super::{Differences, OnServer, Part};
 use super::{Removal, Stage};
 use crate::backend::etcd::member::difference::Kind;
-use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
@@ -46,7 +46,7 @@ impl Part for Unit {
         own.into_iter().chain(others).collect()
     }
 
-    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, BringUpError> {
+    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         let mut found = Differences::of_files(files(decoded, observed)?, observed);
         if observed.lacks_command {
             found
@@ -81,7 +81,7 @@ impl Part for Unit {
         Stage::BeforeStart
     }
 
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, BringUpError> {
+    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
         if !on.observed.lacks_command {
             return Ok(script);
         }
@@ -98,7 +98,7 @@ impl Part for Unit {
     }
 }
 
-fn spec(decoded: &Decoded, binary: ServerPath, arch: Arch) -> Result<UnitSpec, BringUpError> {
+fn spec(decoded: &Decoded, binary: ServerPath, arch: Arch) -> Result<UnitSpec, MemberApplyError> {
     let (_, server) = decoded.topology.find(&decoded.member.server)?;
     Ok(UnitSpec {
         binary,
@@ -112,7 +112,7 @@ fn spec(decoded: &Decoded, binary: ServerPath, arch: Arch) -> Result<UnitSpec, B
 ///
 /// # Errors
 /// If etcd is not built for the server's processor, or the executable's path can't be used in a unit.
-fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<DesiredFile>, BringUpError> {
+fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<DesiredFile>, MemberApplyError> {
     let Decoded {
         member,
         topology,

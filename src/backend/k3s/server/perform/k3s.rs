@@ -1,4 +1,4 @@
-//! The steps that only k3s has. [`crate::core::reconcile::bring_up::k3s`] says which and when.
+//! The steps that only k3s has. [`crate::core::reconcile::member::k3s`] says which and when.
 
 use std::collections::BTreeMap;
 
@@ -6,22 +6,22 @@ use async_trait::async_trait;
 
 use super::Reached;
 use crate::backend::k3s::observe;
-use crate::backend::k3s::server::bring_up::Restart;
-use crate::backend::k3s::server::errors::BringUpError;
+use crate::backend::k3s::server::apply_context::Restart;
+use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::server::install::{self, Installed};
 use crate::backend::k3s::server::model::shared;
 use crate::core::membership::k3s::shared::Shared;
 use crate::core::membership::k3s::step::Unlisted;
 use crate::core::membership::k3s::versions::upgrades;
 use crate::core::membership::k3s::{self, Other};
-use crate::core::reconcile::bring_up::k3s::ObservedFleet;
-use crate::core::reconcile::bring_up::{self, Backend as _};
+use crate::core::reconcile::member::k3s::ObservedFleet;
+use crate::core::reconcile::member::{self, Backend as _};
 use crate::etcd::api::Member;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::each::on_each;
 
 #[async_trait]
-impl bring_up::k3s::Fleet for Reached<'_, '_> {
+impl member::k3s::Fleet for Reached<'_, '_> {
     async fn observe_all(&self) -> ObservedFleet {
         let cluster = &self.up.server.cluster;
         let observed = on_each(
@@ -71,13 +71,13 @@ impl bring_up::k3s::Fleet for Reached<'_, '_> {
             .collect()
     }
 
-    async fn take_permit(&self, holder: &str) -> Result<bool, BringUpError> {
+    async fn take_permit(&self, holder: &str) -> Result<bool, K3sApplyError> {
         self.up.take_permit(holder).await
     }
 }
 
 #[async_trait]
-impl bring_up::k3s::Backend for Reached<'_, '_> {
+impl member::k3s::Backend for Reached<'_, '_> {
     fn members(&self) -> usize {
         self.up.translation.map_or(0, |all| all.members().len())
     }
@@ -92,7 +92,7 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
             .is_some_and(|before| shared(before) != self.options())
     }
 
-    async fn prepare(&self, seen: &Installed) -> Result<Installed, BringUpError> {
+    async fn prepare(&self, seen: &Installed) -> Result<Installed, K3sApplyError> {
         let cluster = &self.up.server.cluster.name;
         self.up.check_needs(self.host, seen).await?;
         let is_asked =
@@ -102,7 +102,7 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
         }
         let to = &self.program_with_others(seen).await?.version;
         if let Some(from) = self.up.previous {
-            upgrades(from, to, self.up.server.has_etcd()).map_err(|refusal| BringUpError::Version {
+            upgrades(from, to, self.up.server.has_etcd()).map_err(|refusal| K3sApplyError::Version {
                 server: self.name().to_owned(),
                 from: from.to_owned(),
                 to: to.clone(),
@@ -116,7 +116,7 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
         self.observe().await
     }
 
-    async fn fit_in(&self, seen: &Installed) -> Result<(), BringUpError> {
+    async fn fit_in(&self, seen: &Installed) -> Result<(), K3sApplyError> {
         self.up.fit_in(seen, &self.program().await?.version).await
     }
 
@@ -138,11 +138,11 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
         self.last().in_doubt
     }
 
-    async fn until_ready(&self) -> Result<(), BringUpError> {
+    async fn until_ready(&self) -> Result<(), K3sApplyError> {
         self.up.until_ready(self.host).await
     }
 
-    async fn note_started(&self) -> Result<(), BringUpError> {
+    async fn note_started(&self) -> Result<(), K3sApplyError> {
         self.up.note_started(self.host).await
     }
 }

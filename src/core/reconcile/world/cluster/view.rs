@@ -11,8 +11,8 @@ use crate::core::membership::k3s::own_data::recognised;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::preflight::{self, Findings, Outcome, Pair};
 use crate::core::membership::rerouting::NewPath;
-use crate::core::membership::whereabouts::{self, Misplaced};
-use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
+use crate::core::membership::server_location::{self, Misplaced};
+use crate::core::reconcile::cleanup::{Cause, CleanupBackend, CleanupReport, Failure, Members};
 use crate::core::reconcile::cluster::{Backend, Change, Each, Observed, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
@@ -33,13 +33,17 @@ pub(super) struct View<'a> {
 }
 
 #[async_trait]
-impl Clear for View<'_> {
+impl CleanupBackend for View<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.cluster.is_bootstrapped().await
     }
 
-    async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
-        self.cluster.clear(names, members).await
+    async fn clean_up(
+        &self,
+        names: &BTreeSet<String>,
+        members: Members,
+    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
+        self.cluster.clean_up(names, members).await
     }
 }
 
@@ -80,7 +84,7 @@ impl View<'_> {
             Ok(Observed {
                 holding,
                 runs: machine.runs(),
-                machine: whereabouts::Machine {
+                machine: server_location::Machine {
                     system: Some(format!("machine {server}")),
                     member: machine.files.map(|_| name(server)),
                     other_token: None,
@@ -212,7 +216,7 @@ impl Backend for View<'_> {
 
     async fn end_preflight(&self, _: &ObservedFleet) {}
 
-    async fn bring(&self, (): &()) -> BTreeMap<String, String> {
+    async fn upload_snapshot(&self, (): &()) -> BTreeMap<String, String> {
         let bring = |server: Server, world: &mut World| {
             world.machines[server].snapshot = true;
             Ok(())

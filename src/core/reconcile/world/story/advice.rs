@@ -56,7 +56,7 @@ pub(super) fn of_apply(why: &Why) -> Vec<Deed> {
             .iter()
             .flat_map(|one| actions_advised_by(one, bootstrap_refusal_advice(one)))
             .collect(),
-        Why::Vacating(_) | Why::StillInUse | Why::HoldsData => vec![Deed::KeepServers],
+        Why::ServerRemovalRefused(_) | Why::StillInUse | Why::HoldsData => vec![Deed::KeepServers],
         Why::NotStarted | Why::EndedWhileStarting => vec![Deed::MendData],
         // These say to apply again, after a repair of what no longer fails.
         Why::Unreached | Why::Late | Why::Stopped | Why::Pairs | Why::Halted | Why::Cluster(_) => vec![],
@@ -73,14 +73,14 @@ fn actions_advised_by(refusal: &impl ToString, quotes: Quotes) -> Vec<Deed> {
     found.map(|(_, deed)| deed).chain(remedies.map(Deed::Follow)).collect()
 }
 
-fn bring_back() -> Quotes {
+fn start_members_advice() -> Quotes {
     vec![("Bring ", Deed::StartOthers)]
 }
 
 fn of_member(refusal: &MemberRefusal) -> Quotes {
     use MemberRefusal::*;
     match refusal {
-        NoCluster | Quorum { .. } | NoRoom { .. } | Restart { .. } | Unsettled | NoQuorum => bring_back(),
+        NoCluster | Quorum { .. } | NoRoom { .. } | Restart { .. } | Unsettled | NoQuorum => start_members_advice(),
         DowngradeNotReady => vec![
             ("Bring back", Deed::StartOthers),
             ("remove it from `servers`", Deed::DropEmptyServers),
@@ -125,7 +125,7 @@ fn of_member(refusal: &MemberRefusal) -> Quotes {
 fn of_leaving(refusal: &LeavingRefusal) -> Quotes {
     use LeavingRefusal::*;
     match refusal {
-        Quorum { .. } | NoQuorum => bring_back(),
+        Quorum { .. } | NoQuorum => start_members_advice(),
         LastOne => vec![
             ("terraform state rm", Deed::ForgetDeposed),
             ("remove this member in the next", Deed::KeepServers),

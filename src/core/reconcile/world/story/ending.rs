@@ -12,7 +12,7 @@ use crate::core::reconcile::world::terraform::{PlanRefused, Replace};
 
 impl Stage {
     /// All faults are gone. The user follows the remedies to a healthy cluster, and then asks for the desired one again.
-    pub(super) async fn bring_to_its_end(&mut self) -> Result<End, Violation> {
+    pub(super) async fn heal_and_converge(&mut self) -> Result<End, Violation> {
         self.end_faults();
         self.wait()?;
         if !self.has_way_out() {
@@ -384,7 +384,7 @@ fn needs_two_steps(end: &End) -> bool {
 
 fn needs_another_configuration(why: &Why) -> bool {
     match why {
-        Why::Join(_) | Why::StillInUse | Why::HoldsData | Why::Vacating(_) => true,
+        Why::Join(_) | Why::StillInUse | Why::HoldsData | Why::ServerRemovalRefused(_) => true,
         Why::Member(refusal) => matches!(
             refusal,
             member::MemberRefusal::Skew { .. }

@@ -2,14 +2,14 @@
 
 use super::*;
 use crate::core::membership::recovery;
+use crate::core::reconcile::maintenance::MaintenanceError;
+use crate::core::reconcile::maintenance::defragment::defragment;
+use crate::core::reconcile::maintenance::restart::restart;
 use crate::core::reconcile::recover::{self as recovering, recover};
-use crate::core::reconcile::upkeep::MaintenanceError;
-use crate::core::reconcile::upkeep::defragment::defragment;
-use crate::core::reconcile::upkeep::restart::restart;
 use crate::core::reconcile::world::cluster::names;
+use crate::core::reconcile::world::maintenance::Action;
 use crate::core::reconcile::world::recover::Recovering;
 use crate::core::reconcile::world::turn::{Process, name};
-use crate::core::reconcile::world::upkeep::Action;
 
 /// An act that is no ordinary change of the configuration.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,7 @@ impl Stage {
                 .for_each(|server| reinstall(&mut self.world(), server));
             return self.act(act).await;
         }
-        let end = self.bring_to_its_end().await?;
+        let end = self.heal_and_converge().await?;
         self.rounds = 0;
         let lives = self.world().histories.iter().position(|of| of.led && !of.over);
         let all_vote = self.world().listed() == self.config.servers && self.config.members == self.config.servers;
@@ -142,7 +142,7 @@ impl Stage {
                 outcome => return Err(format!("an action ends as {outcome:?}, and has paused {paused:?}")),
             }
         }
-        match self.bring_to_its_end().await? {
+        match self.heal_and_converge().await? {
             End::Converged => Ok(()),
             end => Err(format!("after an action the cluster ends as {end:?}")),
         }
@@ -189,7 +189,7 @@ impl Stage {
         if undisturbed && self.config.members.iter().any(|at| !self.world().machines[*at].runs()) {
             return Err("an adoption has left a member down".to_owned());
         }
-        let end = self.bring_to_its_end().await?;
+        let end = self.heal_and_converge().await?;
         match self.world().histories[history].list() {
             now if *now == before && end == End::Converged => Ok(()),
             now => Err(format!(

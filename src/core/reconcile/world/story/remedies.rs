@@ -8,9 +8,9 @@
 use super::advice::{self, Deed};
 use super::{End, Stage, wipe};
 use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::member_state::{Cause, MemberState};
 use crate::core::membership::recovery::RecoveryRefusal;
 use crate::core::membership::remedy::Remedy;
-use crate::core::membership::standing::{Cause, Standing};
 use crate::core::reconcile::recover::RecoveryError;
 use crate::core::reconcile::world::call::Why;
 use crate::core::reconcile::world::etcd::Violation;
@@ -127,7 +127,9 @@ impl Stage {
             Deed::StartOthers => {
                 let mut world = self.world();
                 for server in self.state.servers() {
-                    if world.machines[server].standing(self.state.token().unwrap_or_default()) == Standing::Stopped {
+                    if world.machines[server].member_state(self.state.token().unwrap_or_default())
+                        == MemberState::Stopped
+                    {
                         world.start(server)?;
                     }
                 }
@@ -184,7 +186,7 @@ impl Stage {
     }
 
     /// The servers of the state are back already, so these are voters that it lacks. "If servers are permanently lost", the guide's recovery applies.
-    async fn bring_back(&mut self, named: Servers) -> Result<(), Violation> {
+    async fn recover_if_voters_lost(&mut self, named: Servers) -> Result<(), Violation> {
         // The user logs in there, and sees whether a member is left.
         let is_lost = |server: &Server| self.world().machines[*server].whole_log().is_none();
         if self.world().k3s || !named.iter().all(is_lost) {
@@ -217,7 +219,7 @@ impl Stage {
             } => servers([server]).into_iter().for_each(|at| self.revert_port(at)),
             // All servers are back and connected, and the configuration has no option that stops a member.
             Remedy::Apply | Remedy::Connect | Remedy::Repair { .. } => {}
-            Remedy::BringBack { servers: named } => self.bring_back(servers(named)).await?,
+            Remedy::BringBack { servers: named } => self.recover_if_voters_lost(servers(named)).await?,
             Remedy::DeclareMembers => self.config.members.clone_from(&self.config.servers),
             Remedy::PostponeRemoval => {
                 self.revert_servers();
@@ -228,7 +230,9 @@ impl Stage {
                     self.replace(server, "member that can't start replaced").await?;
                 }
             }
-            Remedy::MoveAway { server, .. } => servers([server]).into_iter().for_each(|at| wipe(&mut self.world(), at)),
+            Remedy::MoveDataAsideByHand { server, .. } => {
+                servers([server]).into_iter().for_each(|at| wipe(&mut self.world(), at))
+            }
             Remedy::Recover { survivors, lost, .. } => self.recover_by_guide(servers(survivors), servers(lost)).await?,
             Remedy::RaiseQuota { .. } => {
                 self.world().note("quota raised");

@@ -53,7 +53,7 @@ impl Stage {
         for server in &servers {
             end(&mut self.world(), *server);
         }
-        let end = self.bring_to_its_end().await?;
+        let end = self.heal_and_converge().await?;
         let stays = |list: &List| {
             let kept = list
                 .iter()

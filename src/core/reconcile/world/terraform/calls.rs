@@ -11,7 +11,7 @@ use super::super::turn::{Process, name};
 use super::{ActiveCall, Delete, Made, Planned, Run};
 use crate::core::membership::incarnation::is_superseded;
 use crate::core::membership::leaving::{ClusterPlan, Fate};
-use crate::core::membership::standing::Strangers;
+use crate::core::membership::member_state::Strangers;
 
 /// Terraform plans so many members at once that it comes to their cluster in time.
 const SEVERAL: usize = 4;
@@ -84,7 +84,7 @@ impl Run {
 impl Delete {
     fn strangers(&self, world: &Shared, token: u32) -> Strangers {
         let world = world.lock();
-        let standing = |server: &usize| (name(*server), world.machines[*server].standing(token));
+        let standing = |server: &usize| (name(*server), world.machines[*server].member_state(token));
         Strangers::among(&self.servers.iter().map(standing).collect())
     }
 

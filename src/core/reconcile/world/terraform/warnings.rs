@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::State;
+use crate::core::membership::member_state::MemberState;
 use crate::core::membership::remedy::Remedy;
-use crate::core::membership::standing::Standing;
 use crate::core::membership::voters;
 use crate::core::reconcile::world::etcd::World;
 use crate::core::reconcile::world::history::Id;
@@ -15,9 +15,9 @@ impl State {
     /// The way back to a quorum, if there is none.
     pub(crate) fn way_to_quorum(&self, world: &World) -> Option<Remedy> {
         let token = self.token()?;
-        let standing = |server: Server| (name(server), world.machines[server].standing(token));
+        let standing = |server: Server| (name(server), world.machines[server].member_state(token));
         let standings: BTreeMap<_, _> = self.servers().into_iter().map(standing).collect();
-        if standings.values().any(|standing| *standing == Standing::Serves) {
+        if standings.values().any(|standing| *standing == MemberState::Serves) {
             return None;
         }
         let says = |server: Server| Some((name(server), world.query_membership_report(server)?));
@@ -28,7 +28,7 @@ impl State {
             .into_iter()
             .map(|name| {
                 let standing = standings.get(&name).cloned();
-                (name, standing.unwrap_or(Standing::NotReached))
+                (name, standing.unwrap_or(MemberState::NotReached))
             });
         Some(Remedy::for_quorum("main", "/data", &voters.collect()))
     }
@@ -51,11 +51,11 @@ impl State {
 
     /// The repair of damaged files on this server, unless the advice is to wait for a quorum.
     pub(crate) fn way_to_data(&self, world: &World, at: Server) -> Option<Remedy> {
-        let is_damaged = world.machines[at].standing(self.token()?).has_damaged_files();
+        let is_damaged = world.machines[at].member_state(self.token()?).has_damaged_files();
         let (server, unit, folder) = (name(at), String::new(), String::new());
         (is_damaged && self.way_to_quorum(world).is_none()).then(|| match self.members.contains_key(&at) {
             true => Remedy::Replace { block: "", server },
-            false => Remedy::MoveAway { server, unit, folder },
+            false => Remedy::MoveDataAsideByHand { server, unit, folder },
         })
     }
 }

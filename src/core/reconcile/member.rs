@@ -121,7 +121,7 @@ trait Kind<B: Backend>: Send {
     ) -> Result<(), ReconcileMemberError<B::Error>>;
 }
 
-async fn bring_up<B: Backend, K: Kind<B>>(
+async fn reconcile_member<B: Backend, K: Kind<B>>(
     kind: K,
     backend: &B,
     session: &Arc<Session>,

@@ -1,4 +1,4 @@
-//! Performs the steps of bringing a member up on simulated servers. The loop is the one that ships: [`crate::core::reconcile::bring_up`].
+//! Performs the steps of bringing a member up on simulated servers. The loop is the one that ships: [`crate::core::reconcile::member`].
 
 mod etcd;
 mod k3s;
@@ -23,14 +23,14 @@ use crate::core::membership::member::{
     Adoption, Data, Desired, MemberRefusal, Observed, PeerUrl, ReportedRole, Service, Start,
 };
 use crate::core::membership::member_list::MemberList;
-use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Pairs, ReconcileMemberError};
 use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::member::{self, Backend, DesiredState, Pairs, ReconcileMemberError};
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
 
 const DEADLINE: Duration = Duration::from_secs(300);
 
 /// A member that is to be there, as its plan has it.
-pub(super) struct BringUp {
+pub(super) struct MemberPlan {
     pub server: Server,
     pub servers: Servers,
     pub ports: Ports,
@@ -55,7 +55,7 @@ pub(super) struct BringUp {
 pub(super) struct Member<'a> {
     pub world: &'a Shared,
     pub process: &'a Process,
-    pub plan: &'a BringUp,
+    pub plan: &'a MemberPlan,
     pub token: u32,
     pub k3s: bool,
     pub limits: Limits,
@@ -68,7 +68,7 @@ pub(super) struct MemberStatus {
     reported_role: ReportedRole,
 }
 
-impl BringUp {
+impl MemberPlan {
     pub(super) async fn run(&self, world: &Shared, process: &Process, token: u32) -> Outcome {
         process.session.departures.announce_coming(&name(self.server));
         let member = Member {
@@ -89,8 +89,8 @@ impl BringUp {
         };
         let before = (!self.existed).then(|| process.note_newest(self.server, Some(self.object.clone())));
         let done = match member.k3s {
-            true => bring_up::k3s::bring_up(&member, &process.session, &desired, &member.limits).await,
-            false => bring_up::etcd::bring_up(&member, &process.session, &desired, &member.limits).await,
+            true => member::k3s::reconcile_member(&member, &process.session, &desired, &member.limits).await,
+            false => member::etcd::reconcile_member(&member, &process.session, &desired, &member.limits).await,
         };
         if let (Some(before), Err(_)) = (before, &done) {
             process.note_newest(self.server, before);

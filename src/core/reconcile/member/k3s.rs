@@ -61,7 +61,7 @@ pub trait Backend: super::Backend + Fleet {
 ///
 /// # Errors
 /// [`ReconcileMemberError`]; another try continues from there.
-pub async fn bring_up<B: Backend>(
+pub async fn reconcile_member<B: Backend>(
     backend: &B,
     session: &Arc<Session>,
     desired: &DesiredState,
@@ -72,7 +72,7 @@ pub async fn bring_up<B: Backend>(
         members: backend.members(),
         ..Facts::default()
     };
-    super::bring_up(K3s { facts, prepared: false }, backend, session, desired, limits).await
+    super::reconcile_member(K3s { facts, prepared: false }, backend, session, desired, limits).await
 }
 
 struct K3s {

@@ -8,11 +8,15 @@ use super::turn::Late;
 
 /// Observes and clears the servers that the state lists for a cluster.
 #[async_trait]
-pub trait Clear: Sync {
+pub trait CleanupBackend: Sync {
     /// Whether the cluster was founded. `None` if the servers that were reached don't say.
     async fn is_bootstrapped(&self) -> Option<bool>;
     /// Takes away what the cluster has on these servers.
-    async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>>;
+    async fn clean_up(
+        &self,
+        servers: &BTreeSet<String>,
+        members: Members,
+    ) -> BTreeMap<String, Result<CleanupReport, Failure>>;
 }
 
 /// Why a step failed on one server.
@@ -53,7 +57,7 @@ pub enum Members {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cleared {
+pub struct CleanupReport {
     /// A member of the cluster runs, and was to be left as it is.
     pub runs: bool,
     /// Its data, which was to be left as it is.
@@ -70,7 +74,7 @@ pub struct Cleared {
     pub unmounted: Option<String>,
 }
 
-impl Cleared {
+impl CleanupReport {
     /// Whether the server was left as it is, and is still the cluster's.
     fn remains(&self) -> bool {
         self.runs || self.holds.is_some() || !self.mounted.is_empty() || self.unmounted.is_some()
@@ -86,7 +90,7 @@ impl Cleared {
 #[derive(Clone, Debug)]
 pub enum Left {
     /// It was cleared, as far as this says.
-    Cleared(Cleared),
+    Ran(CleanupReport),
     /// It was not reached, and is left as it is.
     Behind(String),
     Failed(String),
@@ -98,7 +102,7 @@ impl Left {
     /// Whether the server is still the cluster's.
     fn remains(&self) -> bool {
         match self {
-            Self::Cleared(cleared) => cleared.remains(),
+            Self::Ran(cleared) => cleared.remains(),
             Self::Behind(_) => false,
             Self::Failed(_) | Self::Untouched(_) => true,
         }
@@ -131,23 +135,27 @@ pub enum Untouched {
 }
 
 /// Takes the cluster off all of its servers.
-pub async fn clear_all<C: Clear>(backend: &C, servers: &BTreeSet<String>) -> Vec<(String, Left)> {
+pub async fn clean_up_all_servers<C: CleanupBackend>(backend: &C, servers: &BTreeSet<String>) -> Vec<(String, Left)> {
     let members = match backend.is_bootstrapped().await {
         Some(false) => Members::Take,
         Some(true) | None => Members::RefuseRunning,
     };
-    clear(backend, servers, members).await
+    clean_up_servers(backend, servers, members).await
 }
 
 /// Takes the cluster off some of its servers.
-pub(super) async fn clear<C: Clear>(backend: &C, servers: &BTreeSet<String>, members: Members) -> Vec<(String, Left)> {
+pub(super) async fn clean_up_servers<C: CleanupBackend>(
+    backend: &C,
+    servers: &BTreeSet<String>,
+    members: Members,
+) -> Vec<(String, Left)> {
     if servers.is_empty() {
         return Vec::new();
     }
-    let cleared = backend.clear(servers, members).await.into_iter();
+    let cleared = backend.clean_up(servers, members).await.into_iter();
     let left = cleared.map(|(name, outcome)| {
         let left = match outcome {
-            Ok(cleared) => Left::Cleared(cleared),
+            Ok(cleared) => Left::Ran(cleared),
             Err(failure) if failure.cause == Cause::Unreached => Left::Behind(failure.why),
             Err(failure) => Left::Failed(failure.why),
         };

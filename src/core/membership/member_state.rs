@@ -7,7 +7,7 @@ use std::fmt;
 use super::damage::Damage;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberState {
     /// It runs, and knows a leader.
     Serves,
     /// It runs, and knows no leader or does not answer.
@@ -49,20 +49,20 @@ pub struct MemberObservation {
 
 impl MemberObservation {
     /// `tokens` are those of the cluster. A server without a token is no other cluster's: a power cut can empty that file.
-    pub fn standing(&self, tokens: &[&str]) -> Standing {
+    pub fn member_state(&self, tokens: &[&str]) -> MemberState {
         match (&self.token, &self.failure) {
-            (Some(token), _) if !tokens.contains(&token.as_str()) => Standing::OtherCluster(token.clone()),
-            _ if self.has_leader => Standing::Serves,
-            (_, Some(cause @ Cause::Unmounted(_))) => Standing::CannotStart(cause.clone()),
-            _ if !self.data => Standing::NoData,
-            (_, Some(cause)) => Standing::CannotStart(cause.clone()),
-            _ if self.runs => Standing::NoQuorum,
-            _ => Standing::Stopped,
+            (Some(token), _) if !tokens.contains(&token.as_str()) => MemberState::OtherCluster(token.clone()),
+            _ if self.has_leader => MemberState::Serves,
+            (_, Some(cause @ Cause::Unmounted(_))) => MemberState::CannotStart(cause.clone()),
+            _ if !self.data => MemberState::NoData,
+            (_, Some(cause)) => MemberState::CannotStart(cause.clone()),
+            _ if self.runs => MemberState::NoQuorum,
+            _ => MemberState::Stopped,
         }
     }
 }
 
-impl Standing {
+impl MemberState {
     pub fn runs(&self) -> bool {
         matches!(self, Self::Serves | Self::NoQuorum)
     }
@@ -92,12 +92,12 @@ pub struct Strangers {
 }
 
 impl Strangers {
-    pub fn among(standings: &BTreeMap<String, Standing>) -> Self {
+    pub fn among(standings: &BTreeMap<String, MemberState>) -> Self {
         let others = standings
             .iter()
-            .filter(|(_, standing)| matches!(standing, Standing::OtherCluster(_)));
+            .filter(|(_, standing)| matches!(standing, MemberState::OtherCluster(_)));
         let servers: Vec<String> = others.map(|(name, _)| name.clone()).collect();
-        let is_own = |standing: &Standing| standing.has_vote() || standing.has_damaged_files();
+        let is_own = |standing: &MemberState| standing.has_vote() || standing.has_damaged_files();
         Self {
             are_all: !servers.is_empty() && !standings.values().any(is_own),
             servers,
@@ -126,33 +126,36 @@ impl fmt::Display for Cause {
 mod tests {
     use super::*;
 
-    fn standing(token: Option<&str>, data: bool, failure: Option<Cause>) -> Standing {
+    fn state_of_stopped_member(token: Option<&str>, data: bool, failure: Option<Cause>) -> MemberState {
         let sight = MemberObservation {
             token: token.map(str::to_owned),
             data,
             failure,
             ..MemberObservation::default()
         };
-        sight.standing(&["t"])
+        sight.member_state(&["t"])
     }
 
     #[test]
     fn only_damaged_files_cost_a_member_with_data_its_vote() {
-        let votes = |failure| standing(Some("t"), true, failure).has_vote();
+        let votes = |failure| state_of_stopped_member(Some("t"), true, failure).has_vote();
         assert!(votes(None) && votes(Some(Cause::DiskFull)) && votes(Some(Cause::Killed(9))));
         assert!(votes(Some(Cause::Damaged(Damage::Inconsistent))));
         assert!(!votes(Some(Cause::Damaged(Damage::Files))));
-        assert!(standing(Some("t"), false, Some(Cause::Unmounted("/data".into()))).has_vote());
-        assert_eq!(standing(Some("t"), false, Some(Cause::Exits)), Standing::NoData);
+        assert!(state_of_stopped_member(Some("t"), false, Some(Cause::Unmounted("/data".into()))).has_vote());
+        assert_eq!(
+            state_of_stopped_member(Some("t"), false, Some(Cause::Exits)),
+            MemberState::NoData
+        );
     }
 
     #[test]
     fn only_another_token_makes_a_stranger() {
-        assert_eq!(standing(None, true, None), Standing::Stopped);
-        let other = standing(Some("u"), true, None);
+        assert_eq!(state_of_stopped_member(None, true, None), MemberState::Stopped);
+        let other = state_of_stopped_member(Some("u"), true, None);
         let among = |second| Strangers::among(&[("a".to_owned(), other.clone()), ("b".to_owned(), second)].into());
-        assert_eq!(among(Standing::Stopped).servers, ["a"]);
-        assert!(!among(Standing::Stopped).are_all);
-        assert!(among(Standing::NotReached).are_all && among(Standing::NoData).are_all);
+        assert_eq!(among(MemberState::Stopped).servers, ["a"]);
+        assert!(!among(MemberState::Stopped).are_all);
+        assert!(among(MemberState::NotReached).are_all && among(MemberState::NoData).are_all);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::errors::BringUpError;
+use super::errors::K3sApplyError;
 use super::install::{self, Installed};
 use super::model::K3sServerModel;
 use super::program::Program;
@@ -16,7 +16,7 @@ use crate::core::membership::k3s::{K3sRefusal, NotNow};
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::ordering::Size;
 use crate::core::membership::quorum;
-use crate::core::reconcile::bring_up::ReconcileMemberError;
+use crate::core::reconcile::member::ReconcileMemberError;
 use crate::core::reconcile::session::Session;
 use crate::core::topology::{Topology, Translation};
 use crate::fleet::members::claim::Claim;
@@ -27,7 +27,7 @@ use crate::fleet::servers::clock::FarOff;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::{Host, Secret, by_hand};
 
-pub(crate) struct BringUp<'a> {
+pub(crate) struct K3sServerApply<'a> {
     pub connections: &'a Connections,
     pub server: &'a K3sServerModel,
     pub topology: &'a Topology,
@@ -67,13 +67,13 @@ pub(crate) struct Up {
     pub unverified: Vec<String>,
 }
 
-impl BringUp<'_> {
+impl K3sServerApply<'_> {
     pub(crate) fn session(&self) -> Arc<Session> {
         self.connections.session(self.server.cluster.id())
     }
 
     /// The URL of the server to join through, in its own network if possible. The token says which authority to trust.
-    pub(super) async fn way_in(&self, survey: &Survey) -> Result<(String, Secret), BringUpError> {
+    pub(super) async fn way_in(&self, survey: &Survey) -> Result<(String, Secret), K3sApplyError> {
         let own = self.topology.find(&self.server.server).ok();
         let near = |name: &String| {
             let other = self.topology.find(name).ok();
@@ -113,9 +113,9 @@ impl BringUp<'_> {
         ))
     }
 
-    pub(crate) async fn host(&self, name: &str) -> Result<Host, BringUpError> {
+    pub(crate) async fn host(&self, name: &str) -> Result<Host, K3sApplyError> {
         let Some(server) = self.server.cluster.servers.get(name) else {
-            return Err(BringUpError::Refused {
+            return Err(K3sApplyError::Refused {
                 server: name.to_owned(),
                 refusal: K3sRefusal::Unreached("the server is not in `servers` of the cluster".to_owned()),
             });
@@ -127,15 +127,15 @@ impl BringUp<'_> {
     }
 
     /// Its own server, where steps may take all the time that is left.
-    pub(super) async fn own_host(&self) -> Result<Host, BringUpError> {
+    pub(super) async fn own_host(&self) -> Result<Host, K3sApplyError> {
         match self.host(&self.server.server).await {
-            Err(BringUpError::Connections(error)) => Err(BringUpError::Unreached(error)),
+            Err(K3sApplyError::Connections(error)) => Err(K3sApplyError::Unreached(error)),
             reached => Ok(reached?.until(self.deadline)),
         }
     }
 
     /// Refuses a server whose clock would have the run wait in vain. k3s issues its own certificates, and older ones may be valid there.
-    pub(super) async fn check_clock(&self, host: &Host, seen: &Installed) -> Result<(), BringUpError> {
+    pub(super) async fn check_clock(&self, host: &Host, seen: &Installed) -> Result<(), K3sApplyError> {
         let name = &self.server.server;
         let Some(far_off) = FarOff::on(host, name).await else {
             return Ok(());
@@ -148,7 +148,7 @@ impl BringUp<'_> {
         if works {
             Ok(())
         } else {
-            Err(BringUpError::Clock(far_off))
+            Err(K3sApplyError::Clock(far_off))
         }
     }
 
@@ -156,8 +156,8 @@ impl BringUp<'_> {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    pub(super) fn not_now(&self, why: String) -> BringUpError {
-        BringUpError::NotNow {
+    pub(super) fn not_now(&self, why: String) -> K3sApplyError {
+        K3sApplyError::NotNow {
             server: self.server.server.clone(),
             why,
             down: Vec::new(),
@@ -176,10 +176,10 @@ impl BringUp<'_> {
         down
     }
 
-    pub(crate) async fn explain(&self, obstacle: ReconcileMemberError<BringUpError>) -> BringUpError {
+    pub(crate) async fn explain(&self, obstacle: ReconcileMemberError<K3sApplyError>) -> K3sApplyError {
         let server = self.server.server.clone();
         let code = obstacle.code();
-        let not_now = |why: String, down: Vec<Down>| BringUpError::NotNow {
+        let not_now = |why: String, down: Vec<Down>| K3sApplyError::NotNow {
             server: self.server.server.clone(),
             why,
             down,
@@ -188,7 +188,7 @@ impl BringUp<'_> {
         match obstacle {
             ReconcileMemberError::Step(error) => error,
             ReconcileMemberError::Stopped { .. } => ConnectionError::Stopped.into(),
-            ReconcileMemberError::Late(_) => BringUpError::Turn {
+            ReconcileMemberError::Late(_) => K3sApplyError::Turn {
                 server,
                 source: TurnError::late(&self.session()),
             },
@@ -204,10 +204,10 @@ impl BringUp<'_> {
                 self.not_itself(tls.as_ref(), &damage).await
             }
             ReconcileMemberError::Refused(MemberRefusal::K3s(NotNow::InTheWay(server, refusal)), _) => {
-                BringUpError::Refused { server, refusal }
+                K3sApplyError::Refused { server, refusal }
             }
             ReconcileMemberError::Refused(MemberRefusal::K3s(NotNow::Differs(other, differences)), _) => {
-                BringUpError::Differs {
+                K3sApplyError::Differs {
                     server,
                     other,
                     differences,

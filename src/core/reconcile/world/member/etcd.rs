@@ -4,8 +4,8 @@ use super::*;
 use crate::core::membership::member::{Inquiry, Versions};
 
 #[async_trait]
-impl bring_up::etcd::Backend for Member<'_> {
-    async fn bring_program(&self, _: &Machine) -> Result<Option<Machine>, Why> {
+impl member::etcd::Backend for Member<'_> {
+    async fn fetch_binary(&self, _: &Machine) -> Result<Option<Machine>, Why> {
         Ok(None)
     }
 

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use super::*;
 use crate::core::membership::k3s::step::Unlisted;
 use crate::core::membership::k3s::{Other, shared};
-use crate::core::reconcile::bring_up::k3s::ObservedFleet;
+use crate::core::reconcile::member::k3s::ObservedFleet;
 use crate::core::reconcile::world::turn::server;
 
 impl Member<'_> {
@@ -39,7 +39,7 @@ impl Member<'_> {
 }
 
 #[async_trait]
-impl bring_up::k3s::Fleet for Member<'_> {
+impl member::k3s::Fleet for Member<'_> {
     /// Each server answers at its own moment.
     async fn observe_all(&self) -> ObservedFleet {
         let seen = self.plan.servers.iter().map(|server| async {
@@ -75,7 +75,7 @@ impl bring_up::k3s::Fleet for Member<'_> {
 }
 
 #[async_trait]
-impl bring_up::k3s::Backend for Member<'_> {
+impl member::k3s::Backend for Member<'_> {
     fn members(&self) -> usize {
         self.plan.servers.len()
     }

@@ -49,7 +49,7 @@ impl Member<'_> {
         start: Start,
         list: Option<&List>,
     ) -> Result<(), Why> {
-        let BringUp {
+        let MemberPlan {
             server,
             ports,
             settings,

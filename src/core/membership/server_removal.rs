@@ -34,7 +34,7 @@ pub enum Listed {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Vacating {
+pub enum ServerRemovalDecision {
     /// Stop the leftover member and set its data aside: it is no longer in the member list. Only under the cluster's lock, after another look at the
     /// list: another run may add the member again.
     Take,
@@ -45,13 +45,13 @@ pub enum Vacating {
     /// It was not reached, and its member is no longer the cluster's: it is left as it is.
     LeftBehind,
     /// Nothing may be changed on any server.
-    Refuse(VacatingRefusal),
+    Refuse(ServerRemovalRefusal),
 }
 
 /// Why a server may not leave the map.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(prefix = "server-removal-")]
-pub enum VacatingRefusal {
+pub enum ServerRemovalRefusal {
     /// The cluster lists its member.
     #[strum(serialize = "member-listed")]
     Listed(u64),
@@ -66,7 +66,7 @@ pub enum VacatingRefusal {
     Unknown,
 }
 
-impl fmt::Display for VacatingRefusal {
+impl fmt::Display for ServerRemovalRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Listed(id) => write!(f, "the cluster still lists its member, with the ID {id:x}"),
@@ -84,23 +84,23 @@ impl fmt::Display for VacatingRefusal {
 }
 
 /// Decides about a server that is to leave the map of a founded cluster.
-pub fn decide(leaving: &Leaving) -> Vacating {
+pub fn decide(leaving: &Leaving) -> ServerRemovalDecision {
     let there = leaving.contents.as_ref();
     if let Listed::Yes(id) = leaving.listed {
-        return Vacating::Refuse(VacatingRefusal::Listed(id));
+        return ServerRemovalDecision::Refuse(ServerRemovalRefusal::Listed(id));
     }
     if let Some(name) = there.and_then(|there| there.stays_as.clone()) {
-        return Vacating::Stays(name);
+        return ServerRemovalDecision::Stays(name);
     }
     match (there, leaving.listed) {
-        (Some(there), Listed::No) if there.runs || there.data.is_some() => Vacating::Take,
-        (None, Listed::No) => Vacating::LeftBehind,
-        (Some(there), _) if there.runs => Vacating::Refuse(VacatingRefusal::Runs),
+        (Some(there), Listed::No) if there.runs || there.data.is_some() => ServerRemovalDecision::Take,
+        (None, Listed::No) => ServerRemovalDecision::LeftBehind,
+        (Some(there), _) if there.runs => ServerRemovalDecision::Refuse(ServerRemovalRefusal::Runs),
         (Some(there), _) => match &there.data {
-            Some(path) => Vacating::Refuse(VacatingRefusal::Holds(path.clone())),
-            None => Vacating::TakeIfEmpty,
+            Some(path) => ServerRemovalDecision::Refuse(ServerRemovalRefusal::Holds(path.clone())),
+            None => ServerRemovalDecision::TakeIfEmpty,
         },
-        (None, _) => Vacating::Refuse(VacatingRefusal::Unknown),
+        (None, _) => ServerRemovalDecision::Refuse(ServerRemovalRefusal::Unknown),
     }
 }
 
@@ -129,20 +129,20 @@ mod tests {
         fn a_member_that_may_have_a_vote_keeps_its_server_in_the_map(leaving in any_leaving()) {
             let decision = decide(&leaving);
             if let Listed::Yes(id) = leaving.listed {
-                prop_assert_eq!(&decision, &Vacating::Refuse(VacatingRefusal::Listed(id)));
+                prop_assert_eq!(&decision, &ServerRemovalDecision::Refuse(ServerRemovalRefusal::Listed(id)));
             }
             let holds = leaving.contents.as_ref().is_none_or(|there| there.runs || there.data.is_some());
             let stays = leaving.contents.as_ref().is_some_and(|there| there.stays_as.is_some());
             if leaving.listed == Listed::Unknown && holds && !stays {
-                prop_assert!(matches!(decision, Vacating::Refuse(_)), "{decision:?}");
+                prop_assert!(matches!(decision, ServerRemovalDecision::Refuse(_)), "{decision:?}");
             }
             // A machine that stays under another name is never cleared.
             if stays {
-                prop_assert!(matches!(decision, Vacating::Stays(_) | Vacating::Refuse(_)), "{decision:?}");
+                prop_assert!(matches!(decision, ServerRemovalDecision::Stays(_) | ServerRemovalDecision::Refuse(_)), "{decision:?}");
             }
             // One that has left, as a quorum confirms, is never in the way.
             if leaving.listed == Listed::No {
-                prop_assert!(!matches!(decision, Vacating::Refuse(_)), "{decision:?}");
+                prop_assert!(!matches!(decision, ServerRemovalDecision::Refuse(_)), "{decision:?}");
             }
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::decoded;
 use super::refusals::K3sClusterRefusal;
 use super::warnings::Warning;
-use crate::backend::k3s::cluster::clearing::{Before, places};
+use crate::backend::k3s::cluster::cleanup::{Before, places};
 use crate::backend::k3s::observe::observe;
 use crate::backend::k3s::unit;
 use crate::blocks::ownership::bootstrapped::is_bootstrapped_in_state;
@@ -15,12 +15,12 @@ use crate::config::kind::Kind;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::model::renamed;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::core::membership::vacating::VacatingRefusal;
-use crate::core::membership::whereabouts::Misplaced;
-use crate::core::reconcile::clear::{Cleared, Left, Untouched};
+use crate::core::membership::server_location::Misplaced;
+use crate::core::membership::server_removal::ServerRemovalRefusal;
+use crate::core::reconcile::cleanup::{CleanupReport, Left, Untouched};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
-use crate::fleet::servers::{mounted, whereabouts};
+use crate::fleet::servers::{mounted, server_location};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -60,12 +60,15 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
     let wrong: BTreeMap<_, _> = wrong
         .map(|(name, other)| (name, vec![Misplaced::OtherMember(other)]))
         .collect();
-    (!wrong.is_empty()).then(|| whereabouts::refusal(&cluster.name, &wrong, &renamed::models(planned)))
+    (!wrong.is_empty()).then(|| server_location::refusal(&cluster.name, &wrong, &renamed::models(planned)))
 }
 
 /// One error for all servers that may not leave the map.
-pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, VacatingRefusal>) -> Option<Diagnostic> {
-    let refused: Vec<(&String, &VacatingRefusal)> = refused.iter().collect();
+pub(super) fn refusal(
+    cluster: &K3sClusterModel,
+    refused: &BTreeMap<String, ServerRemovalRefusal>,
+) -> Option<Diagnostic> {
+    let refused: Vec<(&String, &ServerRemovalRefusal)> = refused.iter().collect();
     let &(first, reason) = refused.first()?;
     let mut detail = String::from("This step changed nothing on any server.\n\n");
     for (name, refusal) in &refused {
@@ -78,7 +81,7 @@ pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, Vaca
          etcd_k3s_server for it, and apply. That takes over the k3s that runs there. Then remove both, and apply."
     );
     let listed = refused.iter().find_map(|(name, refusal)| match refusal {
-        VacatingRefusal::Listed(id) => Some((name, id)),
+        ServerRemovalRefusal::Listed(id) => Some((name, id)),
         _ => None,
     });
     if let Some((name, id)) = listed {
@@ -101,8 +104,8 @@ pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, Vaca
 /// The errors and warnings about servers that were to be cleared.
 pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Diagnostics {
     let all = left.iter().flat_map(|(name, left)| match left {
-        Left::Cleared(cleared) => of_cleared(name, cleared),
-        Left::Behind(why) => vec![not_cleared(cluster, name, why)],
+        Left::Ran(cleared) => cleanup_report_diagnostics(name, cleared),
+        Left::Behind(why) => vec![not_cleaned_up_warning(cluster, name, why)],
         Left::Failed(why) => vec![error(
             name,
             format!("Server {name} could not be cleaned up"),
@@ -113,7 +116,7 @@ pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Dia
     all.collect()
 }
 
-fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
+fn cleanup_report_diagnostics(name: &str, cleared: &CleanupReport) -> Vec<Diagnostic> {
     let mut all = Vec::new();
     if cleared.runs {
         all.push(K3sClusterRefusal::ServerStillInUse { name }.into());
@@ -148,7 +151,7 @@ fn remains_of(name: &str, why: &Untouched) -> Diagnostic {
         .coded(Some(why.into()))
 }
 
-fn not_cleared(cluster: &K3sClusterModel, name: &str, why: &str) -> Diagnostic {
-    let command = unit::put_away(&cluster.name);
-    Warning::ServerNotCleared { name, command, why }.into()
+fn not_cleaned_up_warning(cluster: &K3sClusterModel, name: &str, why: &str) -> Diagnostic {
+    let command = unit::manual_cleanup_command(&cluster.name);
+    Warning::ServerNotCleanedUp { name, command, why }.into()
 }

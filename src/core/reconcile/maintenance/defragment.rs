@@ -1,4 +1,4 @@
-//! Defragments members on request. [`upkeep::defragment`] decides.
+//! Defragments members on request. [`maintenance::defragment`] decides.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use async_trait::async_trait;
 
 use super::{MaintenanceError, take_turn};
 use crate::core::membership::leadership::Preference;
-use crate::core::membership::upkeep::{self, Member, Next};
+use crate::core::membership::maintenance::{self, Member, Next};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
 use crate::core::reconcile::session::Session;
@@ -43,13 +43,13 @@ pub async fn defragment<B: Backend>(
     loop {
         let (turn, survey) = take_turn(backend, session, None, limits).await?;
         let (members, leader) = backend.members(&survey);
-        let next = upkeep::defragment(&members, leader, servers, &done, moved);
+        let next = maintenance::defragment(&members, leader, servers, &done, moved);
         let outcome = match &next {
             Next::Done => Ok(()),
             Next::Refuse(why) => Err(MaintenanceError::Unsafe(why.clone())),
             Next::MoveLeader(_) => {
                 moved = true;
-                if let Ok(Some(id)) = upkeep::successor(&members, leader, None, &backend.leader_preference()) {
+                if let Ok(Some(id)) = maintenance::successor(&members, leader, None, &backend.leader_preference()) {
                     backend.move_leader_to(&survey, id).await;
                 }
                 Ok(())
@@ -57,8 +57,8 @@ pub async fn defragment<B: Backend>(
             Next::Defragment(id) => {
                 done.insert(*id);
                 match backend.space(&survey, *id).await {
-                    Some((server, in_use, free)) if free < upkeep::room_to_defragment(in_use) => {
-                        let needed = upkeep::room_to_defragment(in_use);
+                    Some((server, in_use, free)) if free < maintenance::room_to_defragment(in_use) => {
+                        let needed = maintenance::room_to_defragment(in_use);
                         Err(MaintenanceError::NoRoom { server, free, needed })
                     }
                     _ => {

@@ -1,4 +1,4 @@
-//! Performs the steps of actions on simulated servers. The loops are those that ship: [`crate::core::reconcile::upkeep`].
+//! Performs the steps of actions on simulated servers. The loops are those that ship: [`crate::core::reconcile::maintenance`].
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use super::leave::HeldLock;
 use super::machine::{Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, own_server, server};
+use crate::core::membership::maintenance::{Member, VersionAndProgress};
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::upkeep::{Member, VersionAndProgress};
 use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::maintenance::{defragment, restart};
 use crate::core::reconcile::ports::{Admin, Fleet};
-use crate::core::reconcile::upkeep::{defragment, restart};
 
 /// One invocation of an action.
 pub(super) struct Action<'a> {

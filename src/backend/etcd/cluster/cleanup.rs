@@ -7,11 +7,11 @@ use async_trait::async_trait;
 
 use super::READ;
 use super::observation::Observation;
-use super::servers::{bootstrap_decision_input, clear, observe};
+use super::servers::{bootstrap_decision_input, clean_up_server, observe};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::bootstrap::known;
 use crate::core::membership::phase::Phase;
-use crate::core::reconcile::clear::{Clear, Cleared, Failure, Members};
+use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, Failure, Members};
 use crate::core::topology::Topology;
 use crate::core::topology::links::Traffic;
 use crate::fleet::links::Linking;
@@ -57,12 +57,16 @@ pub(crate) struct Previous<'a> {
 }
 
 #[async_trait]
-impl Clear for Previous<'_> {
+impl CleanupBackend for Previous<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.before.query_bootstrapped(self.connections).await
     }
 
-    async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+    async fn clean_up(
+        &self,
+        names: &BTreeSet<String>,
+        members: Members,
+    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
         let Before { cluster, topology, .. } = self.before;
         let mut servers = cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
@@ -71,7 +75,7 @@ impl Clear for Previous<'_> {
             &servers,
             self.within,
             false,
-            |name, host| async move { clear(&host, topology, name, cluster.token(), members).await },
+            |name, host| async move { clean_up_server(&host, topology, name, cluster.token(), members).await },
         );
         let cleared = cleared.await;
         let gone = |name: &str| {

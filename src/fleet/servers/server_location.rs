@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use crate::config::model::server::{ServerModel, place_of};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::whereabouts::{Machine, Misplaced, Server};
+use crate::core::membership::server_location::{Machine, Misplaced, Server};
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::core::topology::Topology;
 use crate::host::{Output, interface_addresses, remote_text};

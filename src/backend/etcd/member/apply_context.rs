@@ -1,4 +1,4 @@
-//! The context of one create or update of a member. [`BringUp::run`] in `perform.rs` is the entry. The traits of that file name each
+//! The context of one create or update of a member. [`MemberApply::run`] in `perform.rs` is the entry. The traits of that file name each
 //! operation of the loop, and call the method that performs it. Those methods are in one file for each subject.
 
 use std::sync::{Arc, OnceLock};
@@ -8,8 +8,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::binary::Known;
-use super::errors::BringUpError;
 use super::errors::DesiredFilesError;
+use super::errors::MemberApplyError;
 use super::model::MemberModel;
 use super::moved::Moved;
 use crate::config::model::keys::Keys;
@@ -32,7 +32,7 @@ pub(crate) struct Previous {
 }
 
 /// The inputs for bringing a member up.
-pub(crate) struct BringUp<'a> {
+pub(crate) struct MemberApply<'a> {
     pub connections: &'a Connections,
     pub decoded: &'a super::Decoded,
     /// This and the next three are the parts of `decoded`.
@@ -69,18 +69,18 @@ pub(crate) struct BringUp<'a> {
     pub earlier_snapshot: OnceLock<String>,
 }
 
-impl BringUp<'_> {
+impl MemberApply<'_> {
     pub(crate) fn session(&self) -> Arc<Session> {
         self.connections.session(self.member.cluster.token())
     }
 
-    pub(super) fn own_peer_url(&self) -> Result<String, BringUpError> {
+    pub(super) fn own_peer_url(&self) -> Result<String, MemberApplyError> {
         let (name, _) = self.topology.find(&self.member.server)?;
         Ok(self.topology.peer_url(name)?)
     }
 
     /// One certificate and one connection to each member for the whole run.
-    pub(crate) fn etcd_client(&self) -> Result<&EtcdClient<'_>, BringUpError> {
+    pub(crate) fn etcd_client(&self) -> Result<&EtcdClient<'_>, MemberApplyError> {
         if let Some(etcd_client) = self.etcd_client.get() {
             return Ok(etcd_client);
         }

@@ -18,7 +18,7 @@ use crate::core::reconcile::session::Session;
 #[async_trait]
 pub trait Backend: super::Backend {
     /// Brings the program that a restart needs, if it is not there. Returns what is there then.
-    async fn bring_program(
+    async fn fetch_binary(
         &self,
         seen: &Self::ServerObservation,
     ) -> Result<Option<Self::ServerObservation>, Self::Error>;
@@ -73,13 +73,13 @@ pub trait Backend: super::Backend {
 ///
 /// # Errors
 /// [`ReconcileMemberError`]; another try continues from there.
-pub async fn bring_up<B: Backend>(
+pub async fn reconcile_member<B: Backend>(
     backend: &B,
     session: &Arc<Session>,
     desired: &DesiredState,
     limits: &Limits,
 ) -> Result<Up<B>, ReconcileMemberError<B::Error>> {
-    super::bring_up(Etcd, backend, session, desired, limits).await
+    super::reconcile_member(Etcd, backend, session, desired, limits).await
 }
 
 struct Etcd;
@@ -191,7 +191,7 @@ impl<B: Backend> Run<'_, B> {
         let restarts = observed.restart_needed && observed.service == Service::Running;
         if restarts || observed.adoption == Some(Adoption::Runs) {
             self.announce_restart();
-            if let Some(seen) = self.backend.bring_program(&self.observation).await? {
+            if let Some(seen) = self.backend.fetch_binary(&self.observation).await? {
                 self.observation = seen;
                 observed = self.backend.observed(&self.observation);
             }
@@ -265,7 +265,7 @@ impl<B: Backend> Run<'_, B> {
         // It changes no list, and others that are to make the quorum may wait for their turn.
         self.end_turn().await;
         let before = backend.observed(&self.observation);
-        if let Some(seen) = backend.bring_program(&self.observation).await? {
+        if let Some(seen) = backend.fetch_binary(&self.observation).await? {
             self.observation = seen;
         }
         backend.write_token(&self.observation, has_quorum).await?;

@@ -10,8 +10,8 @@ use crate::backend::k3s::observe::{self, Observation};
 use crate::backend::k3s::{REMOVE, etcd_client};
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{Data, known};
-use crate::core::membership::whereabouts::{Machine, Server};
-use crate::core::reconcile::clear::{Clear, Cleared, Failure, Members};
+use crate::core::membership::server_location::{Machine, Server};
+use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, Failure, Members};
 use crate::core::topology::{ClusterName, translation};
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -19,10 +19,10 @@ use crate::fleet::members::survey::{Survey, survey_as};
 use crate::fleet::scripts::TOKEN;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each, stamp, with_causes};
-use crate::fleet::servers::{cleared, whereabouts};
+use crate::fleet::servers::{cleanup_report, server_location};
 use crate::host::{Fragment, MOUNTS, Script, ServiceState, missing_mount};
 
-const CLEAR: Fragment = Fragment::steps(
+const CLEANUP_SCRIPT: Fragment = Fragment::steps(
     include_str!("clear.sh"),
     &[
         missing_mount::SCRIPT,
@@ -69,7 +69,7 @@ pub(crate) fn places(
     observed: &Each<Observation>,
 ) -> BTreeMap<String, Server> {
     let moved = |name: &str| before.is_none_or(|before| !before.decoded.cluster.servers.contains_key(name));
-    whereabouts::servers(&decoded.topology, moved, |name| {
+    server_location::servers(&decoded.topology, moved, |name| {
         let seen = observed.get(name)?.as_ref().ok()?;
         let mut machine = seen.machine.clone();
         let holds = seen.holding.runs || seen.holding.data == Data::Etcd;
@@ -124,7 +124,7 @@ pub(crate) async fn in_use(connections: &Connections, cluster: &K3sClusterModel,
 }
 
 /// A cluster as its state has it.
-pub(crate) struct Clearing<'a> {
+pub(crate) struct K3sClusterCleanup<'a> {
     pub connections: &'a Connections,
     /// Whether it was founded, if the state settles that.
     pub known_bootstrapped: Option<bool>,
@@ -133,7 +133,7 @@ pub(crate) struct Clearing<'a> {
 }
 
 #[async_trait]
-impl Clear for Clearing<'_> {
+impl CleanupBackend for K3sClusterCleanup<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         match self.known_bootstrapped {
             None => query_bootstrapped(self.connections, self.cluster).await,
@@ -141,7 +141,11 @@ impl Clear for Clearing<'_> {
         }
     }
 
-    async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+    async fn clean_up(
+        &self,
+        names: &BTreeSet<String>,
+        members: Members,
+    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
         let table = ClusterName::parse(&self.cluster.name).map(|name| translation::table_name(&name));
         let data = match members {
             Members::Refuse => "refuse",
@@ -154,11 +158,11 @@ impl Clear for Clearing<'_> {
             .set("table", table.unwrap_or_default())
             .set("stamp", stamp())
             .set("data", data)
-            .include(CLEAR);
+            .include(CLEANUP_SCRIPT);
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
         let done = on_each(self.connections, &servers, self.within, false, |_, host| async move {
-            Ok(cleared::read(&host.run_checked(script).await?))
+            Ok(cleanup_report::read(&host.run_checked(script).await?))
         });
         with_causes(done.await)
     }

@@ -10,8 +10,8 @@ use super::limits::{Limits, Stopped};
 use super::ports::{Admin, survey_under_lock};
 use super::session::Session;
 use super::turn::{Late, Turn};
+use crate::core::membership::maintenance::Unsafe;
 use crate::core::membership::member::MemberRefusal;
-use crate::core::membership::upkeep::Unsafe;
 
 /// How long after the deadline the wait for the lock may take to name its holder.
 const GRACE: Duration = Duration::from_secs(5);
