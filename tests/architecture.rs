@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Each room, and the other rooms that it may use.
-const ROOMS: &[(&str, &[&str])] = &[
+const LAYERS: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("ambient", &[]),
     ("input", &[]),
@@ -84,10 +84,10 @@ fn used(code: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn rooms_use_only_what_they_may() {
+fn layers_use_only_what_they_may() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut wrong = Vec::new();
-    for (room, allowed) in ROOMS {
+    for (room, allowed) in LAYERS {
         let mut files = Vec::new();
         for place in [src.join(room), src.join(format!("{room}.rs"))] {
             if place.exists() {
@@ -97,7 +97,7 @@ fn rooms_use_only_what_they_may() {
         assert!(!files.is_empty(), "the room {room} has no source");
         for file in files {
             for name in used(&std::fs::read_to_string(&file).unwrap()) {
-                let other_room = ROOMS.iter().any(|(r, _)| *r == name) && name != *room;
+                let other_room = LAYERS.iter().any(|(r, _)| *r == name) && name != *room;
                 if other_room && !allowed.contains(&name.as_str()) {
                     wrong.push(format!("{}: {room} must not use {name}", file.display()));
                 }
@@ -159,13 +159,13 @@ fn no_block_has_a_script() {
 }
 
 #[test]
-fn every_room_has_its_arrows() {
+fn every_layer_has_a_dependency_rule() {
     let lib = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lib.rs")).unwrap();
     let rooms: BTreeSet<&str> = lib
         .lines()
         .filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'))
         .collect();
-    let known: BTreeSet<&str> = ROOMS.iter().map(|(room, _)| *room).collect();
+    let known: BTreeSet<&str> = LAYERS.iter().map(|(room, _)| *room).collect();
     assert_eq!(rooms, known);
 }
 
@@ -258,7 +258,7 @@ fn names_by_string(code: &str) -> bool {
 fn only_declarations_name_attributes() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = vec![src.join("provider.rs")];
-    for (room, _) in ROOMS.iter().filter(|(_, used)| used.contains(&"plugin")) {
+    for (room, _) in LAYERS.iter().filter(|(_, used)| used.contains(&"plugin")) {
         sources(&src.join(room), &mut files);
     }
     files.retain(|file| names_by_string(&product(file)));
@@ -507,7 +507,7 @@ fn of_parts(imports: &Imports) -> Imports {
 }
 
 /// The modules that are part of a circle of imports, or lead to one.
-fn circles(mut imports: Imports) -> Imports {
+fn modules_in_cycles(mut imports: Imports) -> Imports {
     while let Some(leaf) = imports
         .iter()
         .find_map(|(leaf, used)| used.is_empty().then(|| leaf.clone()))
@@ -521,24 +521,24 @@ fn circles(mut imports: Imports) -> Imports {
 }
 
 #[test]
-fn files_import_each_other_in_no_circle() {
+fn files_have_no_import_cycle() {
     let mut code = modules();
-    assert_eq!(circles(imports(&code)), Imports::new());
+    assert_eq!(modules_in_cycles(imports(&code)), Imports::new());
     code.insert(
         "backend/etcd/member/model".into(),
         "use super::{file, observe::Look};".into(),
     );
-    assert!(!circles(imports(&code)).is_empty(), "the test sees no circle");
+    assert!(!modules_in_cycles(imports(&code)).is_empty(), "the test sees no circle");
 }
 
 #[test]
-fn the_parts_of_a_room_import_each_other_in_no_circle() {
+fn the_parts_of_a_layer_have_no_import_cycle() {
     let mut code = modules();
-    assert_eq!(circles(of_parts(&imports(&code))), Imports::new());
+    assert_eq!(modules_in_cycles(of_parts(&imports(&code))), Imports::new());
     code.insert("fleet/servers/new".into(), "use crate::fleet::members::sight;".into());
-    assert!(circles(imports(&code)).is_empty());
+    assert!(modules_in_cycles(imports(&code)).is_empty());
     assert!(
-        !circles(of_parts(&imports(&code))).is_empty(),
+        !modules_in_cycles(of_parts(&imports(&code))).is_empty(),
         "the test sees no circle"
     );
 }

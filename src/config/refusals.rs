@@ -48,7 +48,7 @@ pub(crate) enum Code {
     #[strum(serialize = "server-unreached")]
     ServerUnreached,
     #[strum(serialize = "snapshot-no-room")]
-    SnapshotNoRoom,
+    SnapshotNoFreeSpace,
 }
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]

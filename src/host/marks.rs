@@ -85,7 +85,7 @@ impl Marked {
         if matches!(self.stage, Stage::Ended(..)) {
             return Ok(());
         }
-        self.make_room(piece.len());
+        self.reserve_buffer(piece.len());
         self.bytes.extend_from_slice(piece);
         if self.stage == Stage::Before {
             self.scan_for_start_mark(piece.len())?;
@@ -100,7 +100,7 @@ impl Marked {
     }
 
     /// Grows by half and no further than needed: a vector that doubles would take twice of what is allowed.
-    fn make_room(&mut self, more: usize) {
+    fn reserve_buffer(&mut self, more: usize) {
         let needed = self.bytes.len() + more;
         if needed > self.bytes.capacity() {
             let room = needed

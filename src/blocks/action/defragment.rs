@@ -7,10 +7,10 @@ use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, members, name_of, size};
 use crate::core::membership::leadership::Preference;
-use crate::core::membership::maintenance::{Member, room_to_defragment};
+use crate::core::membership::maintenance::{Member, free_bytes_to_defragment};
 use crate::core::reconcile::maintenance::defragment::{Backend, defragment};
 use crate::etcd::api::Status;
-use crate::fleet::members::room;
+use crate::fleet::members::free_space;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};
@@ -67,9 +67,9 @@ impl Backend for Members<'_> {
     async fn space(&self, survey: &Survey, id: u64) -> Option<(String, u64, u64)> {
         let name = name_of(survey, id);
         let host = self.etcd_client.host(&name, QUERY_TIMEOUT).await.ok()?;
-        let free = room::free(&host, &survey.servers.cluster).await?;
+        let free = free_space::free(&host, &survey.servers.cluster).await?;
         let mut in_use = survey.healthy.get(&id)?.db_size_in_use?;
-        if free < room_to_defragment(in_use) {
+        if free < free_bytes_to_defragment(in_use) {
             in_use = in_use_now(self, &name).await.unwrap_or(in_use);
         }
         Some((name, in_use, free))

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, name_of};
 use crate::config::refusals::Code;
-use crate::core::membership::maintenance::{UNKNOWN_MEMBER, has_room};
+use crate::core::membership::maintenance::{UNKNOWN_MEMBER, check_db_is_below_quota};
 use crate::core::reconcile::maintenance::take_turn;
 use crate::etcd::api::Alarm;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -81,7 +81,7 @@ async fn disarm(
         let fit = match alarm {
                 // Its database left with it.
                 Alarm::NoSpace if !listed => Ok(()),
-                Alarm::NoSpace => room(&backend.etcd_client, &name).await,
+                Alarm::NoSpace => check_member_is_below_quota(&backend.etcd_client, &name).await,
                 Alarm::Corrupt if corrupt => Ok(()),
                 Alarm::Corrupt if *id == UNKNOWN_MEMBER => Err(
                     "the members hold different data, and no majority agrees. Find out which member has the right data (etcdctl-<cluster> endpoint \
@@ -123,12 +123,12 @@ fn whose(id: u64) -> String {
     }
 }
 
-async fn room(etcd_client: &EtcdClient<'_>, name: &str) -> Result<(), String> {
+async fn check_member_is_below_quota(etcd_client: &EtcdClient<'_>, name: &str) -> Result<(), String> {
     let metrics = etcd_client.metrics(name, QUERY_TIMEOUT).await;
     let metrics =
         metrics.map_err(|error| format!("the member on {name} does not report the size of its database: {error}"))?;
     match (metrics.db_size, metrics.quota) {
-        (Some(size), Some(quota)) => has_room(name, size, quota),
+        (Some(size), Some(quota)) => check_db_is_below_quota(name, size, quota),
         _ => Err(format!("the member on {name} does not report the size of its database")),
     }
 }

@@ -132,7 +132,7 @@ impl<'a> Invocation<'a> {
                 self.trouble("was not restarted completely", detail)
             }
             MaintenanceError::Unsafe(why) => self.trouble("was not defragmented completely", format!("{why}.")),
-            MaintenanceError::NoRoom { server, free, needed } => {
+            MaintenanceError::NotEnoughFreeSpace { server, free, needed } => {
                 let detail = format!(
                     "The member on {server} was not defragmented: its disk has {} free, but needs {}, for a new copy of the database and a \
                      reserve of 61 MiB for the next WAL file. etcd would exit \

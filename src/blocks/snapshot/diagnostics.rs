@@ -24,7 +24,7 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
     let code: Option<&'static str> = match error {
         TakeError::Refused(refusal) => Some(refusal.into()),
         TakeError::Unreached(_) => Some(SnapshotRefusal::NoMemberResponds.into()),
-        TakeError::NoRoom { .. } => Some(Code::SnapshotNoRoom.into()),
+        TakeError::NotEnoughFreeSpace { .. } => Some(Code::SnapshotNoFreeSpace.into()),
         _ => None,
     };
     Diagnostic::error(

@@ -89,7 +89,7 @@ pub enum TakeError {
     #[error(
         "the snapshot from the member on {member} has {announced} bytes, but the disk for {path} has only {free} bytes free. Nothing was written"
     )]
-    NoRoom {
+    NotEnoughFreeSpace {
         member: String,
         /// How many bytes it announces.
         announced: u64,
@@ -231,8 +231,8 @@ impl Taking<'_> {
             let member = member.to_owned();
             match fits(written, total, free) {
                 Fits::Well => {}
-                Fits::NoRoom => {
-                    return Err(TakeError::NoRoom {
+                Fits::NotEnoughFreeSpace => {
+                    return Err(TakeError::NotEnoughFreeSpace {
                         member,
                         announced: total,
                         free,
@@ -264,7 +264,7 @@ const BEHIND: u64 = 32;
 #[derive(Debug, PartialEq, Eq)]
 enum Fits {
     Well,
-    NoRoom,
+    NotEnoughFreeSpace,
     Endless,
 }
 
@@ -272,7 +272,7 @@ enum Fits {
 fn fits(written: u64, announced: u64, free: u64) -> Fits {
     let most = announced.saturating_add(BEHIND);
     if most > free {
-        Fits::NoRoom
+        Fits::NotEnoughFreeSpace
     } else if written > most {
         Fits::Endless
     } else {
@@ -304,8 +304,8 @@ mod tests {
             "the checksum comes behind it"
         );
         assert_eq!(fits(20_513, 20_480, 1 << 30), Fits::Endless);
-        assert_eq!(fits(32_768, 2 << 30, 1 << 30), Fits::NoRoom);
-        assert_eq!(fits(32_768, u64::MAX, 1 << 30), Fits::NoRoom);
+        assert_eq!(fits(32_768, 2 << 30, 1 << 30), Fits::NotEnoughFreeSpace);
+        assert_eq!(fits(32_768, u64::MAX, 1 << 30), Fits::NotEnoughFreeSpace);
         assert!(free_space("/".as_ref()).is_ok_and(|free| free > 0));
     }
 }

@@ -227,7 +227,7 @@ pub fn compaction(current: i64, history: History) -> Result<Option<i64>, String>
 ///
 /// # Errors
 /// If the database still fills its quota.
-pub fn has_room(name: &str, size: u64, quota: u64) -> Result<(), String> {
+pub fn check_db_is_below_quota(name: &str, size: u64, quota: u64) -> Result<(), String> {
     if quota > 0 && size >= quota {
         return Err(format!(
             "the database on {name} has {size} bytes, and its quota is {quota}. The next write would raise the NOSPACE alarm again. Free space first with \
@@ -256,7 +256,7 @@ pub fn differing(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> 
 }
 
 /// The free bytes that a defragmentation needs. etcd writes a copy of all that is in use, and may need a new file of 64 MB for its log meanwhile.
-pub fn room_to_defragment(in_use: u64) -> u64 {
+pub fn free_bytes_to_defragment(in_use: u64) -> u64 {
     in_use.saturating_add(in_use / 10).saturating_add(64_000_000)
 }
 
@@ -380,9 +380,9 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_stays_without_room() {
-        assert!(has_room("a1", 100, 100).is_err());
-        assert!(has_room("a1", 99, 100).is_ok());
+    fn an_alarm_stays_while_the_database_fills_its_quota() {
+        assert!(check_db_is_below_quota("a1", 100, 100).is_err());
+        assert!(check_db_is_below_quota("a1", 99, 100).is_ok());
     }
 
     proptest! {

@@ -479,10 +479,12 @@ pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<
         _ if unnamed => Step::Refuse(MemberRefusal::JoinUnreachable),
         Listed::Not if given_up && healthy >= quorum(others - 1) => Step::RemoveOther,
         // `isConnectedToQuorumAfterAddingNewMemberSince` in etcd's `etcdserver/util.go`.
-        Listed::Not if others > 1 && healthy < quorum(others + 1) => Step::Refuse(MemberRefusal::NoRoom {
-            voters: others,
-            healthy,
-        }),
+        Listed::Not if others > 1 && healthy < quorum(others + 1) => {
+            Step::Refuse(MemberRefusal::TooFewHealthyToAddMember {
+                voters: others,
+                healthy,
+            })
+        }
         Listed::Not => match learner {
             Some(OtherLearner::Healthy) => Step::PromoteOther,
             Some(OtherLearner::Down) => Step::RemoveOther,

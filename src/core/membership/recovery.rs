@@ -113,7 +113,7 @@ pub enum RecoveryRefusal {
         size: u64,
     },
     #[strum(serialize = "no-room")]
-    NoRoom {
+    NotEnoughFreeSpace {
         free: u64,
         needed: u64,
     },
@@ -171,7 +171,7 @@ impl fmt::Display for RecoveryRefusal {
                 f,
                 "has a quota of {quota} bytes, and the snapshot has {size}. First raise `quota-backend-bytes` in an apply without `recovery`"
             ),
-            RecoveryRefusal::NoRoom { free, needed } => write!(
+            RecoveryRefusal::NotEnoughFreeSpace { free, needed } => write!(
                 f,
                 "has {free} bytes free for its data, and needs {needed}, since the old data is kept. Free space on that disk, and apply again"
             ),

@@ -170,7 +170,7 @@ fn begin(rollback: &Rollback, all: &[&Reached], refuse: &mut impl FnMut(&String,
     for one in all {
         let needed = size.saturating_add(LOG_SIZE);
         if let Some(free) = one.facts.free.filter(|free| *free < needed) {
-            refuse(one.name, RecoveryRefusal::NoRoom { free, needed });
+            refuse(one.name, RecoveryRefusal::NotEnoughFreeSpace { free, needed });
         }
     }
     let first = all.iter().min_by_key(|one| {

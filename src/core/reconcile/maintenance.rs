@@ -45,7 +45,7 @@ pub enum MaintenanceError<E> {
     Unsafe(Unsafe),
     /// The disk of this server has fewer bytes free than a defragmentation needs.
     #[strum(serialize = "defragment-no-room")]
-    NoRoom { server: String, free: u64, needed: u64 },
+    NotEnoughFreeSpace { server: String, free: u64, needed: u64 },
     #[strum(serialize = "step-failed")]
     Step(E),
 }

@@ -15,4 +15,4 @@ pub mod session;
 pub mod turn;
 
 #[cfg(test)]
-mod world;
+mod simulation;

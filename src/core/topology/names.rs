@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_domain_leaves_room_for_a_server_name() {
+    fn a_domain_is_short_enough_for_any_server_name_in_front() {
         let cluster = ClusterName::parse("main").unwrap();
         let domain = Domain::of_cluster(&cluster);
         assert_eq!(domain.as_str(), "main.etcd.internal");

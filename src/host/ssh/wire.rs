@@ -61,7 +61,7 @@ impl Wire {
     }
 
     /// Whether it takes a whole packet now.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn can_send_whole_packet(&self) -> bool {
         let mut polled = [PollFd::new(&self.socket, PollFlags::OUT)];
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
         poll(&mut polled, Some(&now)).is_ok()
@@ -151,7 +151,7 @@ mod tests {
         wire.socket.set_nonblocking(true).expect("set");
         let packet = vec![7; PACKET];
         let mut sent = 0;
-        while wire.has_room() {
+        while wire.can_send_whole_packet() {
             assert_eq!(
                 (&wire.socket).write(&packet).expect("room"),
                 PACKET,

@@ -72,7 +72,7 @@ fn a_plan_reports_that_a_member_receives_the_database() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_defragmentation_without_room_is_refused() -> Result<()> {
+fn a_defragmentation_without_free_space_is_refused() -> Result<()> {
     let lab = Builder::standard(&prefix("no-room"))
         .only(&["a1"])
         .all_on(FileSystem::Ext4)
@@ -100,7 +100,7 @@ fn a_defragmentation_without_room_is_refused() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_full_database_is_defragmented_in_the_room_that_its_compaction_needs() -> Result<()> {
+fn defragmentation_needs_free_space_only_for_the_compacted_database() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("just-room"))
         .only(&hosts)

@@ -6,7 +6,7 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 
 /// For a member with this quota, if it is known. The others are asked for theirs only if the data does not fit.
-pub(crate) async fn room(
+pub(crate) async fn query_join_preconditions(
     etcd_client: &EtcdClient<'_>,
     quota: Option<u64>,
     others: &[(String, Api, Status)],

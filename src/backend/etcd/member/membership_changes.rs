@@ -108,7 +108,7 @@ impl MemberApply<'_> {
     /// Adds the member as a learner, and waits until the others can resolve its name.
     pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         let quota = Some(self.member.quota());
-        let facts = join_facts::room(self.etcd_client()?, quota, &survey.healthy_members).await;
+        let facts = join_facts::query_join_preconditions(self.etcd_client()?, quota, &survey.healthy_members).await;
         if let Some(refusal) = joining::join_refusal(&facts) {
             let server = self.member.server.clone();
             return Err(MemberApplyError::Join { server, refusal });

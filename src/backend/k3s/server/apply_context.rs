@@ -256,7 +256,7 @@ fn reason(refusal: &MemberRefusal, down: &[Down]) -> String {
              {healthy} are healthy. Bring back {names} first, and apply again",
             quorum(others)
         ),
-        MemberRefusal::NoRoom { voters, healthy } => format!(
+        MemberRefusal::TooFewHealthyToAddMember { voters, healthy } => format!(
             "only {healthy} of {voters} voters are healthy, so no member can be added. Bring back {names} first, or remove dead servers from the \
              configuration. Then apply again"
         ),

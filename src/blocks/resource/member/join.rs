@@ -62,7 +62,10 @@ impl MemberResource {
             .iter()
             .filter_map(|(_, _, status)| Version::parse(&status.version).ok());
         let minors = versions.map(|version| version.number().1).collect();
-        Some((join_facts::room(&etcd_client, quota(planned), &answers).await, minors))
+        Some((
+            join_facts::query_join_preconditions(&etcd_client, quota(planned), &answers).await,
+            minors,
+        ))
     }
 }
 

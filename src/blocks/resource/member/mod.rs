@@ -173,7 +173,7 @@ impl Resource for MemberResource {
             diagnostics.extend(download.await);
             let timer = side_services::check_leader_timer(&self.connections, &request.prior, &planned);
             diagnostics.extend(Box::pin(timer).await);
-            diagnostics.append(self.plan_room(&request.prior, &planned, &request.config).await);
+            diagnostics.append(self.check_data_fits(&request.prior, &planned, &request.config).await);
             diagnostics.append(Box::pin(self.plan_join(&request.prior, &planned, &request.config)).await);
         }
         diagnostics.extend(v2::warning(&self.connections, &request.prior, &planned));

@@ -24,7 +24,7 @@ pub(super) fn quota(block: &Value) -> Option<u64> {
 
 impl MemberResource {
     /// Refuses a quota that the data does not fit into, and a version that can't read the snapshot to restore.
-    pub(super) async fn plan_room(&self, prior: &Value, planned: &Value, config: &Value) -> Diagnostics {
+    pub(super) async fn check_data_fits(&self, prior: &Value, planned: &Value, config: &Value) -> Diagnostics {
         let refusals =
             match prior.is_null() || prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
                 true => self.for_snapshot(planned),

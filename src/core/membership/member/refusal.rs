@@ -54,7 +54,7 @@ pub enum MemberRefusal {
     },
     /// Too few of the voters are healthy for another member.
     #[strum(serialize = "join-unsafe")]
-    NoRoom {
+    TooFewHealthyToAddMember {
         voters: usize,
         healthy: usize,
     },
@@ -152,7 +152,7 @@ impl MemberRefusal {
                 | Self::StartedOnly
                 | Self::Unsettled
                 | Self::DowngradeNotReady
-                | Self::NoRoom { .. }
+                | Self::TooFewHealthyToAddMember { .. }
                 | Self::JoinUnreachable
                 | Self::Quorum { .. }
                 | Self::K3s(NotNow::Apart | NotNow::InDoubt | NotNow::UnresponsiveLearner | NotNow::Differs(..))
@@ -236,7 +236,7 @@ impl fmt::Display for MemberRefusal {
                  again. {declare} If their data is permanently lost too, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
                 quorum(*others)
             ),
-            MemberRefusal::NoRoom { voters, healthy } => write!(
+            MemberRefusal::TooFewHealthyToAddMember { voters, healthy } => write!(
                 f,
                 "the cluster has {voters} voting members, and {healthy} of them are healthy now. A member can only be added if the healthy members are a \
                  quorum of the enlarged cluster: {} of {}. Bring the unhealthy members back, or remove them from the configuration. {declare} Then apply again",

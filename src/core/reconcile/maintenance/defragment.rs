@@ -57,9 +57,9 @@ pub async fn defragment<B: Backend>(
             Next::Defragment(id) => {
                 done.insert(*id);
                 match backend.space(&survey, *id).await {
-                    Some((server, in_use, free)) if free < maintenance::room_to_defragment(in_use) => {
-                        let needed = maintenance::room_to_defragment(in_use);
-                        Err(MaintenanceError::NoRoom { server, free, needed })
+                    Some((server, in_use, free)) if free < maintenance::free_bytes_to_defragment(in_use) => {
+                        let needed = maintenance::free_bytes_to_defragment(in_use);
+                        Err(MaintenanceError::NotEnoughFreeSpace { server, free, needed })
                     }
                     _ => {
                         let bytes = backend.defragment(&survey, *id).await;

@@ -121,7 +121,7 @@ impl Carrier {
         let (session, wire) = (&self.session, &self.wire);
         let mut finished = Vec::new();
         for (index, lane) in self.lanes.iter_mut().enumerate() {
-            let progress = lane.step(session, &mut || wire.has_room())?;
+            let progress = lane.step(session, &mut || wire.can_send_whole_packet())?;
             self.fate.handed_on(progress.handed_on);
             round.moved |= progress.moved;
             round.outbound_full |= progress.outbound_full;
@@ -227,7 +227,7 @@ impl Carrier {
                 patience.as_secs()
             )));
         }
-        if now >= self.next_keep_alive && self.wire.has_room() {
+        if now >= self.next_keep_alive && self.wire.can_send_whole_packet() {
             let seconds = self
                 .session
                 .keepalive_send()

@@ -145,7 +145,7 @@ fn an_abandoned_initial_member_is_removed_first() {
         })),
         ..permitted()
     };
-    let no_room = |healthy| Step::Refuse(MemberRefusal::NoRoom { voters: 3, healthy });
+    let no_room = |healthy| Step::Refuse(MemberRefusal::TooFewHealthyToAddMember { voters: 3, healthy });
     assert_eq!(next_step(&joins(2, false), &desired()), no_room(2));
     assert_eq!(next_step(&joins(2, true), &desired()), Step::RemoveOther);
     assert_eq!(next_step(&joins(1, true), &desired()), no_room(1), "two have to agree");

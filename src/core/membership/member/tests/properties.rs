@@ -8,7 +8,7 @@ use super::*;
 /// A world of one member and what the others see of it. Performs a step as it would go where nothing fails, and
 /// checks what must hold while it does.
 #[derive(Debug)]
-struct World {
+struct MemberSimulation {
     observed: Case,
     listed: Listed,
     others: usize,
@@ -20,7 +20,7 @@ struct World {
     url: PeerUrl,
 }
 
-impl World {
+impl MemberSimulation {
     fn lives(&self) -> bool {
         self.healthy > 0 && self.healthy >= quorum(self.others + usize::from(self.listed == Listed::Voter))
     }
@@ -264,7 +264,7 @@ fn adopting(observed: Case) -> Case {
     }
 }
 
-fn any_world() -> impl Strategy<Value = World> {
+fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
     let token = prop_oneof![1 => Just(None), 4 => Just(Some("t".to_owned())), 1 => Just(Some("other".to_owned()))];
     let data = prop_oneof![3 => Just(Data::Empty), 2 => Just(Data::Member), 1 => Just(Data::Other)];
     let service = prop_oneof![Just(Service::Stopped), Just(Service::Running), Just(Service::Failed)];
@@ -329,7 +329,7 @@ fn any_world() -> impl Strategy<Value = World> {
         prop_oneof![3 => Just(PeerUrl::OnlyDesired), 1 => Just(PeerUrl::Both), 1 => Just(PeerUrl::Other)],
     )
         .prop_map(
-            |(observed, listed, others, healthy, elsewhere, leads, others_wait, adoption, url)| World {
+            |(observed, listed, others, healthy, elsewhere, leads, others_wait, adoption, url)| MemberSimulation {
                 url,
                 leads: leads && listed == Listed::Voter,
                 observed: adopting(Case {
@@ -360,7 +360,7 @@ proptest! {
     /// Interrupted after any steps and begun again, it ends, founds once at most, and a second run changes nothing.
     #[test]
     fn it_ends_wherever_it_is_interrupted(
-        mut world in any_world(), is_initial_member in any::<bool>(), verify in any::<bool>(), initial_member_count in 1usize..6,
+        mut world in any_simulation(), is_initial_member in any::<bool>(), verify in any::<bool>(), initial_member_count in 1usize..6,
         peer_url_differs in any::<bool>(),
         interruptions in prop::collection::vec(1usize..4, 0..6)
     ) {
@@ -405,7 +405,7 @@ proptest! {
 
     /// A member with another server's data is never started, restarted, used for a change, or reported as healthy.
     #[test]
-    fn a_copy_never_runs_by_our_doing(mut world in any_world(), is_initial_member in any::<bool>(), verify in any::<bool>(), peer_url_differs in any::<bool>()) {
+    fn a_copy_never_runs_by_our_doing(mut world in any_simulation(), is_initial_member in any::<bool>(), verify in any::<bool>(), peer_url_differs in any::<bool>()) {
         let desired = Desired { is_initial_member, verify, peer_url_differs, ..desired() };
         world.observed.data = Data::Member;
         world.observed.permit = None;
@@ -424,7 +424,7 @@ proptest! {
     }
 
     #[test]
-    fn foreign_data_is_never_touched(world in any_world(), is_initial_member in any::<bool>()) {
+    fn foreign_data_is_never_touched(world in any_simulation(), is_initial_member in any::<bool>()) {
         let desired = Desired { is_initial_member, ..desired() };
         let observed = Case { adoption: None, ..world.observed };
         if observed.data == Data::Other || (observed.data == Data::Member && observed.token.as_deref() != Some("t")) {

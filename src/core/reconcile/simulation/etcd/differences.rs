@@ -1,0 +1,86 @@
+//! Members that differ from each other, or from a state.
+
+use super::super::history::voters;
+use super::super::machine::{Server, Servers};
+use super::super::turn::name;
+use super::{Simulation, Survey};
+use crate::core::membership::consistency::{Disagreement, Hash, Reading, Subject, compare};
+use crate::core::membership::older_state::{Known, Shown, evidence, keeps_name};
+
+impl Simulation {
+    /// A member that joins gets the leader's database.
+    pub(super) fn is_leader_damaged(&self, history: usize) -> bool {
+        let leader = self.histories[history].leader;
+        self.running(history)
+            .any(|(_, _, log)| Some(log.id) == leader && log.damaged)
+    }
+
+    /// The voters of the cluster that lives: those with damaged data, and the number of all.
+    pub(crate) fn damaged(&self) -> (Servers, usize) {
+        let lives = self.histories.iter().filter(|of| of.led && !of.over);
+        let all: Vec<Server> = lives
+            .flat_map(|of| voters(of.list()))
+            .map(|(_, one)| one.server)
+            .collect();
+        let is_damaged = |server: &&Server| self.machines[**server].log.is_some_and(|log| log.damaged);
+        (all.iter().filter(is_damaged).copied().collect(), all.len())
+    }
+
+    /// `fleet/members/comparison.rs`.
+    pub(crate) fn compare(&self, survey: &Survey) -> Option<Disagreement> {
+        let answering = voters(&survey.list).filter(|(id, _)| survey.healthy.contains_key(id));
+        let readings = answering.map(|(id, one)| Reading {
+            id: id.into(),
+            server: name(one.server),
+            behind: None,
+            hash: self.machines[one.server].running_log().map(|log| Hash {
+                version: survey.healthy[&id].to_string(),
+                compaction: 0,
+                value: log.damaged.into(),
+            }),
+        });
+        let subject = Subject {
+            voters: voters(&survey.list).count(),
+            ..Subject::default()
+        };
+        compare(subject, &readings.collect::<Vec<_>>())
+    }
+
+    /// `blocks/resource/cluster/older.rs`.
+    pub(crate) fn is_newer_than(&self, token: u32, authority: u32, servers: &Servers) -> bool {
+        let known = Known {
+            tokens: [token.to_string()].into(),
+            cas: [authority.to_string()].into(),
+        };
+        let reached = servers
+            .iter()
+            .filter(|server| self.machines[**server].up)
+            .map(|server| {
+                let machine = &self.machines[*server];
+                let trusted = || {
+                    machine
+                        .files
+                        .iter()
+                        .map(|_| machine.ca_generation.to_string())
+                        .collect()
+                };
+                let shown = Shown {
+                    token: machine.token.map(|token| token.to_string()),
+                    trusted_cas: [trusted(), trusted()],
+                };
+                (name(*server), shown)
+            });
+        evidence(&known, &reached.collect()).is_some()
+    }
+
+    /// `backend/etcd/cluster/strangers.rs`: whether the name of this server stays in the views. `known` are the servers of state and plan.
+    pub(crate) fn keeps_name_of(&self, server: Server, known: &Servers) -> bool {
+        if self.k3s || known.contains(&server) {
+            return false;
+        }
+        let list = self
+            .survey(known, Server::MAX)
+            .map(|survey| survey.to_member_list(known));
+        keeps_name(&name(server), list.as_ref())
+    }
+}

@@ -1,0 +1,335 @@
+//! Whole clusters, simulated: random servers, configurations, faults and interruptions. The loops are those that ship ([`super::cluster`],
+//! [`super::member`], [`super::leave`], [`super::recover`], [`super::maintenance`]), for etcd and for k3s. A violation of what must always hold ends the story.
+//!
+//! * [`machine`], [`history`], [`etcd`]: servers, what the members agree on, and etcd's own doing.
+//! * [`cluster`], [`member`], [`leave`], [`recover`], [`roll_back`], [`maintenance`]: perform the steps of the loops.
+//! * [`cases`]: stories that were written by hand.
+//! * [`turn`]: processes of the provider.
+//! * [`terraform`]: refresh, plan, and the calls in any order.
+//! * [`rules`]: the invariants that must hold whenever the provider acts.
+//! * [`scenario`]: the user's changes, the faults between them, and the end, in which the user follows the remedies to a healthy cluster. [`shared`]: time.
+//!
+//! `WORLD_STORIES=100000 cargo test --lib reconcile::world` tells that many new ones.
+
+mod call;
+mod cases;
+mod chance;
+mod cluster;
+mod etcd;
+mod history;
+mod leave;
+mod machine;
+mod maintenance;
+mod member;
+mod recover;
+mod roll_back;
+mod rules;
+mod scenario;
+mod shared;
+mod terraform;
+mod turn;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use proptest::strategy::ValueTree as _;
+use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestError, TestRng, TestRunner};
+
+use etcd::Violation;
+use scenario::{
+    Act, DiskIncident, End, Event, Fault, Scenario, Stage, any_action, any_blocked_join_scenario, any_difference,
+    any_disk_incident_scenario, any_new_addresses, any_rollback, any_scenario,
+};
+
+fn scenario_count() -> u32 {
+    let given = std::env::var("WORLD_STORIES").ok();
+    given.and_then(|number| number.parse().ok()).unwrap_or(2000)
+}
+
+/// For `tests/mutants`: a fault has to break a rule. A case that no longer comes about does not count.
+fn only_rules() -> bool {
+    std::env::var_os("WORLD_ONLY_RULES").is_some()
+}
+
+/// A story of a new etcd cluster, in one process.
+fn etcd_scenario(seed: u64, initial_member_count: usize, acts: Vec<Act>) -> Scenario {
+    Scenario {
+        seed,
+        initial_member_count,
+        processes: 1,
+        restored: false,
+        k3s: false,
+        acts,
+    }
+}
+
+/// Each of these has to come about in some story. Otherwise the stories would pass without trying it.
+const REQUIRED_COVERAGE: &[&str] = &[
+    "found",
+    "permits",
+    "join",
+    "write",
+    "restart",
+    "snapshot",
+    "leader moved",
+    "voter removed",
+    "learner removed",
+    "set aside",
+    "waited for the lock",
+    "waited for a successor",
+    "stopped together",
+    "left to rest",
+    "left running",
+    "started out of turn",
+    "another port",
+    "downgrade",
+    "another address",
+    "connected again",
+    "kept in the map",
+    "misplaced",
+    "port taken",
+    "view not written",
+    "founded from a snapshot",
+    "cut off while it was cleared",
+    "created before the delete",
+    "left to its new object",
+    "data copied",
+    "copy replaced",
+    "adopted",
+    "gone back",
+    "recovered",
+    "recovered as advised",
+    "member that can't start replaced",
+    "left to another cluster",
+    "reinstalled",
+    "k3s founded",
+    "k3s joined",
+    "k3s promoted",
+    "k3s started without a quorum",
+];
+
+/// Advice that is known not to lead out. Rule 15 of `docs/architecture.md` explains each.
+const KNOWN_DEAD_ENDS: &[&str] = &[
+    "copy without a leader",
+    "outdated member list",
+    "k3s without its founder",
+    "only a learner is whole",
+    "voter without a server",
+    "unknown voter without a warning",
+    "server of another k3s cluster",
+    "damaged member with an old state",
+    "swap of all running members",
+];
+
+/// The sum of the stories so far.
+#[derive(Debug, Default)]
+struct Tally {
+    scenarios_run: usize,
+    converged: usize,
+    dead_ends: Vec<String>,
+    event_counts: BTreeMap<&'static str, usize>,
+}
+
+impl Tally {
+    fn play(&mut self, story: &Scenario) -> Result<(), Violation> {
+        let mut stage = Stage::new(story);
+        match stage.play(story) {
+            Ok(end) => self.converged += usize::from(matches!(end, End::Converged | End::ConvergedAfter(_))),
+            Err(name) if KNOWN_DEAD_ENDS.contains(&name.as_str()) => self.dead_ends.push(name),
+            Err(violation) => return Err(violation),
+        }
+        self.scenarios_run += 1;
+        for (what, times) in std::mem::take(&mut stage.simulation.lock().event_counts) {
+            *self.event_counts.entry(what).or_default() += times;
+        }
+        Ok(())
+    }
+
+    fn assert_few_dead_ends(&self) {
+        assert!(
+            self.dead_ends.len() <= 4 + self.scenarios_run / 400,
+            "{:?}",
+            self.dead_ends
+        );
+    }
+
+    fn missing(&self) -> Vec<&'static str> {
+        REQUIRED_COVERAGE
+            .iter()
+            .copied()
+            .filter(|what| !self.event_counts.contains_key(what))
+            .collect()
+    }
+}
+
+/// The same pass checks that the stories try everything, and that most of them converge.
+#[test]
+fn no_random_scenario_violates_an_invariant() {
+    let any = any_scenario();
+    let mut tally = play(&any, scenario_count());
+    if only_rules() {
+        return;
+    }
+    // Rare cases may need more stories.
+    let mut runner = TestRunner::deterministic();
+    let most = tally.scenarios_run + 10_000;
+    while tally.scenarios_run < 400 || (tally.scenarios_run < most && !tally.missing().is_empty()) {
+        let story = any.new_tree(&mut runner).unwrap().current();
+        if let Err(violation) = tally.play(&story) {
+            panic!("{violation}\n{story:#?}\n{}", Stage::replay_with_log(&story));
+        }
+    }
+    assert!(tally.missing().is_empty(), "{:?}: {tally:?}", tally.missing());
+    tally.assert_few_dead_ends();
+    assert!(
+        tally.converged * 8 > tally.scenarios_run * 5,
+        "too few converged: {tally:?}"
+    );
+}
+
+#[test]
+fn no_action_ends_badly() {
+    play(&any_action(), scenario_count() / 5);
+}
+
+#[test]
+fn a_member_with_intact_data_stays_listed_after_a_disk_incident() {
+    play(&any_disk_incident_scenario(), scenario_count() / 5);
+}
+
+#[test]
+fn no_change_spreads_damage_or_follows_an_older_state() {
+    let seen = play(&any_difference(), scenario_count() / 5).event_counts;
+    let tried = ["damaged member replaced", "older state applied"].map(|what| seen.contains_key(what));
+    assert!(tried == [true; 2] || only_rules(), "{seen:?}");
+}
+
+#[test]
+fn no_member_leaves_that_can_not_join_again() {
+    let seen = play(&any_blocked_join_scenario(), scenario_count() / 10).event_counts;
+    let tried = ["replaced in spite of a hindrance", "CAs rotated", "quota raised"].map(|what| seen.contains_key(what));
+    assert!(tried == [true; 3] || only_rules(), "{seen:?}");
+}
+
+#[test]
+fn no_new_address_costs_the_quorum() {
+    let seen = play(&any_new_addresses(), scenario_count() / 20).event_counts;
+    let tried =
+        ["closed path refused", "empty machines refused", "moved by itself"].map(|what| seen.contains_key(what));
+    assert!(tried == [true; 3] || only_rules(), "{seen:?}");
+}
+
+#[test]
+fn no_rollback_leaves_two_clusters() {
+    let seen = play(&any_rollback(), scenario_count() / 10).event_counts;
+    let tried =
+        ["rolled back", "rolled back onto new servers", "rollback continued"].map(|what| seen.contains_key(what));
+    assert!(tried == [true; 3] || only_rules(), "{seen:?}");
+}
+
+#[test]
+fn members_without_a_wal_join_again_one_by_one() {
+    for (seed, k3s) in (0..10).zip([false, true].into_iter().cycle()) {
+        let applies = Act {
+            parallelism: 5,
+            ..Act::default()
+        };
+        let deletes = Act {
+            event: Some(Event::WalDeleted),
+            ..applies.clone()
+        };
+        let story = Scenario {
+            k3s,
+            ..etcd_scenario(seed, 3, vec![applies, deletes])
+        };
+        let mut stage = Stage::new(&story);
+        assert_eq!(stage.play(&story), Ok(End::Converged));
+        assert_eq!(stage.simulation.lock().event_counts["joined again without a WAL"], 3);
+    }
+}
+
+/// Two of three members can't start after a power cut.
+#[test]
+fn a_quorum_with_damaged_files_is_recovered() {
+    let applies = Act {
+        parallelism: 5,
+        ..Act::default()
+    };
+    let cut = Act {
+        roll: true,
+        faults: vec![(0, Fault::Corrupt(1)), (0, Fault::Corrupt(2))],
+        ..applies.clone()
+    };
+    let story = etcd_scenario(1, 3, vec![applies, cut]);
+    let mut stage = Stage::new(&story);
+    let end = stage.play(&story);
+    assert!(matches!(end, Ok(End::ConvergedAfter(_))), "{end:?}");
+    assert_eq!(stage.simulation.lock().event_counts["recovered as advised"], 1);
+}
+
+/// One server, a quorum or all.
+#[test]
+fn members_go_on_with_their_own_data() {
+    use DiskIncident::{ClonedVolume, PowerCut, StaleVolume, Unmounted, Volume};
+    let applies = Act {
+        parallelism: 3,
+        ..Act::default()
+    };
+    for (mishap, note) in [
+        (Volume, "reinstalled with its volume"),
+        (ClonedVolume, "reinstalled with its volume"),
+        (StaleVolume, "reinstalled with its volume"),
+        (PowerCut, "files lost in a power cut"),
+        (Unmounted, "disk not mounted"),
+    ] {
+        for (seed, mask) in (0..12).zip([0b001, 0b011, 0b111].into_iter().cycle()) {
+            let happens = Act {
+                event: Some(Event::DiskIncident(mishap, mask)),
+                ..applies.clone()
+            };
+            let story = Scenario {
+                k3s: seed % 2 == 0,
+                ..etcd_scenario(seed, 3, vec![applies.clone(), happens])
+            };
+            let mut stage = Stage::new(&story);
+            assert_eq!(
+                stage.play(&story),
+                Ok(End::Converged),
+                "{}",
+                Stage::replay_with_log(&story)
+            );
+            assert!(stage.simulation.lock().event_counts.contains_key(note), "{story:?}");
+        }
+    }
+}
+
+fn play(any: &impl Strategy<Value = Scenario>, cases: u32) -> Tally {
+    let config = Config {
+        cases,
+        max_shrink_iters: 20_000,
+        max_shrink_time: Some(Config::default().max_shrink_time)
+            .filter(|given| *given > 0)
+            .unwrap_or(20_000),
+        source_file: Some(file!()),
+        ..Config::with_failure_persistence(FileFailurePersistence::SourceParallel("tests/proptest-regressions"))
+    };
+    // The same stories each time, unless more are asked for: those are new ones.
+    let mut runner = match std::env::var_os("WORLD_STORIES") {
+        Some(_) => TestRunner::new(config),
+        None => TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha)),
+    };
+    let tally = RefCell::new(Tally::default());
+    let outcome = runner.run(any, |story| {
+        tally.borrow_mut().play(&story).map_err(TestCaseError::fail)
+    });
+    match outcome {
+        Ok(()) if only_rules() => tally.into_inner(),
+        Ok(()) => {
+            tally.borrow().assert_few_dead_ends();
+            tally.into_inner()
+        }
+        Err(TestError::Fail(violation, story)) => panic!("{violation}\n{story:#?}\n{}", Stage::replay_with_log(&story)),
+        Err(failed) => panic!("{failed}"),
+    }
+}

@@ -1,0 +1,15 @@
+//! The free space beside a member's database.
+
+use crate::etcd::config::CONFIG_VALUE;
+use crate::host::{Fragment, Host, Script};
+
+const MEASURE_FREE_SPACE_SCRIPT: Fragment = Fragment::steps(include_str!("room.sh"), &[CONFIG_VALUE]);
+
+/// In bytes. `None` if the server does not tell it.
+pub async fn free(host: &Host, cluster: &str) -> Option<u64> {
+    let script = Script::new("measuring the free space")
+        .set("cluster", cluster)
+        .include(MEASURE_FREE_SPACE_SCRIPT);
+    let kibibytes: u64 = host.run_checked(&script).await.ok()?.value("free")?.parse().ok()?;
+    kibibytes.checked_mul(1024)
+}
