@@ -2,7 +2,7 @@
 //!
 //! [`schema`] declares the attributes, and [`model`] reads and checks them. `refusals` and `warnings` have the codes that belong to no one block.
 
-pub mod kind;
+pub mod distribution;
 pub mod model;
 pub mod provider;
 pub(crate) mod refusals;

@@ -86,8 +86,8 @@ pub(crate) enum SharedRefusal<'a> {
     /// `kind` is the type of the block without `etcd_`.
     #[strum(serialize = "access-block-moved")]
     AccessBlockMoved {
-        kind: &'a str,
-        thing: String,
+        resource_type: &'a str,
+        description: String,
     },
     #[strum(serialize = "no-tunnels")]
     NoTunnels {
@@ -195,16 +195,19 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("Peers and clients need separate CAs", detail).at(CLUSTER.tls())
             }
-            SharedRefusal::AccessBlockMoved { kind, thing } => {
+            SharedRefusal::AccessBlockMoved {
+                resource_type,
+                description,
+            } => {
                 let detail = format!(
-                    "The plan deletes {thing} and creates it again. Between these two steps, clients would have different permissions. If only the \
+                    "The plan deletes {description} and creates it again. Between these two steps, clients would have different permissions. If only the \
                      Terraform address of the block has changed, write this block with the old and the new address:\n\n  moved {{\n    from = \
-                     etcd_{kind}.<old>\n    to   = etcd_{kind}.<new>\n  }}\n\nIf both addresses are the same, an earlier apply was interrupted. In \
+                     etcd_{resource_type}.<old>\n    to   = etcd_{resource_type}.<new>\n  }}\n\nIf both addresses are the same, an earlier apply was interrupted. In \
                      that case run `terraform state rm` with the address, and apply again.\n\nWith `count`, the indexes shift when you add or remove \
                      an element that is not the last. Use `for_each` with the names as keys, and write a `moved` block for each index."
                 );
                 Diagnostic::error(
-                    format!("The address of an etcd_{kind} block changed without a `moved` block"),
+                    format!("The address of an etcd_{resource_type} block changed without a `moved` block"),
                     detail,
                 )
             }

@@ -9,7 +9,7 @@ use super::schema::cluster::CLUSTER;
 use super::schema::member::MEMBER;
 use super::schema::server::SERVER;
 use super::schema::snapshot::SNAPSHOT;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::core::membership::{lost, quorum};
 use crate::core::topology::FailureDomainWarning;
 use crate::etcd::certificates::CertificateInfo;
@@ -31,7 +31,7 @@ pub(crate) enum Warning<'a> {
         text: &'a str,
     },
     NoQuorum {
-        kind: Kind,
+        distribution: Distribution,
         name: &'a str,
         voters: usize,
         well: usize,
@@ -42,27 +42,27 @@ pub(crate) enum Warning<'a> {
     },
     #[strum(serialize = "cluster-split")]
     Split {
-        kind: Kind,
+        distribution: Distribution,
         name: &'a str,
         listed: BTreeSet<String>,
         apart: Vec<&'a str>,
     },
     #[strum(serialize = "alarm")]
     Alarm {
-        kind: Kind,
+        distribution: Distribution,
         name: &'a str,
         raised: Vec<(u64, String)>,
         names: BTreeMap<u64, String>,
     },
     CertificatesExpired {
-        kind: Kind,
+        distribution: Distribution,
         name: &'a str,
         server: &'a str,
         ended: &'a BTreeMap<&'static str, OffsetDateTime>,
     },
     #[strum(serialize = "member-crash-loop")]
     ProcessEnds {
-        kind: Kind,
+        distribution: Distribution,
         server: &'a str,
         log: String,
         advice: Option<String>,
@@ -90,12 +90,12 @@ pub(crate) enum Warning<'a> {
     },
     #[strum(serialize = "cluster-lost")]
     ClusterLost {
-        kind: Kind,
+        distribution: Distribution,
         name: &'a str,
     },
     #[strum(serialize = "founded-empty")]
     BootstrappedWithoutEarlierData {
-        kind: Kind,
+        distribution: Distribution,
         cluster: &'a str,
         aside: &'a BTreeMap<String, Vec<String>>,
     },
@@ -135,7 +135,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "authority-expired")]
     CaExpired {
         subject: &'a str,
-        kind: String,
+        role: String,
         end: String,
         at: &'a Path,
         given: bool,
@@ -144,7 +144,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "authority-expires-soon")]
     CaExpiresSoon {
         subject: &'a str,
-        kind: String,
+        role: String,
         end: String,
         at: &'a Path,
         given: bool,
@@ -209,7 +209,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The certificate is valid only for minutes", detail)
             }
             Warning::NoQuorum {
-                kind,
+                distribution,
                 name,
                 voters,
                 well,
@@ -229,11 +229,14 @@ impl From<Warning<'_>> for Diagnostic {
                     "{well} of its {voters} members are healthy, and a quorum needs {needed}. {effect}. These members are \
                      not healthy:{down}\n\n{way_out}"
                 );
-                let summary = format!("The {} {name} {has} no quorum at the time of this plan", kind.cluster());
+                let summary = format!(
+                    "The {} {name} {has} no quorum at the time of this plan",
+                    distribution.cluster()
+                );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster())
             }
             Warning::Split {
-                kind,
+                distribution,
                 name,
                 listed,
                 apart,
@@ -245,11 +248,15 @@ impl From<Warning<'_>> for Diagnostic {
                     Vec::from_iter(listed).join(", "),
                     apart.join(", ")
                 );
-                Diagnostic::warning(code, format!("The {} {name} has a split brain", kind.cluster()), detail)
-                    .at(MEMBER.cluster())
+                Diagnostic::warning(
+                    code,
+                    format!("The {} {name} has a split brain", distribution.cluster()),
+                    detail,
+                )
+                .at(MEMBER.cluster())
             }
             Warning::Alarm {
-                kind,
+                distribution,
                 name,
                 raised,
                 names,
@@ -262,13 +269,13 @@ impl From<Warning<'_>> for Diagnostic {
                     "etcd has raised these alarms:{}\n\nWith NOSPACE, the cluster refuses writes: {} With CORRUPT, the members hold different data: \
                      see \"The CORRUPT alarm\" in the guide \"When the database is full\".",
                     lines.collect::<String>(),
-                    kind.full_database()
+                    distribution.full_database()
                 );
-                let summary = format!("The {} {name} has an alarm", kind.cluster());
+                let summary = format!("The {} {name} has an alarm", distribution.cluster());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster())
             }
             Warning::CertificatesExpired {
-                kind,
+                distribution,
                 name,
                 server,
                 ended,
@@ -281,13 +288,13 @@ impl From<Warning<'_>> for Diagnostic {
                     "The member on server {server} has expired certificates, and other members may have too:{}\n\nUntil the certificates are \
                      renewed, new connections fail, including those of this provider. {}",
                     lines.collect::<String>(),
-                    kind.renews()
+                    distribution.renews()
                 );
-                let summary = format!("Certificates of the {} {name} have expired", kind.cluster());
+                let summary = format!("Certificates of the {} {name} have expired", distribution.cluster());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster())
             }
             Warning::ProcessEnds {
-                kind,
+                distribution,
                 server,
                 log,
                 advice,
@@ -296,7 +303,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "The process exits after each start, and its service keeps restarting it. The last lines of its log:\n{log}{advice}"
                 );
-                let summary = format!("{} on server {server} is in a crash loop", kind.process());
+                let summary = format!("{} on server {server} is in a crash loop", distribution.process());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             Warning::MemberCutOff { server } => {
@@ -334,40 +341,44 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "The servers run a different cluster", detail).at(MEMBER.cluster())
             }
-            Warning::ClusterLost { kind, name } => {
-                let ways = match kind {
-                    Kind::Etcd => lost::ETCD_IS_LOST,
-                    Kind::K3s => lost::K3S_IS_LOST,
+            Warning::ClusterLost { distribution, name } => {
+                let ways = match distribution {
+                    Distribution::Etcd => lost::ETCD_IS_LOST,
+                    Distribution::K3s => lost::K3S_IS_LOST,
                 };
                 // A server without a configuration is looked at in the default place.
-                let unseen = match kind {
-                    Kind::Etcd => {
+                let unseen = match distribution {
+                    Distribution::Etcd => {
                         " This check does not see a volume at a custom `data_dir` of a new machine: if that volume is mounted, an apply continues \
                          with its data."
                     }
-                    Kind::K3s => "",
+                    Distribution::K3s => "",
                 };
                 let detail = format!(
                     "The provider reached all servers in the state, and none of them has member data.{unseen} If the configuration has further servers, \
                      apply first: an interrupted apply may have left the data there. A cluster that may have had a quorum \
                      is never bootstrapped again automatically. {ways}."
                 );
-                let summary = format!("No server has data of the {} {name}", kind.cluster());
+                let summary = format!("No server has data of the {} {name}", distribution.cluster());
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            Warning::BootstrappedWithoutEarlierData { kind, cluster, aside } => {
+            Warning::BootstrappedWithoutEarlierData {
+                distribution,
+                cluster,
+                aside,
+            } => {
                 let places = aside
                     .iter()
                     .map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));
-                let previous = match kind {
-                    Kind::Etcd => "a previous cluster of this name",
-                    Kind::K3s => "a previous k3s",
+                let previous = match distribution {
+                    Distribution::Etcd => "a previous cluster of this name",
+                    Distribution::K3s => "a previous k3s",
                 };
                 let detail = format!(
                     "Data of {previous} was moved aside ({}). The new cluster does not have that data. To get it back, see \"Recover data that was \
                      moved aside\" in {}. If you don't need the data, delete it.",
                     places.collect::<Vec<_>>().join("; "),
-                    kind.recovery_guide()
+                    distribution.recovery_guide()
                 );
                 let summary = format!("The cluster {cluster} is bootstrapped without the earlier data");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
@@ -428,7 +439,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::CaExpired {
                 subject,
-                kind,
+                role: distribution,
                 end,
                 at,
                 given,
@@ -445,7 +456,7 @@ impl From<Warning<'_>> for Diagnostic {
                     false => "",
                 };
                 let detail = format!(
-                    "The {kind} CA {subject} expired at {end}. No member and no client trusts the certificates that it signed, and it can't sign new \
+                    "The {distribution} CA {subject} expired at {end}. No member and no client trusts the certificates that it signed, and it can't sign new \
                      ones. {way}{restart}"
                 );
                 let severity = if given { Severity::Error } else { Severity::Warning };
@@ -454,7 +465,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::CaExpiresSoon {
                 subject,
-                kind,
+                role: distribution,
                 end,
                 at,
                 given,
@@ -467,7 +478,7 @@ impl From<Warning<'_>> for Diagnostic {
                     false => "Set `tls.ca_rotation` to a new value".to_owned(),
                 };
                 let detail = format!(
-                    "The {kind} CA {subject} expires at {end}, in {days} days. All certificates that it signed expire with it. {what}, and apply \
+                    "The {distribution} CA {subject} expires at {end}, in {days} days. All certificates that it signed expire with it. {what}, and apply \
                      three times. The first and the third apply each do a rolling restart of the members."
                 );
                 Diagnostic::warning(code, "A CA expires soon", detail).at(at.clone())

@@ -21,7 +21,7 @@ const SECTOR: u64 = 512;
 const PIECE: usize = 256 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct SnapshotInfo {
     /// Bytes of the file.
     pub size: u64,
     /// SHA-256 of the file, checksum included, in hexadecimal, as `sha256sum` prints it.
@@ -34,7 +34,7 @@ pub struct Facts {
     pub cluster_version: Option<String>,
 }
 
-impl Facts {
+impl SnapshotInfo {
     /// The minor version of etcd that can read it, and every one before can't.
     #[must_use]
     pub fn needs_minor(&self) -> Option<u64> {
@@ -154,7 +154,7 @@ pub struct Inside {
 ///
 /// # Errors
 /// [`SnapshotError`].
-pub fn read(path: &Path) -> Result<Facts, SnapshotError> {
+pub fn read(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let name = path.display().to_string();
     let unreadable = |source| SnapshotError::Read {
         path: name.clone(),
@@ -175,7 +175,7 @@ pub fn read(path: &Path) -> Result<Facts, SnapshotError> {
     }
     let (size, sha256) = checking.finish(&name)?;
     let inside = read_metadata(path)?;
-    Ok(Facts {
+    Ok(SnapshotInfo {
         size,
         sha256,
         revision: inside.revision,

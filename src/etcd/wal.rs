@@ -20,7 +20,7 @@ const METADATA: i64 = 1;
 #[derive(Clone, PartialEq, Message)]
 struct Record {
     #[prost(int64, optional, tag = "1")]
-    kind: Option<i64>,
+    record_type: Option<i64>,
     #[prost(uint32, optional, tag = "2")]
     checksum: Option<u32>,
     #[prost(bytes = "vec", optional, tag = "3")]
@@ -59,7 +59,7 @@ fn metadata(mut head: &[u8]) -> Option<Metadata> {
         let record = rest.get(..record)?;
         let next = rest.get(record.len() + padding..);
         let record = Record::decode(record).ok()?;
-        if record.kind == Some(METADATA) {
+        if record.record_type == Some(METADATA) {
             return Metadata::decode(record.data?.as_slice()).ok();
         }
         head = next?;
@@ -92,12 +92,12 @@ mod tests {
             cluster: Some(7),
         };
         let checksum = frame(&Record {
-            kind: Some(4),
+            record_type: Some(4),
             checksum: Some(0),
             data: None,
         });
         let metadata = frame(&Record {
-            kind: Some(METADATA),
+            record_type: Some(METADATA),
             checksum: Some(1),
             data: Some(metadata.encode_to_vec()),
         });

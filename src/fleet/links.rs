@@ -25,7 +25,9 @@ use crate::host::{FileSpec, Fragment, Host, MOUNTS, PRIVILEGE, RunError, Script,
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 pub(crate) use down::note;
-use files::{FOLDER, Keys, Kind, authorized_keys, keeps_unit, keys_in, public_key, reaches_unit, sshd_config, units};
+use files::{
+    FOLDER, Keys, TrustFile, authorized_keys, keeps_unit, keys_in, public_key, reaches_unit, sshd_config, units,
+};
 
 /// The script that removes links from a server.
 const FORGET: Fragment = Fragment::functions(include_str!("links/forget.sh"), &[MOUNTS]);
@@ -235,10 +237,10 @@ impl Linking<'_> {
             .line(KEYS_DUE)
             .include(KEYS);
         let output = host.run_checked(&script).await?;
-        let mut known = keys_in(output.text("let-in").unwrap_or_default(), Kind::LetIn);
+        let mut known = keys_in(output.text("let-in").unwrap_or_default(), TrustFile::LetIn);
         known.append(&mut keys_in(
             output.text("believed").unwrap_or_default(),
-            Kind::Believed,
+            TrustFile::Believed,
         ));
         Ok(Keys {
             key: output.values("key").filter_map(public_key).take(2).collect(),
@@ -255,11 +257,11 @@ impl Linking<'_> {
             return Ok(());
         };
         // A server that could not be asked keeps what others know of it.
-        let key = |kind: Kind, name: &str| {
+        let key = |kind: TrustFile, name: &str| {
             let own = keys.get(name).and_then(|keys| keys.as_ref().ok());
             let fresh = own.map(|keys| match kind {
-                Kind::LetIn => keys.key.clone(),
-                Kind::Believed => keys.host_key.clone(),
+                TrustFile::LetIn => keys.key.clone(),
+                TrustFile::Believed => keys.host_key.clone(),
             });
             let here = keys.get(server.as_str()).and_then(|keys| keys.as_ref().ok());
             fresh
@@ -273,7 +275,7 @@ impl Linking<'_> {
             .chain(links.reaches.values().flat_map(BTreeMap::keys))
             .collect();
         let believed = relays.into_iter().fold(String::new(), |mut text, relay| {
-            for key in key(Kind::Believed, relay.as_str()) {
+            for key in key(TrustFile::Believed, relay.as_str()) {
                 let _ = writeln!(text, "{relay} {key}");
             }
             text
@@ -298,7 +300,7 @@ impl Linking<'_> {
             .write_file(&FileSpec::of_root(
                 at("authorized_keys"),
                 0o644,
-                authorized_keys(links, |name| key(Kind::LetIn, name)),
+                authorized_keys(links, |name| key(TrustFile::LetIn, name)),
             ))
             .line("changed=0")
             .write_file(&FileSpec::of_root(

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thing_belongs_to_the_object_that_created_it() {
+    fn a_resource_belongs_to_the_object_that_created_it() {
         let one = |text: &str| Incarnation::parse(text);
         let newest = Newest::default();
         assert_eq!(newest.is_superseded("m", one("0a").as_ref()), None);

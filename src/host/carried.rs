@@ -44,7 +44,7 @@ pub(super) async fn is_possible(ssh: &Ssh) -> bool {
 
 /// Whether the machine starts no bash. A timeout or a lost connection proves nothing.
 pub(super) async fn has_no_shell(ssh: &Ssh) -> bool {
-    matches!(timeout(DIAL / 2, start(ssh, IDLE.to_owned())).await, Ok(Err(_))) && ssh.fate().reason().is_none()
+    matches!(timeout(DIAL / 2, start(ssh, IDLE.to_owned())).await, Ok(Err(_))) && ssh.status().reason().is_none()
 }
 
 /// Why a connection is not carried.
@@ -96,7 +96,7 @@ impl Carriers {
         }
         for further in &self.further {
             let mut kept = further.lock().await;
-            let ssh = match kept.clone().filter(|ssh| ssh.fate().reason().is_none()) {
+            let ssh = match kept.clone().filter(|ssh| ssh.status().reason().is_none()) {
                 Some(ssh) => ssh,
                 None => Arc::clone(kept.insert(connect().await?)),
             };
@@ -131,7 +131,7 @@ async fn start(ssh: &Ssh, command: String) -> Result<Near, NotCarried> {
     match connected.unwrap_or_else(|_| Err(format!("no answer within {} s", DIAL.as_secs()))) {
         Ok(()) => Ok(running.stdio),
         Err(why) if why.is_empty() => {
-            if ssh.fate().reason().is_none() && matches!(running.started.try_recv(), Ok(Err(_))) {
+            if ssh.status().reason().is_none() && matches!(running.started.try_recv(), Ok(Err(_))) {
                 return Err(NotCarried::NoSession);
             }
             let mut reason = Vec::new();

@@ -15,7 +15,7 @@ use super::known_hosts::HostKey;
 use super::methods::{Offer, Reading};
 use super::target::Target;
 use crate::host::platform::{Socket, Stream};
-use crate::host::ssh::{Fate, QuickAck, Ssh, Wire};
+use crate::host::ssh::{ConnectionStatus, QuickAck, Ssh, Wire};
 
 /// The longest that one attempt may take: a machine that drops packets must not eat all of the patience.
 const ATTEMPT: Duration = Duration::from_secs(30);
@@ -106,7 +106,7 @@ where
 }
 
 /// The wire for an SSH session on top of a TCP connection.
-pub(super) async fn dial(target: &Target, fate: Arc<Fate>, until: Instant) -> Result<Wire, ConnectError> {
+pub(super) async fn dial(target: &Target, fate: Arc<ConnectionStatus>, until: Instant) -> Result<Wire, ConnectError> {
     let server = target.to_string();
     let asked = Instant::now();
     let timed_out = |step| ConnectError::TimedOut {
@@ -186,7 +186,7 @@ async fn connect_to_any_address(addresses: Vec<SocketAddr>) -> std::io::Result<T
 pub(super) async fn log_in(
     target: &Target,
     wire: Wire,
-    fate: Arc<Fate>,
+    fate: Arc<ConnectionStatus>,
     until: Instant,
     seen_before: Option<HostKey>,
     spare_channel: bool,

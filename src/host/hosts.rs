@@ -22,7 +22,7 @@ use super::known_hosts::HostKey;
 use super::proxy::Proxy;
 use super::root_shell::{RootShell, ShellError};
 use super::target::{Sudo, Target};
-use crate::host::ssh::{Fate, Near, Ssh, Wire};
+use crate::host::ssh::{ConnectionStatus, Near, Ssh, Wire};
 
 /// A TCP connection that starts on the machine. It outlives the [`Host`] that opened it.
 pub type Tunnel = Near;
@@ -178,13 +178,13 @@ impl Hosts {
             })?;
         if let Some(connection) = cached
             .as_ref()
-            .filter(|connection| connection.ssh.fate().reason().is_none())
+            .filter(|connection| connection.ssh.status().reason().is_none())
         {
             self.fits_pins(target)?;
             return Ok(connection.clone());
         }
         *cached = None;
-        let fate = Arc::new(Fate::default());
+        let fate = Arc::new(ConnectionStatus::default());
         let backoff = || slot.backoff.lock().unwrap_or_else(PoisonError::into_inner);
         backoff().check(Instant::now())?;
         let wire = self.wire(target, &fate, until).await;
@@ -215,7 +215,7 @@ impl Hosts {
     }
 
     /// A wire to `target`, from here or from its bastion.
-    async fn wire(&self, target: &Target, fate: &Arc<Fate>, until: Instant) -> Result<Wire, ConnectError> {
+    async fn wire(&self, target: &Target, fate: &Arc<ConnectionStatus>, until: Instant) -> Result<Wire, ConnectError> {
         match (&target.proxy_command, &target.bastion) {
             (Some(line), _) => {
                 let unusable = |error: std::io::Error| ConnectError::Unreachable {
@@ -304,7 +304,7 @@ impl Host {
             refused(
                 connection
                     .ssh
-                    .fate()
+                    .status()
                     .reason()
                     .unwrap_or("the connection was closed")
                     .to_owned(),

@@ -15,7 +15,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::remote_text::last_lines;
 use crate::host::platform::shell_line;
-use crate::host::ssh::Fate;
+use crate::host::ssh::ConnectionStatus;
 
 /// Bytes of its errors that are kept.
 const MOST_BUFFERED: usize = 4096;
@@ -32,7 +32,7 @@ pub(super) struct Proxy {
     output: ChildStdout,
     errors: Arc<Mutex<Vec<u8>>>,
     ending: Option<Pin<Box<Sleep>>>,
-    fate: Arc<Fate>,
+    status: Arc<ConnectionStatus>,
 }
 
 impl Proxy {
@@ -40,7 +40,7 @@ impl Proxy {
     ///
     /// # Errors
     /// If there is no shell, or no further process.
-    pub(super) fn start(line: &str, fate: Arc<Fate>) -> io::Result<Self> {
+    pub(super) fn start(line: &str, status: Arc<ConnectionStatus>) -> io::Result<Self> {
         let mut command = tokio::process::Command::from(shell_line(line));
         let piped = command
             .stdin(Stdio::piped())
@@ -60,7 +60,7 @@ impl Proxy {
             output,
             errors,
             ending: None,
-            fate,
+            status,
         })
     }
 
@@ -69,13 +69,13 @@ impl Proxy {
         if matches!(self.child.try_wait(), Ok(Some(status)) if status.code() == Some(127))
             && !is_installed(&self.program)
         {
-            self.fate.note_final();
+            self.status.note_final();
         }
         let errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
         let said = last_lines(&String::from_utf8_lossy(&errors), 3);
         let said = if said.is_empty() { "it wrote no error" } else { &said };
         let why = format!("its ProxyCommand exited: {said}");
-        self.fate.end(&why);
+        self.status.end(&why);
         io::Error::other(why)
     }
 }

@@ -281,7 +281,7 @@ impl Open {
         }
         let ran = self.has_completed_script || answer.stdout.has_begun();
         let said = text(answer.stderr.so_far());
-        match (ssh.fate().reason(), error) {
+        match (ssh.status().reason(), error) {
             (Some(reason), _) => ShellError::Lost {
                 sent,
                 detail: reason.to_owned(),

@@ -100,7 +100,7 @@ impl Host {
         let shell = tokio::time::timeout(stall, shell.feed(&frame, &script)).await;
         let mut shell = shell
             .map_err(|_| stalled())?
-            .map_err(|error| broken(ssh.fate().reason().map_or_else(|| error.to_string(), str::to_owned)))?;
+            .map_err(|error| broken(ssh.status().reason().map_or_else(|| error.to_string(), str::to_owned)))?;
         let mut piece = vec![0; PIECE];
         let (mut bytes, mut waited) = (0, Duration::ZERO);
         let mut digest = Sha256::new();

@@ -11,7 +11,7 @@ use self::bucket::Bucket;
 use self::disk::Disk;
 use super::file::Draft;
 use crate::etcd::snapshot::encryption::{decrypt, is_encrypted};
-use crate::etcd::snapshot::{self, Facts, SnapshotError};
+use crate::etcd::snapshot::{self, SnapshotError, SnapshotInfo};
 use crate::host::Secret;
 use crate::store::Store;
 use crate::store::s3::{Location, Settings};
@@ -30,7 +30,7 @@ pub struct Stores {
 pub struct Fetched {
     /// It may be a temporary file, which is deleted with this value.
     pub file: PathBuf,
-    pub facts: Facts,
+    pub snapshot_info: SnapshotInfo,
     _temporary: Option<Draft>,
 }
 
@@ -88,7 +88,7 @@ impl Stores {
         let path = local.clone();
         let facts = tokio::task::spawn_blocking(move || snapshot::read(&path)).await;
         Ok(Fetched {
-            facts: facts
+            snapshot_info: facts
                 .map_err(|error| unreadable(error.into()))?
                 .map_err(|error| error.about(file))?,
             file: local,

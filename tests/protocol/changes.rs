@@ -9,7 +9,7 @@ use terraform_provider_etcd::plugin::proto::tfplugin6::{
 use terraform_provider_etcd::plugin::schema::Type;
 use terraform_provider_etcd::plugin::value::Value;
 
-use crate::client::{NAME, apply, client, create, message, path_text, plan, summaries, thing, value};
+use crate::client::{NAME, apply, client, create, message, path_text, plan, resource_value, summaries, value};
 
 #[tokio::test]
 async fn the_schema_on_the_wire() {
@@ -31,7 +31,7 @@ async fn the_schema_on_the_wire() {
 #[tokio::test]
 async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
     let mut client = client().await;
-    let config = thing([
+    let config = resource_value([
         ("name", "one".into()),
         ("secret", "hush".into()),
         ("settings", Value::object([("token", "hush".into())])),
@@ -47,7 +47,7 @@ async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
     let planned = value(answer.planned_state.as_ref());
     assert_eq!(
         planned,
-        thing([
+        resource_value([
             ("name", "one".into()),
             ("size", 3.into()),
             (
@@ -95,7 +95,7 @@ async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
 #[tokio::test]
 async fn without_a_difference_the_plan_is_the_state() {
     let mut client = client().await;
-    let config = thing([("name", "one".into())]);
+    let config = resource_value([("name", "one".into())]);
     let state = value(create(&mut client, &config).await.new_state.as_ref());
     let answer = plan(&mut client, &state, &config).await;
     assert_eq!(value(answer.planned_state.as_ref()), state);
@@ -106,12 +106,12 @@ async fn without_a_difference_the_plan_is_the_state() {
 async fn an_update_keeps_what_it_may_and_marks_the_rest_unknown() {
     let mut client = client().await;
     let state = value(
-        create(&mut client, &thing([("name", "one".into())]))
+        create(&mut client, &resource_value([("name", "one".into())]))
             .await
             .new_state
             .as_ref(),
     );
-    let config = thing([("name", "one".into()), ("size", 5.into())]);
+    let config = resource_value([("name", "one".into()), ("size", 5.into())]);
     let answer = plan(&mut client, &state, &config).await;
     let planned = value(answer.planned_state.as_ref());
     assert_eq!(planned.entry("id"), state.entry("id"));
@@ -125,9 +125,9 @@ async fn an_update_keeps_what_it_may_and_marks_the_rest_unknown() {
 async fn a_cause_of_replacement_is_named_at_any_depth() {
     let mut client = client().await;
     let servers = |address: &str| Value::object([("a1", Value::object([("address", address.into())]))]);
-    let config = thing([("name", "one".into()), ("servers", servers("192.0.2.1"))]);
+    let config = resource_value([("name", "one".into()), ("servers", servers("192.0.2.1"))]);
     let state = value(create(&mut client, &config).await.new_state.as_ref());
-    let changed = thing([
+    let changed = resource_value([
         ("name", Value::Unknown),
         ("servers", servers("192.0.2.2")),
         ("note", "replace me".into()),
@@ -145,7 +145,7 @@ async fn a_cause_of_replacement_is_named_at_any_depth() {
 #[tokio::test]
 async fn partial_state_survives_a_failure() {
     let mut client = client().await;
-    let answer = create(&mut client, &thing([("name", "half".into())])).await;
+    let answer = create(&mut client, &resource_value([("name", "half".into())])).await;
     assert_eq!(summaries(&answer.diagnostics), ["Only half made"]);
     assert_eq!(
         answer.diagnostics[0].attribute.as_ref().map(path_text).as_deref(),
@@ -160,7 +160,7 @@ async fn partial_state_survives_a_failure() {
 #[tokio::test]
 async fn a_panic_is_an_error_that_names_the_block() {
     let mut client = client().await;
-    let answer = create(&mut client, &thing([("name", "panic".into())])).await;
+    let answer = create(&mut client, &resource_value([("name", "panic".into())])).await;
     assert_eq!(
         summaries(&answer.diagnostics),
         ["things_thing: internal error in the provider"]
@@ -190,7 +190,7 @@ fn endpoint_type() -> Type {
 #[tokio::test]
 async fn values_left_unknown_are_reported_as_a_bug() {
     let mut client = client().await;
-    let answer = create(&mut client, &thing([("name", "forgetful".into())])).await;
+    let answer = create(&mut client, &resource_value([("name", "forgetful".into())])).await;
     assert_eq!(
         summaries(&answer.diagnostics),
         ["things_thing: values are still unknown after apply"]
@@ -207,7 +207,7 @@ async fn a_delete_that_fails_keeps_the_state() {
     let mut client = client().await;
     for (name, remains) in [("stubborn", true), ("one", false)] {
         let state = value(
-            create(&mut client, &thing([("name", name.into())]))
+            create(&mut client, &resource_value([("name", name.into())]))
                 .await
                 .new_state
                 .as_ref(),
@@ -232,7 +232,7 @@ async fn a_delete_that_fails_keeps_the_state() {
 async fn stop_reaches_a_running_create() {
     let mut client = client().await;
     let mut other = client.clone();
-    let config = thing([("name", "slow".into())]);
+    let config = resource_value([("name", "slow".into())]);
     let running = tokio::spawn(async move { create(&mut other, &config).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!running.is_finished());

@@ -15,12 +15,12 @@ use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::things::{Things, schema};
+use crate::fake_provider::{FakeProvider, schema};
 
 pub(crate) type Client = ProviderClient<Channel>;
 
 pub(crate) async fn client() -> Client {
-    client_of(Things::new()).await
+    client_of(FakeProvider::new()).await
 }
 
 pub(crate) async fn client_of(provider: impl Provider + 'static) -> Client {
@@ -41,20 +41,20 @@ pub(crate) async fn client_of(provider: impl Provider + 'static) -> Client {
     ProviderClient::new(channel)
 }
 
-pub(crate) fn thing_type() -> Type {
+pub(crate) fn fake_resource_type() -> Type {
     attributes_type(&schema().attributes)
 }
 
 pub(crate) fn message(value: &Value) -> Option<pb::DynamicValue> {
-    Some(encode(value, &thing_type()).unwrap())
+    Some(encode(value, &fake_resource_type()).unwrap())
 }
 
 pub(crate) fn value(message: Option<&pb::DynamicValue>) -> Value {
-    decode(message.expect("a value"), &thing_type()).unwrap()
+    decode(message.expect("a value"), &fake_resource_type()).unwrap()
 }
 
 /// A whole object, with null for the missing attributes.
-pub(crate) fn thing<const N: usize>(attributes: [(&str, Value); N]) -> Value {
+pub(crate) fn resource_value<const N: usize>(attributes: [(&str, Value); N]) -> Value {
     value(message(&Value::object(attributes)).as_ref())
 }
 

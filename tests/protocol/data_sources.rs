@@ -10,7 +10,7 @@ use terraform_provider_etcd::plugin::schema::Type;
 use terraform_provider_etcd::plugin::value::Value;
 
 use crate::client::{Client, client, path_text, summaries};
-use crate::things::count_schema;
+use crate::fake_provider::count_schema;
 
 const NAME: &str = "things_count";
 

@@ -11,7 +11,7 @@ use terraform_provider_etcd::plugin::proto::tfplugin6::{
 use terraform_provider_etcd::plugin::schema::{Schema, Type};
 use terraform_provider_etcd::plugin::value::Value;
 
-use crate::client::{Client, NAME, client, message, path_text, summaries, thing, value};
+use crate::client::{Client, NAME, client, message, path_text, resource_value, summaries, value};
 use crate::passing::{pass_schema, shake_schema, shelf_schema};
 
 const ACTION: &str = "things_shake";
@@ -257,14 +257,14 @@ async fn existing_resources_are_listed() {
     let (found, said) = listed(&mut client, "dusty", true, 2).await;
     assert_eq!(found.len(), 2, "no more than were asked for");
     assert_eq!(summaries(&said), ["Dusty"]);
-    let expected = thing([("name", "dusty-1".into()), ("size", 5.into()), ("id", "found".into())]);
+    let expected = resource_value([("name", "dusty-1".into()), ("size", 5.into()), ("id", "found".into())]);
     assert_eq!(found[0].2.as_ref(), Some(&expected));
 }
 
 #[tokio::test]
 async fn a_resource_can_be_put_off() {
     let mut client = client().await;
-    let later = thing([("name", "one".into()), ("note", "later".into())]);
+    let later = resource_value([("name", "one".into()), ("note", "later".into())]);
     let mut request = plan_resource_change::Request {
         type_name: NAME.into(),
         prior_state: message(&Value::Null),
@@ -286,7 +286,7 @@ async fn a_resource_can_be_put_off() {
 #[tokio::test]
 async fn a_generated_configuration_has_neither_defaults_nor_what_is_computed() {
     let mut client = client().await;
-    let state = thing([
+    let state = resource_value([
         ("name", "one".into()),
         ("size", 3.into()),
         ("id", "id-1".into()),
@@ -301,7 +301,7 @@ async fn a_generated_configuration_has_neither_defaults_nor_what_is_computed() {
     };
     let answer = client.generate_resource_config(request).await.unwrap().into_inner();
     assert_eq!(answer.diagnostics, []);
-    let expected = thing([
+    let expected = resource_value([
         ("name", "one".into()),
         ("settings", Value::object([("level", "high".into())])),
     ]);

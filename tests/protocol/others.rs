@@ -9,12 +9,12 @@ use terraform_provider_etcd::plugin::schema::Type;
 use terraform_provider_etcd::plugin::server;
 use terraform_provider_etcd::plugin::value::Value;
 
-use crate::client::{Client, NAME, client, create, message, path_text, summaries, thing, value};
+use crate::client::{Client, NAME, client, create, message, path_text, resource_value, summaries, value};
 
 #[tokio::test]
 async fn write_only_values_need_a_terraform_that_knows_them() {
     let mut client = client().await;
-    let config = thing([
+    let config = resource_value([
         ("name", "one".into()),
         ("settings", Value::object([("token", "hush".into())])),
     ]);
@@ -62,10 +62,13 @@ async fn older_state_is_brought_over_and_newer_state_refused() {
     let answer = upgrade(&mut client, 1, r#"{"title":"one","size":4,"gone_since":true}"#).await;
     assert_eq!(
         value(answer.upgraded_state.as_ref()),
-        thing([("name", "one".into()), ("size", 4.into())])
+        resource_value([("name", "one".into()), ("size", 4.into())])
     );
     let answer = upgrade(&mut client, 2, r#"{"name":"one","gone_since":true}"#).await;
-    assert_eq!(value(answer.upgraded_state.as_ref()), thing([("name", "one".into())]));
+    assert_eq!(
+        value(answer.upgraded_state.as_ref()),
+        resource_value([("name", "one".into())])
+    );
     let answer = upgrade(&mut client, 0, "{}").await;
     assert_eq!(summaries(&answer.diagnostics), ["Too old"]);
     let answer = upgrade(&mut client, 3, "{}").await;
@@ -135,7 +138,7 @@ async fn a_resource_that_is_gone_reads_as_null() {
     let mut client = client().await;
     let request = |note: &str| read_resource::Request {
         type_name: NAME.into(),
-        current_state: message(&thing([("name", "one".into()), ("note", note.into())])),
+        current_state: message(&resource_value([("name", "one".into()), ("note", note.into())])),
         private: "kept".into(),
         ..Default::default()
     };
@@ -221,7 +224,7 @@ async fn unknown_block_types_are_reported() {
 async fn messages_may_be_larger_than_usual() {
     let mut client = client().await.max_decoding_message_size(server::LARGEST_MESSAGE);
     client = client.max_encoding_message_size(server::LARGEST_MESSAGE);
-    let large = thing([("name", "one".into()), ("note", "x".repeat(8 << 20).into())]);
+    let large = resource_value([("name", "one".into()), ("note", "x".repeat(8 << 20).into())]);
     let answer = create(&mut client, &large).await;
     assert_eq!(answer.diagnostics, []);
     assert_eq!(

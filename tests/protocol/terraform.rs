@@ -12,7 +12,7 @@ use terraform_provider_etcd::provider::provider;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
-use crate::things::Things;
+use crate::fake_provider::FakeProvider;
 
 const SOURCE: &str = "example/things";
 
@@ -36,7 +36,7 @@ pub(crate) struct Workspace {
 impl Workspace {
     /// `None` where there is no Terraform.
     async fn new() -> Option<Self> {
-        Self::of(SOURCE, Service::new(Arc::new(Things::new()))).await
+        Self::of(SOURCE, Service::new(Arc::new(FakeProvider::new()))).await
     }
 
     /// The same with another provider.

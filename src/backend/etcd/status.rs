@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use self::snapshots::ScheduledSnapshotsStatus;
 use crate::ambient::clock;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::damage::copied;
 use crate::core::membership::health::Fsyncs;
@@ -88,7 +88,7 @@ pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, Stat
         Some((name.to_string(), look.api.as_ref()?.0.clone(), look.status.clone()?))
     };
     let answers: Vec<comparison::RespondingMember> = looks.iter().filter_map(asked).collect();
-    let found = comparison::of_statuses(&answers, cluster, Kind::Etcd, looks.len()).await;
+    let found = comparison::of_statuses(&answers, cluster, Distribution::Etcd, looks.len()).await;
     if let Some(look) = looks.values_mut().next() {
         look.differs = found.map(|found| found.finding());
     }

@@ -26,7 +26,7 @@ use crate::host::Secret;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::{Value, from_value};
 use crate::plugin::verbatim::Flaw;
-use objects::Thing;
+use objects::AccessEntity;
 pub use planning::{known, plan, plan_destroy};
 pub use responses::{deleted, failure, looked, unread};
 
@@ -177,7 +177,7 @@ pub async fn is_enabled(api: &Api) -> Result<bool, AccessError> {
 /// [`AccessError`].
 pub async fn belongs_to_another(
     connections: &Connections,
-    thing: &Thing,
+    thing: &AccessEntity,
     api: &Api,
     private: &[u8],
 ) -> Result<bool, AccessError> {

@@ -21,7 +21,7 @@ use crate::config::schema::access::{AUTH, USER, name_of};
 use crate::plugin::field::Field;
 
 /// A user, a role or access control of a cluster.
-pub struct Thing {
+pub struct AccessEntity {
     kind: String,
     name: String,
     token: Option<String>,
@@ -33,7 +33,7 @@ pub struct Thing {
     form: String,
 }
 
-impl fmt::Display for Thing {
+impl fmt::Display for AccessEntity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.name.as_str() {
             "" => f.write_str("access control"),
@@ -42,7 +42,7 @@ impl fmt::Display for Thing {
     }
 }
 
-impl Thing {
+impl AccessEntity {
     /// Of this kind, as a plan or state has it.
     pub fn of(kind: &str, block: &Value) -> Self {
         let text = |field: Field<String>| block.known(field).unwrap_or_default().to_owned();
@@ -75,13 +75,13 @@ impl Thing {
     /// Whether a delete with this private state comes before a create of the same thing, tainted or not.
     pub fn is_replaced(&self, private: &[u8]) -> bool {
         let private = PrivateState::read(private);
-        private.has(Note::Created) && private.thing.as_ref() == Some(&self.form)
+        private.has(Note::Created) && private.planned_access_resource.as_ref() == Some(&self.form)
     }
 
     /// The private state for the create of its next object, where Terraform brought this.
     pub fn of_create(&self, private: &[u8]) -> PrivateState {
         let mut private_state = PrivateState::of_create(private);
-        private_state.thing = Some(self.form.clone());
+        private_state.planned_access_resource = Some(self.form.clone());
         private_state
     }
 
@@ -237,7 +237,7 @@ pub(crate) fn note_object(object: Option<&Incarnation>, event: Event) {
 
 /// An object that is created or changed.
 pub struct Claim<'a> {
-    thing: Thing,
+    entity: AccessEntity,
     object: Incarnation,
     creating: Option<Creating<'a>>,
     /// Whether its private state had an identity, or the thing has got one.
@@ -251,17 +251,22 @@ impl<'a> Claim<'a> {
     ///
     /// # Errors
     /// If the machine gives no random text.
-    pub fn new(connections: &'a Connections, thing: Thing, creates: bool, private: &[u8]) -> Result<Self, Diagnostic> {
+    pub fn new(
+        connections: &'a Connections,
+        entity: AccessEntity,
+        creates: bool,
+        private: &[u8],
+    ) -> Result<Self, Diagnostic> {
         let own = PrivateState::read(private).object.filter(|_| !creates);
         let known = creates || own.is_some();
         let object = own.map_or_else(fresh_incarnation, Ok)?;
         if creates {
-            thing.done();
+            entity.done();
             note_object(Some(&object), Event::Comes);
         }
-        let creating = creates.then(|| Creating::new(connections, thing.known_as.clone(), &object));
+        let creating = creates.then(|| Creating::new(connections, entity.known_as.clone(), &object));
         Ok(Self {
-            thing,
+            entity,
             object,
             creating,
             known,
@@ -296,22 +301,22 @@ impl<'a> Claim<'a> {
     /// # Errors
     /// If etcd does not write.
     pub async fn take(&mut self, api: &Api, first_note: bool) -> Result<(), ApiError> {
-        let before = self.thing.note(api).await?;
+        let before = self.entity.note(api).await?;
         let write = match before.as_ref().and_then(|note| note.object.as_ref()) {
             Some(owner) => *owner != self.object || before.as_ref().is_some_and(|note| note.is_from_snapshot),
             None => first_note && self.creating.is_some(),
         };
         if write {
             let object = self.object.to_string();
-            api.put(&self.thing.key, object.as_bytes(), QUERY_TIMEOUT).await?;
+            api.put(&self.entity.key, object.as_bytes(), QUERY_TIMEOUT).await?;
             self.known = true;
             self.before = Some(before);
         }
         Ok(())
     }
 
-    pub fn thing(&self) -> &Thing {
-        &self.thing
+    pub fn entity(&self) -> &AccessEntity {
+        &self.entity
     }
 
     pub fn object(&self) -> &Incarnation {
@@ -353,13 +358,13 @@ impl<'a> Claim<'a> {
         } else if let (Some(api), Some(before)) = (api, &self.before) {
             let given = match before.as_ref().and_then(|note| note.object.as_ref()) {
                 Some(before) => {
-                    api.put(&self.thing.key, before.to_string().as_bytes(), QUERY_TIMEOUT)
+                    api.put(&self.entity.key, before.to_string().as_bytes(), QUERY_TIMEOUT)
                         .await
                 }
-                None => api.delete(&self.thing.key, QUERY_TIMEOUT).await,
+                None => api.delete(&self.entity.key, QUERY_TIMEOUT).await,
             };
             if let Err(error) = given {
-                tracing::debug!(%error, "{} was not given back", self.thing.key);
+                tracing::debug!(%error, "{} was not given back", self.entity.key);
             }
         }
         PrivateState::of(Some(self.object)).write()

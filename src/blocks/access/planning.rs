@@ -1,9 +1,9 @@
 //! The plans of keys, users, roles and access control.
 
-use super::objects::{Thing, note_object};
+use super::objects::{AccessEntity, note_object};
 use super::responses::lasting;
 use super::warnings::Warning;
-use crate::blocks::ownership::cluster_fate;
+use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::access::{AUTH, KEY, name_of};
@@ -38,7 +38,7 @@ fn id_of(block: &Value) -> Value {
 /// they are observed there, and not deleted from the dead cluster.
 pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
     let (prior, mut planned) = (request.prior, request.planned);
-    let (before, now) = (Thing::of(kind, &prior), Thing::of(kind, &planned));
+    let (before, now) = (AccessEntity::of(kind, &prior), AccessEntity::of(kind, &planned));
     let mut private = PrivateState::read(&request.private);
     let goes = !prior.is_null() && !name_of(&planned).is_unknown() && before.key() != now.key();
     let stays = !prior.is_null() && !goes;
@@ -55,8 +55,8 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
         diagnostics.extend(declare(connections, (kind, &now), &planned));
     }
     if stays && name_of(&planned).is_unknown() {
-        let thing = before.to_string();
-        diagnostics.push(Warning::NameUnknown { thing }.into());
+        let entity = before.to_string();
+        diagnostics.push(Warning::NameUnknown { entity }.into());
     }
     if stays {
         diagnostics.append(before.refuse_twice(connections, &request.private, false));
@@ -79,7 +79,7 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
             private = now.of_create(&request.private);
             diagnostics.append(refuse_moved(connections, (kind, &now), false, private.object.as_ref()));
         }
-        private = cluster_fate::remember(connections, planned.get(AUTH.cluster()), private);
+        private = cluster_destroy_notes::remember(connections, planned.get(AUTH.cluster()), private);
     }
     let other = !prior.is_null() && prior.get(AUTH.cluster().name()) != planned.get(AUTH.cluster().name());
     PlanResponse {
@@ -91,16 +91,16 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
 }
 
 /// Objects to a second block for the same thing. If the plan can't tell, the create of a key does.
-fn declare(connections: &Connections, (kind, thing): (&str, &Thing), planned: &Value) -> Option<Diagnostic> {
+fn declare(connections: &Connections, (kind, entity): (&str, &AccessEntity), planned: &Value) -> Option<Diagnostic> {
     if name_of(planned).is_unknown() || !command::plans_once() {
         return None;
     }
-    if connections.session(&cluster_of(planned)?).plans.declare(thing.key()) {
+    if connections.session(&cluster_of(planned)?).plans.declare(entity.key()) {
         return None;
     }
     let Some(key) = planned.known(KEY.key()) else {
-        let thing = thing.to_string();
-        return Some(Warning::DeclaredTwice { kind, thing }.into());
+        let entity = entity.to_string();
+        return Some(Warning::DeclaredTwice { kind, entity }.into());
     };
     let refusal = AccessRefusal::KeyTwice(key.to_owned()).into();
     Some(super::responses::failure("Two blocks manage one key", &refusal).at(KEY.key()))
@@ -127,15 +127,19 @@ fn cluster_of(block: &Value) -> Option<String> {
 /// or let everyone in.
 fn refuse_moved(
     connections: &Connections,
-    (kind, thing): (&str, &Thing),
+    (resource_type, description): (&str, &AccessEntity),
     goes: bool,
     own: Option<&Incarnation>,
 ) -> Diagnostics {
-    if !thing.note_and_find_move(connections, goes, own) {
+    if !description.note_and_find_move(connections, goes, own) {
         return Diagnostics::new();
     }
-    let thing = thing.to_string();
-    Diagnostic::from(SharedRefusal::AccessBlockMoved { kind, thing }).into()
+    let description = description.to_string();
+    Diagnostic::from(SharedRefusal::AccessBlockMoved {
+        resource_type,
+        description,
+    })
+    .into()
 }
 
 /// Plans a delete, and returns the private state for it.
@@ -150,9 +154,9 @@ pub async fn plan_destroy(
         connections.session(token).plans.await_cluster_plan().await;
     }
     let own = lasting(PrivateState::read(private));
-    let own = cluster_fate::remember(connections, prior.get(AUTH.cluster()), own);
+    let own = cluster_destroy_notes::remember(connections, prior.get(AUTH.cluster()), own);
     note_object(own.object.as_ref(), Event::Goes);
-    let thing = Thing::of(kind, prior);
+    let thing = AccessEntity::of(kind, prior);
     let mut refused = refuse_moved(connections, (kind, &thing), true, own.object.as_ref());
     refused.append(thing.refuse_twice(connections, private, true));
     (own.write(), refused)

@@ -2,7 +2,7 @@
 
 use super::warnings::Warning;
 use super::{AccessError, QUERY_TIMEOUT, by_hand};
-use crate::blocks::ownership::cluster_fate;
+use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::schema::access::{AUTH, name_of};
@@ -113,7 +113,7 @@ pub async fn deleted(
     if let Err(error) = outcome {
         let cluster = request.prior.get(AUTH.cluster());
         let unreached = blind::refuse_delete(connections, cluster, allowed).await;
-        let fate = (cluster_fate::of(cluster, &private), allowed);
+        let fate = (cluster_destroy_notes::of(cluster, &private), allowed);
         said.push(
             unreached
                 .unwrap_or_else(|| not_deleted(thing, &request.prior, fate, &error))

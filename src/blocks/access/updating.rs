@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use super::objects::{Claim, Thing};
+use super::objects::{AccessEntity, Claim};
 use super::responses::changed;
 use super::{AccessError, CHANGE, Cluster, known};
 use crate::config::model::private_state::{Note, PrivateState};
@@ -88,7 +88,7 @@ pub async fn apply<'a>(
     }
     let claim = match Claim::new(
         connections,
-        Thing::of(kind, &state),
+        AccessEntity::of(kind, &state),
         cause == Cause::Create,
         &request.private,
     ) {

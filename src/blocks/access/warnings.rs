@@ -33,11 +33,11 @@ pub(crate) enum Warning<'a> {
     },
     DeclaredTwice {
         kind: &'a str,
-        thing: String,
+        entity: String,
     },
     #[strum(serialize = "name-unknown")]
     NameUnknown {
-        thing: String,
+        entity: String,
     },
     #[strum(serialize = "key-taken")]
     KeyTaken {
@@ -92,18 +92,18 @@ impl From<Warning<'_>> for Diagnostic {
                      control a terminal. Read it from `values_base64`."
                 ),
             ),
-            Warning::DeclaredTwice { kind, thing } => (
-                format!("Two blocks manage {thing}"),
+            Warning::DeclaredTwice { kind, entity } => (
+                format!("Two blocks manage {entity}"),
                 format!(
-                    "Each apply moves the ownership from one etcd_{kind} block to the other, and removing either block can delete {thing} from etcd. \
+                    "Each apply moves the ownership from one etcd_{kind} block to the other, and removing either block can delete {entity} from etcd. \
                      Run `terraform state rm` with the address of one block, and remove that block from the configuration."
                 ),
             ),
-            Warning::NameUnknown { thing } => (
-                format!("This plan deletes {thing} and creates it again"),
+            Warning::NameUnknown { entity } => (
+                format!("This plan deletes {entity} and creates it again"),
                 format!(
                     "Its name is not known until the apply, so Terraform replaces the resource even if the name stays the same. Clients then miss \
-                     {thing} for a moment. To avoid that, apply what the name comes from first, with `-target`, and then plan again."
+                     {entity} for a moment. To avoid that, apply what the name comes from first, with `-target`, and then plan again."
                 ),
             ),
             Warning::KeyTaken { key } => (

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use self::reboot::Reboots;
 use super::invocation::{self, COMMON, Invocation, Members};
 use crate::backend::etcd::member::restart;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member_list::MemberList;
@@ -129,7 +129,7 @@ impl Admin for Restarting<'_> {
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
-        comparison::of_survey(survey, Kind::Etcd).await
+        comparison::of_survey(survey, Distribution::Etcd).await
     }
 
     async fn move_leader(&self, survey: &Survey) {

@@ -71,9 +71,9 @@ impl Snapshot {
         progress.report(format!(
             "{}: {}, revision {}, sha256 {}",
             taken.file,
-            size(taken.facts.size),
-            taken.facts.revision,
-            taken.facts.sha256
+            size(taken.snapshot_info.size),
+            taken.snapshot_info.revision,
+            taken.snapshot_info.sha256
         ));
         let store = self.connections.stores().of(&taken.file);
         let pruned = store

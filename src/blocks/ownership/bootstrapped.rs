@@ -1,7 +1,7 @@
 //! Whether a cluster was founded, as the blocks of etcd and of k3s have it in common. The state of a cluster may be from before: a create ends
 //! before its members start.
 
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, set_phase};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::warnings::Warning;
@@ -13,7 +13,12 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// Writes what a refresh concluded into the state, and keeps it for the plan.
-pub fn note_refresh(session: &Session, kind: Kind, state: &mut Value, refreshed: Refreshed) -> Diagnostics {
+pub fn note_refresh(
+    session: &Session,
+    distribution: Distribution,
+    state: &mut Value,
+    refreshed: Refreshed,
+) -> Diagnostics {
     set_phase(state, refreshed.phase);
     if let Some(founded) = refreshed.is_bootstrapped {
         session.observations.record_bootstrapped(founded);
@@ -22,7 +27,7 @@ pub fn note_refresh(session: &Session, kind: Kind, state: &mut Value, refreshed:
     let name = state.known(CLUSTER.name()).unwrap_or_default();
     let warning = refreshed
         .lost
-        .then(|| Diagnostic::from(Warning::ClusterLost { kind, name }));
+        .then(|| Diagnostic::from(Warning::ClusterLost { distribution, name }));
     warning.into_iter().collect()
 }
 

@@ -2,7 +2,7 @@
 
 pub mod bootstrapped;
 pub mod change;
-pub mod cluster_fate;
+pub mod cluster_destroy_notes;
 pub mod objects;
 pub(crate) mod older_state;
 pub(crate) mod ordering;

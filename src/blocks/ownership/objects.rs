@@ -19,7 +19,7 @@ pub struct Members {
     /// The attribute of its `cluster` that sets clusters apart.
     pub cluster: Field<String>,
     /// The name of one in this process, by its cluster and its server.
-    pub thing: fn(&str, &str) -> String,
+    pub resource_key: fn(&str, &str) -> String,
 }
 
 impl Members {
@@ -35,7 +35,10 @@ impl Members {
         if let (Some(cluster), Some(server), Some(newest)) =
             (self.token(prior), prior.known(MEMBER.server()), connections.newest())
         {
-            newest.note(&(self.thing)(cluster, server), PrivateState::read(&private).object);
+            newest.note(
+                &(self.resource_key)(cluster, server),
+                PrivateState::read(&private).object,
+            );
         }
         (private, twice)
     }
@@ -66,7 +69,7 @@ impl Members {
         let Some((cluster, server)) = self.token(prior).zip(prior.known(MEMBER.server())) else {
             return Diagnostics::new();
         };
-        let (thing, private) = ((self.thing)(cluster, server), PrivateState::read(private));
+        let (thing, private) = ((self.resource_key)(cluster, server), PrivateState::read(private));
         let name = format!("member {server}");
         refuse_twice(connections, (self.block, &name), (&thing, &private), goes)
     }
@@ -97,7 +100,7 @@ pub fn refuse_twice(
 /// Exactly one of two such objects was imported. Otherwise the other process may have planned the same object in an earlier run of `terraform test`.
 fn note_and_find_twin(thing: &str, imported: bool, goes: bool) -> bool {
     let twins = Subject::Twins {
-        thing: thing.to_owned(),
+        resource_key: thing.to_owned(),
         imported_stays: imported != goes,
     };
     if run_notes::has_refreshed() {
@@ -111,20 +114,20 @@ fn note_and_find_twin(thing: &str, imported: bool, goes: bool) -> bool {
 /// An object that is being created. Unless it is kept, what was known before counts again.
 pub struct Creating<'a> {
     connections: &'a Connections,
-    thing: String,
+    resource_key: String,
     before: Option<Option<Incarnation>>,
     committed: bool,
 }
 
 impl<'a> Creating<'a> {
     /// The thing belongs to this object from now on.
-    pub fn new(connections: &'a Connections, thing: String, object: &Incarnation) -> Self {
+    pub fn new(connections: &'a Connections, resource_key: String, object: &Incarnation) -> Self {
         let before = connections
             .newest()
-            .and_then(|newest| newest.note(&thing, Some(object.clone())));
+            .and_then(|newest| newest.note(&resource_key, Some(object.clone())));
         Self {
             connections,
-            thing,
+            resource_key,
             before,
             committed: false,
         }
@@ -141,7 +144,7 @@ impl Drop for Creating<'_> {
         if !self.committed
             && let Some(newest) = self.connections.newest()
         {
-            newest.put_back(&self.thing, self.before.take());
+            newest.put_back(&self.resource_key, self.before.take());
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::server::{CLIENT_PORT, PEER_PORT, ServerModel};
 use crate::config::schema::server::SERVER;
 use crate::config::warnings::Warning;
@@ -10,12 +10,23 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
 
 /// Says where data of a previous cluster lies, before an empty one is founded. `aside` has the folders by their servers.
-pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>>) -> Option<Diagnostic> {
-    (!aside.is_empty()).then(|| Warning::BootstrappedWithoutEarlierData { kind, cluster, aside }.into())
+pub fn set_aside(
+    distribution: Distribution,
+    cluster: &str,
+    aside: &BTreeMap<String, Vec<String>>,
+) -> Option<Diagnostic> {
+    (!aside.is_empty()).then(|| {
+        Warning::BootstrappedWithoutEarlierData {
+            distribution,
+            cluster,
+            aside,
+        }
+        .into()
+    })
 }
 
 /// Advice on keeping the cluster that is already on the servers.
-pub fn how_to_keep(kind: Kind, name: &str, servers: &BTreeMap<String, ServerModel>) -> String {
+pub fn how_to_keep(kind: Distribution, name: &str, servers: &BTreeMap<String, ServerModel>) -> String {
     let (cluster, member) = (kind.cluster_block(), kind.block());
     let each = servers.iter().fold(String::new(), |text, (name, server)| {
         text + "    " + name + " = " + &arguments(server) + "\n"

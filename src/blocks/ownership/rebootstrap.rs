@@ -18,13 +18,13 @@ use crate::plugin::value::Value;
 pub const TAINTED: &str =
     " If Terraform replaces the cluster because it is tainted, run `terraform untaint` for this resource, and apply.";
 
-fn subject(kind: Kind, cluster: Planned) -> Subject {
+fn subject(kind: ClusterResourceTypes, cluster: Planned) -> Subject {
     let block = kind.cluster.to_owned();
     Subject::Cluster { block, cluster }
 }
 
 /// Returns a cluster on the same servers to which another alias does the opposite.
-fn note_and_find_opposite(kind: Kind, event: Event, cluster: &Planned) -> Option<Planned> {
+fn note_and_find_opposite(kind: ClusterResourceTypes, event: Event, cluster: &Planned) -> Option<Planned> {
     match run_notes::note_and_find_opposite(&subject(kind, cluster.clone()), event)? {
         Subject::Cluster { cluster, .. } => Some(cluster),
         _ => None,
@@ -32,12 +32,12 @@ fn note_and_find_opposite(kind: Kind, event: Event, cluster: &Planned) -> Option
 }
 
 /// A cluster was made or taken away.
-pub fn done(kind: Kind, block: &Value) {
+pub fn done(kind: ClusterResourceTypes, block: &Value) {
     run_notes::note(&subject(kind, planned(block)), Event::Done);
 }
 
 #[derive(Clone, Copy)]
-pub struct Kind {
+pub struct ClusterResourceTypes {
     /// The block of the cluster.
     pub cluster: &'static str,
     /// The block of its members.
@@ -46,12 +46,12 @@ pub struct Kind {
     pub token: Field<String>,
 }
 
-pub const ETCD: Kind = Kind {
+pub const ETCD: ClusterResourceTypes = ClusterResourceTypes {
     cluster: "etcd_cluster",
     member: "etcd_member",
     token: CLUSTER.token(),
 };
-pub const K3S: Kind = Kind {
+pub const K3S: ClusterResourceTypes = ClusterResourceTypes {
     cluster: "etcd_k3s_cluster",
     member: "etcd_k3s_server",
     token: K3S_CLUSTER.id(),
@@ -75,7 +75,7 @@ fn planned(block: &Value) -> Planned {
 }
 
 /// The plan of a delete.
-pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics {
+pub fn goes(connections: &Connections, kind: ClusterResourceTypes, prior: &Value) -> Diagnostics {
     let prior = &as_known(prior, observed_bootstrapped(connections, prior, kind.token));
     let mut diagnostics = refuse_twice_cluster(connections, kind, prior, true);
     let cluster = planned(prior);
@@ -97,7 +97,12 @@ pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics
 }
 
 /// The plan of a create, or of a change. A replacement has both.
-pub fn comes_or_stays(connections: &Connections, kind: Kind, prior: &Value, planned_block: &Value) -> Diagnostics {
+pub fn comes_or_stays(
+    connections: &Connections,
+    kind: ClusterResourceTypes,
+    prior: &Value,
+    planned_block: &Value,
+) -> Diagnostics {
     if !prior.is_null() {
         if has_data(connections, kind, prior) {
             connections.clusters(kind.cluster, |clusters| {
@@ -113,12 +118,17 @@ pub fn comes_or_stays(connections: &Connections, kind: Kind, prior: &Value, plan
     old.map(|old| refusal(kind, &old, &new)).into_iter().collect()
 }
 
-fn has_data(connections: &Connections, kind: Kind, prior: &Value) -> bool {
+fn has_data(connections: &Connections, kind: ClusterResourceTypes, prior: &Value) -> bool {
     is_bootstrapped_in_state(prior) && !is_lost(connections, prior, kind.token)
 }
 
 /// Refuses a plan that keeps the cluster, and deletes it at another address.
-fn refuse_twice_cluster(connections: &Connections, kind: Kind, prior: &Value, goes: bool) -> Diagnostics {
+fn refuse_twice_cluster(
+    connections: &Connections,
+    kind: ClusterResourceTypes,
+    prior: &Value,
+    goes: bool,
+) -> Diagnostics {
     let name = format!("cluster {}", planned(prior).name);
     let thing = format!("{} {}", kind.cluster, token(kind, prior));
     refuse_twice(
@@ -129,11 +139,11 @@ fn refuse_twice_cluster(connections: &Connections, kind: Kind, prior: &Value, go
     )
 }
 
-fn token(kind: Kind, block: &Value) -> &str {
+fn token(kind: ClusterResourceTypes, block: &Value) -> &str {
     block.known(kind.token).unwrap_or_default()
 }
 
-fn refusal(kind: Kind, old: &Planned, new: &Planned) -> Diagnostic {
+fn refusal(kind: ClusterResourceTypes, old: &Planned, new: &Planned) -> Diagnostic {
     SharedRefusal::ClusterReplacedByEmpty {
         cluster: kind.cluster,
         member: kind.member,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::server::{ServerModel, place_of};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::preflight::{Severity, Verdict, table};
@@ -14,7 +14,7 @@ type Servers = BTreeMap<String, ServerModel>;
 
 /// The error for an obstacle that is about new addresses. `before` and `after` are the servers of the state and of the plan.
 pub(crate) fn refusal(
-    (kind, cluster): (Kind, &str),
+    (kind, cluster): (Distribution, &str),
     obstacle: &ReconcileClusterError,
     (before, after): (&Servers, &Servers),
 ) -> Option<Diagnostic> {
@@ -45,7 +45,7 @@ fn listed<'n>(names: impl IntoIterator<Item = &'n String>) -> String {
     Vec::from_iter(names.into_iter().map(String::as_str)).join(", ")
 }
 
-fn closed_paths(kind: Kind, verdict: &Verdict) -> String {
+fn closed_paths(kind: Distribution, verdict: &Verdict) -> String {
     let mut text = format!(
         "These servers reach each other now, but not at the new addresses:\n\n{}",
         table(verdict)
@@ -57,7 +57,7 @@ fn closed_paths(kind: Kind, verdict: &Verdict) -> String {
         "\nMake the new paths work, and apply again. Or put the previous addresses and networks back. Servers connect to the private_address within \
          their network, and to the public_address from other networks.",
     );
-    if kind == Kind::Etcd {
+    if kind == Distribution::Etcd {
         text.push_str(
             " If this check is wrong about your servers, set `preflight = { peer_ports = false }` in the cluster.",
         );

@@ -51,7 +51,7 @@ fn capital(text: &str) -> String {
 pub fn warnings(taken: &Taken, pruned: &std::io::Result<crate::store::Pruned>) -> Diagnostics {
     let old = taken.without_leader.then_some(Warning::SnapshotMayBeOld {
         member: &taken.member,
-        revision: taken.facts.revision,
+        revision: taken.snapshot_info.revision,
     });
     let file = &taken.file;
     let stay = match pruned {

@@ -7,7 +7,7 @@ use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio_util::sync::CancellationToken;
 
 use crate::ambient::clock;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::snapshot::{Candidate, SnapshotRefusal, choose};
@@ -15,7 +15,7 @@ use crate::core::topology::Topology;
 use crate::etcd::api::{Api, ApiError, Status};
 use crate::etcd::snapshot::encryption::encrypt;
 use crate::etcd::snapshot::name::Name;
-use crate::etcd::snapshot::{self, Checking, Facts, SnapshotError};
+use crate::etcd::snapshot::{self, Checking, SnapshotError, SnapshotInfo};
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::comparison;
 use crate::fleet::servers::connections::Connections;
@@ -59,7 +59,7 @@ pub struct Taken {
     pub file: String,
     /// Tells it from other snapshots of the same path.
     pub written: Option<Incarnation>,
-    pub facts: Facts,
+    pub snapshot_info: SnapshotInfo,
     /// The server whose member sent it.
     pub member: String,
     /// The version of etcd that it ran.
@@ -131,7 +131,8 @@ impl Taking<'_> {
         let found = match self.member {
             Some(_) => None,
             None => {
-                comparison::compare_responding_voters(&answers, &self.cluster.name, Kind::Etcd, servers.len()).await
+                comparison::compare_responding_voters(&answers, &self.cluster.name, Distribution::Etcd, servers.len())
+                    .await
             }
         };
         // An earlier step of this apply may have seen more members. A member that was replaced since has another ID.
@@ -191,7 +192,7 @@ impl Taking<'_> {
         Ok(Taken {
             file,
             written,
-            facts: Facts {
+            snapshot_info: SnapshotInfo {
                 size,
                 sha256,
                 revision: inside.revision,

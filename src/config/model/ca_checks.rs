@@ -115,7 +115,7 @@ fn sentence(error: &CertificateError) -> String {
 
 /// `given`: by the user; `runs`: the cluster has it already.
 fn check_ca_validity(
-    kind: Field<CaModel>,
+    role: Field<CaModel>,
     first: &CertificateInfo,
     (given, runs): (bool, bool),
     now: OffsetDateTime,
@@ -131,11 +131,11 @@ fn check_ca_validity(
             .at(at.clone())
             .into();
     }
-    let kind = kind.to_string();
+    let role = role.to_string();
     if first.not_after <= now {
         return Diagnostic::from(Warning::CaExpired {
             subject,
-            kind,
+            role,
             end,
             at,
             given,
@@ -147,7 +147,7 @@ fn check_ca_validity(
         let days = (first.not_after - now).whole_days();
         return Diagnostic::from(Warning::CaExpiresSoon {
             subject,
-            kind,
+            role,
             end,
             at,
             given,

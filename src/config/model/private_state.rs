@@ -108,7 +108,7 @@ pub struct PrivateState {
     /// The identity of Terraform's object. Objects of the first versions of the provider have none.
     pub object: Option<Incarnation>,
     /// The role, the user or the access control that is to be created.
-    pub thing: Option<String>,
+    pub planned_access_resource: Option<String>,
     /// The run of Terraform that has planned the object's delete.
     pub run: Option<String>,
     /// The codes of the reasons for which a plan restarts its member. `None` if the plan promises nothing.
@@ -126,7 +126,7 @@ struct Written {
     object: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "thing")]
-    thing: Option<String>,
+    planned_access_resource: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "run")]
     run: Option<String>,
@@ -158,7 +158,7 @@ impl PrivateState {
         if let Some(written) = json::<Written>(private) {
             return Self {
                 object: written.object.as_deref().and_then(Incarnation::parse),
-                thing: written.thing,
+                planned_access_resource: written.planned_access_resource,
                 run: written.run,
                 restarts: written.restarts,
                 notes: written.notes.iter().filter_map(|code| Note::parse(code)).collect(),
@@ -167,7 +167,7 @@ impl PrivateState {
         let text = String::from_utf8_lossy(private);
         let words = || text.split_ascii_whitespace();
         Self {
-            thing: None,
+            planned_access_resource: None,
             run: None,
             restarts: None,
             object: words().find_map(|word| Incarnation::parse(word.strip_prefix("object=")?)),
@@ -183,7 +183,7 @@ impl PrivateState {
         let written = Written {
             version: VERSION,
             object: self.object.as_ref().map(ToString::to_string),
-            thing: self.thing.clone(),
+            planned_access_resource: self.planned_access_resource.clone(),
             run: self.run.clone(),
             restarts: self.restarts.clone(),
             notes: self.notes.iter().map(|note| note.code().to_owned()).collect(),

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thing_belongs_to_the_object_that_it_names() {
+    fn only_a_different_recorded_owner_supersedes_an_object() {
         let one = |text| Incarnation::parse(text);
         let (old, new) = (one("0a"), one("1b\n"));
         assert!(is_superseded(old.as_ref(), new.as_ref()));

@@ -6,7 +6,7 @@ use super::remedy::Remedy;
 
 /// What is known of a member that is about to join without data. `None` is not known, and stops nothing. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct JoinFacts {
+pub struct JoinPreconditions {
     /// Whether the keys of the CAs are there to issue its certificates. A member that needs no new certificates has all the keys that it needs.
     pub has_ca_keys: Option<bool>,
     /// The largest database file among the members.
@@ -57,7 +57,7 @@ impl fmt::Display for JoinRefusal {
     }
 }
 
-pub fn join_refusal(facts: &JoinFacts) -> Option<JoinRefusal> {
+pub fn join_refusal(facts: &JoinPreconditions) -> Option<JoinRefusal> {
     if facts.has_ca_keys == Some(false) {
         return Some(JoinRefusal::NoCaKeys);
     }
@@ -68,10 +68,10 @@ pub fn join_refusal(facts: &JoinFacts) -> Option<JoinRefusal> {
 
 #[cfg(test)]
 mod tests {
-    use super::{JoinFacts, JoinRefusal, Remedy, join_refusal};
+    use super::{JoinPreconditions, JoinRefusal, Remedy, join_refusal};
 
-    fn with(quota: u64, database: u64, others: u64) -> JoinFacts {
-        JoinFacts {
+    fn with(quota: u64, database: u64, others: u64) -> JoinPreconditions {
+        JoinPreconditions {
             has_ca_keys: Some(true),
             database: Some(database),
             quota: Some(quota),
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn only_what_is_known_stops_a_join() {
-        let mut facts = JoinFacts::default();
+        let mut facts = JoinPreconditions::default();
         assert_eq!(join_refusal(&facts), None);
         facts.has_ca_keys = Some(false);
         assert_eq!(join_refusal(&facts), Some(JoinRefusal::NoCaKeys));

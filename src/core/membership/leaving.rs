@@ -21,7 +21,7 @@ pub struct Peer {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum DeleteReason {
     /// For good.
     Gone,
     /// Another one is to come in its place, in the same run.
@@ -156,7 +156,13 @@ impl fmt::Display for LeavingRefusal {
 ///
 /// No cluster ends here. Terraform says which members stay member by member, in any order, and that the cluster is to end is not
 /// said to its members at all.
-pub fn decide(name: &str, fate: Fate, run: &InThisRun<'_>, members: Option<&[Peer]>, others_run: bool) -> Leaving {
+pub fn decide(
+    name: &str,
+    fate: DeleteReason,
+    run: &InThisRun<'_>,
+    members: Option<&[Peer]>,
+    others_run: bool,
+) -> Leaving {
     let Some(members) = members else {
         // A cluster that was being ended gets no quorum any more, and what rests keeps its data.
         return if others_run && !run.ending {
@@ -174,7 +180,7 @@ pub fn decide(name: &str, fate: Fate, run: &InThisRun<'_>, members: Option<&[Pee
     }
     // No remaining member would need a quorum.
     let goes = |peer: &&Peer| run.leaving.contains(&peer.name) || run.gone.contains(&peer.name);
-    let ends = fate == Fate::Gone && run.coming.is_empty() && !run.stays;
+    let ends = fate == DeleteReason::Gone && run.coming.is_empty() && !run.stays;
     if ends && others.iter().all(goes) {
         return Leaving::Rest;
     }
@@ -195,11 +201,11 @@ pub fn decide(name: &str, fate: Fate, run: &InThisRun<'_>, members: Option<&[Pee
 }
 
 /// Decides for the case that no member of the cluster would remain.
-fn rest(name: &str, fate: Fate, run: &InThisRun<'_>) -> Leaving {
+fn rest(name: &str, fate: DeleteReason, run: &InThisRun<'_>) -> Leaving {
     let coming: Vec<String> = run.coming.iter().filter(|other| *other != name).cloned().collect();
     if !coming.is_empty() {
         Leaving::Refuse(LeavingRefusal::Awaited { coming })
-    } else if fate == Fate::Replaced || run.stays {
+    } else if fate == DeleteReason::Replaced || run.stays {
         Leaving::Refuse(LeavingRefusal::LastOne)
     } else {
         Leaving::Rest
@@ -235,7 +241,7 @@ mod tests {
     /// Where `leaving` go and `coming` are to be there.
     fn decided(
         name: &str,
-        fate: Fate,
+        fate: DeleteReason,
         (leaving, coming, stays): (&[&str], &[&str], bool),
         members: Option<&[Peer]>,
         others_run: bool,
@@ -252,7 +258,7 @@ mod tests {
 
     /// And nothing is known of the others.
     fn alone(name: &str, members: Option<&[Peer]>, others_run: bool) -> Leaving {
-        decided(name, Fate::Gone, (&[name], &[], false), members, others_run)
+        decided(name, DeleteReason::Gone, (&[name], &[], false), members, others_run)
     }
 
     #[test]
@@ -260,10 +266,10 @@ mod tests {
         let all: &[&str] = &["s0", "s1", "s2"];
         let members = peers(&[true, false, false]);
         let decided = |fate| decided("s0", fate, (all, &[], false), Some(&members), true);
-        assert_eq!(decided(Fate::Gone), Leaving::Rest);
+        assert_eq!(decided(DeleteReason::Gone), Leaving::Rest);
         // One that comes again does not leave with those that go for good.
         let refused = lacks(0);
-        assert_eq!(decided(Fate::Replaced), refused);
+        assert_eq!(decided(DeleteReason::Replaced), refused);
     }
 
     #[test]
@@ -304,7 +310,7 @@ mod tests {
                 gone: &names(&["s1", "s2"]),
                 ending: true,
             };
-            decide("s0", Fate::Gone, &run, None, true)
+            decide("s0", DeleteReason::Gone, &run, None, true)
         };
         assert_eq!(decided(false, &[]), Leaving::Rest);
         assert_eq!(decided(true, &[]), Leaving::Refuse(LeavingRefusal::LastOne));
@@ -327,7 +333,8 @@ mod tests {
     #[test]
     fn the_last_one_is_not_replaced() {
         let refused = Leaving::Refuse(LeavingRefusal::LastOne);
-        let decided = |members: Option<&[Peer]>| decided("s0", Fate::Replaced, (&[], &[], false), members, false);
+        let decided =
+            |members: Option<&[Peer]>| decided("s0", DeleteReason::Replaced, (&[], &[], false), members, false);
         assert_eq!(decided(Some(&peers(&[true]))), refused);
         assert_eq!(decided(None), refused);
     }
@@ -335,7 +342,7 @@ mod tests {
     #[test]
     fn the_last_one_waits_for_those_that_come() {
         let last = |coming: &[&str], stays, members: Option<&[Peer]>| {
-            decided("s0", Fate::Gone, (&["s0"], coming, stays), members, false)
+            decided("s0", DeleteReason::Gone, (&["s0"], coming, stays), members, false)
         };
         let one = peers(&[true]);
         let awaited = Leaving::Refuse(LeavingRefusal::Awaited {
@@ -349,7 +356,8 @@ mod tests {
         // All that there are leave, and the cluster stays: one after the other.
         let three = peers(&[true, true, true]);
         let all: &[&str] = &["s0", "s1", "s2"];
-        let of_three = |coming: &[&str], stays| decided("s0", Fate::Gone, (all, coming, stays), Some(&three), true);
+        let of_three =
+            |coming: &[&str], stays| decided("s0", DeleteReason::Gone, (all, coming, stays), Some(&three), true);
         assert_eq!(of_three(&["s3"], false), Leaving::Remove);
         assert_eq!(of_three(&[], true), Leaving::Remove);
         assert_eq!(of_three(&[], false), Leaving::Rest);
@@ -368,7 +376,7 @@ mod tests {
                 gone,
                 ending: false,
             };
-            decide("s1", Fate::Gone, &run, Some(&members), true)
+            decide("s1", DeleteReason::Gone, &run, Some(&members), true)
         };
         assert_eq!(decided(&no_servers), lacks(1));
         // s0 may as well have lost its data, and be wanted.
@@ -388,7 +396,7 @@ mod tests {
                 gone,
                 ending: false,
             };
-            decide("s0", Fate::Gone, &run, members, true)
+            decide("s0", DeleteReason::Gone, &run, members, true)
         };
         let refused = lacks(1);
         assert_eq!(decided(&no_servers, Some(&members)), refused);
@@ -422,7 +430,7 @@ mod tests {
             let (mut leaving, mut coming) = (named(leaving), named(coming));
             leaving.retain(|server| !coming.contains(server));
             coming.remove(&name);
-            let fate = if replaced { Fate::Replaced } else { Fate::Gone };
+            let fate = if replaced { DeleteReason::Replaced } else { DeleteReason::Gone };
             if !replaced {
                 leaving.insert(name.clone());
             }
@@ -464,7 +472,7 @@ mod tests {
         };
         let members = [peer("a", true), peer("b", true), peer("c", false)];
         assert_eq!(
-            decide("a", Fate::Gone, &run, Some(&members), true),
+            decide("a", DeleteReason::Gone, &run, Some(&members), true),
             Leaving::Refuse(LeavingRefusal::Quorum { voters: 2, healthy: 1 })
         );
     }

@@ -128,12 +128,12 @@ pub enum Cluster {
     /// No member reports a leader.
     NoQuorum,
     /// It has a leader.
-    Lives(Lives),
+    HasLeader(ClusterWithLeader),
 }
 
 /// A cluster that has a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lives {
+pub struct ClusterWithLeader {
     /// This member's entry in the member list.
     pub own: Listed,
     pub others: usize,
@@ -321,9 +321,9 @@ fn resume(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
         (None, _) => Step::ObserveCluster,
         // Two processes would have one ID, and vote twice.
         (Some(_), _) if memory.copied.is_some() => Step::Refuse(MemberRefusal::Copied),
-        (Some(Cluster::Lives(lives)), _) if lives.own == Listed::Not => Step::SetAside,
+        (Some(Cluster::HasLeader(lives)), _) if lives.own == Listed::Not => Step::SetAside,
         (Some(_), Some(last)) => Step::Refuse(MemberRefusal::Version { minor, last }),
-        (Some(Cluster::Lives(lives)), None) if lives.peer_url == PeerUrl::Other => Step::Perform(Operation::AddUrl),
+        (Some(Cluster::HasLeader(lives)), None) if lives.peer_url == PeerUrl::Other => Step::Perform(Operation::AddUrl),
         // The others know only its old peer URL, and changing that needs a quorum.
         (Some(Cluster::NoQuorum), None) if observed.other_peer_url => Step::Install(Start::AsItIs),
         (Some(_), None) if memory.old_entries == Some(true) || way_back == Some(WayBack::StartFirst) => {
@@ -354,7 +354,7 @@ fn restart(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
     }
     let first = before_restart(memory, desired).or_else(|| before_other_version(memory, desired));
     let first = first.or_else(|| peer_url::before_restart(memory));
-    first.unwrap_or_else(|| Step::Install(restart_kind(memory)))
+    first.unwrap_or_else(|| Step::Install(restart_mode(memory)))
 }
 
 /// The step that must come before a running member is restarted with another minor version.
@@ -375,7 +375,7 @@ fn before_other_version(memory: &Memory, desired: &Desired) -> Option<Step> {
 
 /// The step that must come before a running member is restarted; `None` if it may restart now.
 pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<Step<O>> {
-    let Lives {
+    let ClusterWithLeader {
         own,
         others,
         healthy,
@@ -388,7 +388,7 @@ pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<St
         Some(_) if memory.copied.is_some() => return Some(Step::Refuse(MemberRefusal::Copied)),
         Some(Cluster::NoQuorum) if memory.started_as_it_was => return Some(Step::Refuse(MemberRefusal::StartedOnly)),
         Some(Cluster::NoQuorum) => return Some(Step::Refuse(MemberRefusal::NoQuorum)),
-        Some(Cluster::Lives(lives)) => lives,
+        Some(Cluster::HasLeader(lives)) => lives,
     };
     if let Some(other) = minors.and_then(|minors| too_far(desired.minor, minors)) {
         let minor = desired.minor;
@@ -428,7 +428,7 @@ pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<St
     None
 }
 
-fn restart_kind(memory: &Memory) -> Start {
+fn restart_mode(memory: &Memory) -> Start {
     if memory.old_entries == Some(true) {
         Start::Snapshot
     } else {
@@ -446,7 +446,7 @@ fn too_far(minor: u64, (oldest, newest): (u64, u64)) -> Option<u64> {
 
 /// A member without data and without a founding permit joins the cluster, if there is one. `add` is the step that adds it to the member list.
 pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<O> {
-    let Lives {
+    let ClusterWithLeader {
         own,
         others,
         healthy,
@@ -460,7 +460,7 @@ pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<
     } = match memory.cluster {
         None => return Step::ObserveCluster,
         Some(Cluster::NoQuorum) => return Step::Refuse(MemberRefusal::NoCluster),
-        Some(Cluster::Lives(lives)) => lives,
+        Some(Cluster::HasLeader(lives)) => lives,
     };
     // etcd refuses who is older than all; and one who is newer than all may be sent log entries that it can't read.
     let other = minors.and_then(|(oldest, newest)| match desired.minor {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::leaving::Peer;
-use super::member::{Listed, Lives, OtherLearner, PeerUrl};
+use super::member::{ClusterWithLeader, Listed, OtherLearner, PeerUrl};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -100,10 +100,10 @@ impl MemberList {
 
     /// The facts for the next step of the member that asks. `peer_url`: the one that the list has of it. `data`: the ID in its data, if that was read.
     /// A restored backup can bring back the data of a removed member, while the list has the member that replaced it.
-    pub fn lives(&self, peer_url: PeerUrl, data: Option<u64>) -> Lives {
+    pub fn to_cluster_with_leader(&self, peer_url: PeerUrl, data: Option<u64>) -> ClusterWithLeader {
         let others = || self.others().filter(|one| one.voter);
         let removed = data.is_some_and(|id| !self.has(id));
-        Lives {
+        ClusterWithLeader {
             own: match self.own().filter(|_| !removed) {
                 None => Listed::Not,
                 Some(own) if !own.started => Listed::Unstarted,
@@ -165,18 +165,24 @@ mod tests {
             leader: Some(1),
         };
         list.entries[2].minor = Some(6);
-        let lives = list.lives(PeerUrl::OnlyDesired, Some(1));
+        let lives = list.to_cluster_with_leader(PeerUrl::OnlyDesired, Some(1));
         assert_eq!((lives.own, lives.others, lives.healthy), (Listed::Voter, 2, 2));
-        assert_eq!(list.lives(PeerUrl::OnlyDesired, Some(4)).own, Listed::Not);
+        assert_eq!(
+            list.to_cluster_with_leader(PeerUrl::OnlyDesired, Some(4)).own,
+            Listed::Not
+        );
         assert!(lives.leads && !lives.given_up && lives.learner.is_none());
         assert_eq!(lives.minors, Some((5, 6)));
         list.entries[2].healthy = false;
-        assert_eq!(list.lives(PeerUrl::OnlyDesired, None).minors, Some((5, 5)));
+        assert_eq!(
+            list.to_cluster_with_leader(PeerUrl::OnlyDesired, None).minors,
+            Some((5, 5))
+        );
         // The state does not know the server of the last one, and its peer URL names none.
         assert_eq!(list.peers()[2].name, "3");
         assert!(!lives.unnamed);
         list.entries[1].server = None;
-        assert!(list.lives(PeerUrl::OnlyDesired, None).unnamed);
+        assert!(list.to_cluster_with_leader(PeerUrl::OnlyDesired, None).unnamed);
         list.own = None;
         assert!(!list.leads());
     }

@@ -10,7 +10,7 @@ use super::limits::{Limits, Stopped};
 use super::ports::{Compared, Fleet, RemoveMember, UnusedServers, compare_once, survey_under_lock};
 use super::session::{Removing, Session};
 use super::turn::{Late, Turn};
-use crate::core::membership::leaving::{ClusterPlan, Fate, InThisRun, Leaving, LeavingRefusal, decide};
+use crate::core::membership::leaving::{ClusterPlan, DeleteReason, InThisRun, Leaving, LeavingRefusal, decide};
 use crate::core::membership::member_list::MemberList;
 
 /// How long to wait for other members of the cluster that are to be destroyed in the same run, before this one begins to leave alone. Terraform asks
@@ -50,7 +50,7 @@ pub struct DesiredState {
     /// The servers of its cluster, as its state has them.
     pub servers: BTreeSet<String>,
     /// Whether another member is to come in its place.
-    pub fate: Fate,
+    pub delete_reason: DeleteReason,
     pub cluster: ClusterPlan,
 }
 
@@ -114,22 +114,24 @@ pub async fn leave_without_etcd<B: Backend>(
     desired: &DesiredState,
     limits: &Limits,
 ) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
-    if desired.fate == Fate::Gone {
+    if desired.delete_reason == DeleteReason::Gone {
         session.departures.announce_leaving(&desired.server);
     }
     backend.connect().await.map_err(RemoveMemberError::Step)?;
-    if desired.fate == Fate::Gone {
+    if desired.delete_reason == DeleteReason::Gone {
         limits.pause(CREATES).await?;
     }
     let _removing = session.departures.begin_removal(&desired.server);
-    if desired.fate == Fate::Gone && backend.has_successor(None).await.map_err(RemoveMemberError::Step)? {
+    if desired.delete_reason == DeleteReason::Gone
+        && backend.has_successor(None).await.map_err(RemoveMemberError::Step)?
+    {
         return Err(RemoveMemberError::Superseded);
     }
-    let turn = match desired.fate {
-        Fate::Gone => None,
-        Fate::Replaced => Some(turn_with_others(backend, session, desired, limits).await?),
+    let turn = match desired.delete_reason {
+        DeleteReason::Gone => None,
+        DeleteReason::Replaced => Some(turn_with_others(backend, session, desired, limits).await?),
     };
-    let is_last = desired.fate == Fate::Gone && session.departures.all_leave(&desired.servers);
+    let is_last = desired.delete_reason == DeleteReason::Gone && session.departures.all_leave(&desired.servers);
     let how = match desired.cluster {
         ClusterPlan::Unknown if is_last => Leaving::LeaveRunning,
         _ => Leaving::Gone,
@@ -187,7 +189,7 @@ impl<B: Backend> Departure<'_, B> {
     async fn run(&self) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
         // Said before the server is reached, which takes some servers longer than others. No other call may take this member for one that
         // stays.
-        if self.desired.fate == Fate::Gone {
+        if self.desired.delete_reason == DeleteReason::Gone {
             self.session.departures.announce_leaving(&self.desired.server);
         }
         self.backend.connect().await.map_err(RemoveMemberError::Step)?;
@@ -274,7 +276,7 @@ impl<B: Backend> Departure<'_, B> {
     /// Waits for this member's turn, or for all others to leave too.
     async fn way(&self) -> Result<Way<B::Lock>, RemoveMemberError<B::Error>> {
         let alone = async {
-            if self.desired.fate == Fate::Gone {
+            if self.desired.delete_reason == DeleteReason::Gone {
                 self.limits.pause(TOGETHER).await?;
             }
             let turn = Turn::take(self.session, self.limits.deadline).await;
@@ -308,7 +310,7 @@ impl<B: Backend> Departure<'_, B> {
     }
 
     fn may_go_together(&self) -> bool {
-        self.desired.fate == Fate::Gone && !self.stays()
+        self.desired.delete_reason == DeleteReason::Gone && !self.stays()
     }
 
     /// Whether the cluster stays, by the plan, or by what this process was asked for since.
@@ -320,7 +322,7 @@ impl<B: Backend> Departure<'_, B> {
         let own = Some(self.desired.server.as_str());
         let survey = survey_under_lock(self.backend, turn, own, self.limits, ready(Ok(()))).await;
         let survey = survey.map_err(RemoveMemberError::Step)?;
-        if self.desired.fate == Fate::Gone {
+        if self.desired.delete_reason == DeleteReason::Gone {
             let successor = self.backend.has_successor(survey.as_ref()).await;
             if successor.map_err(RemoveMemberError::Step)? {
                 return Err(RemoveMemberError::Superseded);
@@ -399,7 +401,7 @@ impl<B: Backend> Departure<'_, B> {
         let peers = list.map(MemberList::peers);
         decide(
             &self.desired.server,
-            self.desired.fate,
+            self.desired.delete_reason,
             &run,
             peers.as_deref(),
             others_run,

@@ -70,7 +70,7 @@ fn snapshot() -> Vec<u8> {
     [database.as_slice(), sum.as_slice()].concat()
 }
 
-fn read_bytes(bytes: &[u8]) -> Result<Facts, SnapshotError> {
+fn read_bytes(bytes: &[u8]) -> Result<SnapshotInfo, SnapshotError> {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(bytes).unwrap();
     read(file.path())

@@ -18,14 +18,14 @@ pub(super) struct Keys {
     pub key: Vec<String>,
     pub host_key: Vec<String>,
     /// By the names of servers: whose keys it lets in, and which host keys it believes.
-    pub known: BTreeMap<(Kind, String), Vec<String>>,
+    pub known: BTreeMap<(TrustFile, String), Vec<String>>,
     pub lacks: Option<String>,
     /// Another process that listens at the port for links.
     pub port_holder: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum TrustFile {
     LetIn,
     Believed,
 }
@@ -38,11 +38,13 @@ pub(super) fn public_key(text: &str) -> Option<String> {
 }
 
 /// The keys of a file, each by the name of its server: the last word of a line in `authorized_keys`, and the first one in `known_hosts`.
-pub(super) fn keys_in(text: &str, kind: Kind) -> BTreeMap<(Kind, String), Vec<String>> {
+pub(super) fn keys_in(text: &str, kind: TrustFile) -> BTreeMap<(TrustFile, String), Vec<String>> {
     let keys = text.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (name, key) = match (kind, words.as_slice()) {
-            (Kind::LetIn, [.., of, key, name]) | (Kind::Believed, [name, of, key]) => (*name, format!("{of} {key}")),
+            (TrustFile::LetIn, [.., of, key, name]) | (TrustFile::Believed, [name, of, key]) => {
+                (*name, format!("{of} {key}"))
+            }
             _ => return None,
         };
         Some(((kind, ServerName::parse(name).ok()?.to_string()), public_key(&key)?))

@@ -177,7 +177,7 @@ impl InCluster<'_> {
 /// Something on a server that may belong to another object.
 pub struct OnServer<'a> {
     /// Its key in this process.
-    pub thing: String,
+    pub resource_key: String,
     pub server: &'a ServerModel,
     /// The folder with its configuration.
     pub folder: &'a str,
@@ -218,7 +218,7 @@ impl OnServer<'_> {
         let own = private.object.as_ref();
         let known = connections
             .newest()
-            .and_then(|newest| newest.is_superseded(&self.thing, own));
+            .and_then(|newest| newest.is_superseded(&self.resource_key, own));
         match known {
             Some(true) => Owner::Successor,
             Some(false) => Owner::Itself,

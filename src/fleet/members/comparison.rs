@@ -8,7 +8,7 @@ use futures::future::join_all;
 use super::agreement::has_voice;
 use super::etcd_client::EtcdClient;
 use super::survey::{QUERY_TIMEOUT, Survey};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::core::membership::consistency::{Disagreement, Hash, Position, Reading, Subject, TRUSTED_MEMBER, compare};
 use crate::etcd::api::{Api, Status};
 
@@ -25,12 +25,12 @@ pub fn position(status: &Status) -> Position {
     }
 }
 
-fn subject(cluster: &str, kind: Kind, voters: usize) -> Subject {
+fn subject(cluster: &str, kind: Distribution, voters: usize) -> Subject {
     let trusted = std::env::var(TRUSTED_MEMBER).unwrap_or_default();
     let trusted = trusted.trim().split_once('/').filter(|(name, _)| *name == cluster);
     Subject {
         cluster: cluster.to_owned(),
-        is_k3s: matches!(kind, Kind::K3s),
+        is_k3s: matches!(kind, Distribution::K3s),
         voters,
         trusted: trusted.map(|(_, server)| server.to_owned()),
     }
@@ -93,7 +93,7 @@ async fn confirmed_by_hashes(subject: &Subject, voters: &[&RespondingMember]) ->
 }
 
 /// Compares the revisions and hashes of a survey's voters.
-pub async fn of_survey(survey: &Survey, kind: Kind) -> Option<Disagreement> {
+pub async fn of_survey(survey: &Survey, kind: Distribution) -> Option<Disagreement> {
     let voters: Vec<&RespondingMember> = survey
         .healthy_members
         .iter()
@@ -106,7 +106,7 @@ pub async fn of_survey(survey: &Survey, kind: Kind) -> Option<Disagreement> {
 pub async fn compare_responding_voters(
     answers: &[RespondingMember],
     cluster: &str,
-    kind: Kind,
+    kind: Distribution,
     servers: usize,
 ) -> Option<Disagreement> {
     confirmed_by_hashes(&subject(cluster, kind, servers), &under_one_leader(answers)).await
@@ -124,7 +124,7 @@ fn under_one_leader(answers: &[RespondingMember]) -> Vec<&RespondingMember> {
 pub async fn of_statuses(
     answers: &[RespondingMember],
     cluster: &str,
-    kind: Kind,
+    kind: Distribution,
     servers: usize,
 ) -> Option<Disagreement> {
     let voters = under_one_leader(answers);
@@ -140,7 +140,7 @@ pub async fn confirm(
     etcd_client: &EtcdClient<'_>,
     servers: &[String],
     cluster: &str,
-    kind: Kind,
+    kind: Distribution,
 ) -> Option<Disagreement> {
     let answers = etcd_client.query_statuses(servers, QUERY_TIMEOUT).await;
     of_statuses(&answers, cluster, kind, servers.len()).await

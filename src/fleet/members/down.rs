@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::etcd_client::{EtcdClient, EtcdClientError};
 use super::{observe_service, own_list};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::damage::{Damage, copied};
@@ -217,19 +217,24 @@ impl MemberStates {
     }
 
     /// The same for a message.
-    pub fn way_to_quorum(&self, kind: Kind, cluster: &str, damaged: Option<(&str, &Damage)>) -> String {
+    pub fn way_to_quorum(&self, kind: Distribution, cluster: &str, damaged: Option<(&str, &Damage)>) -> String {
         let has_unreached = self.down.iter().any(|one| one.state == MemberState::NotReached);
         match self.remedy(cluster, damaged) {
-            remedy if remedy.starts_over() && kind == Kind::K3s => kind.lost_for_good().to_owned(),
+            remedy if remedy.starts_over() && kind == Distribution::K3s => kind.lost_for_good().to_owned(),
             remedy if !remedy.starts_over() && has_unreached => format!("{remedy} {}", kind.lost_for_good()),
             remedy => remedy.to_string(),
         }
     }
 
     /// How to repair the data of the member on `server`, and whether that is safe now. `remedy` gives that member the data of the others.
-    pub fn advice(&self, (kind, cluster): (Kind, &str), (server, damage): (&str, &Damage), remedy: Remedy) -> String {
+    pub fn advice(
+        &self,
+        (kind, cluster): (Distribution, &str),
+        (server, damage): (&str, &Damage),
+        remedy: Remedy,
+    ) -> String {
         let remedy = match &self.suspect {
-            Some(suspect) if *damage == Damage::Inconsistent && suspect != server && kind == Kind::Etcd => {
+            Some(suspect) if *damage == Damage::Inconsistent && suspect != server && kind == Distribution::Etcd => {
                 Remedy::StopSuspect {
                     cluster: cluster.to_owned(),
                     suspect: suspect.clone(),

@@ -15,7 +15,7 @@ use super::observe_service;
 use super::survey::{Survey, survey_as};
 use super::warnings::Finding;
 use super::write_probe::{Failure, Probing, probe};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DATA;
 use crate::config::warnings::Warning;
@@ -40,7 +40,7 @@ pub struct ClusterHealthChecks<'a> {
     pub etcd_client: &'a EtcdClient<'a>,
     /// The service that runs the member on each server.
     pub unit: String,
-    pub kind: Kind,
+    pub distribution: Distribution,
 }
 
 impl ClusterHealthChecks<'_> {
@@ -75,16 +75,16 @@ impl ClusterHealthChecks<'_> {
         let runs = |server: &str| standing.down.iter().all(|one| one.server != server || one.state.runs());
         let closed = closed::find(self.etcd_client, |from, to| runs(from) && runs(to)).await;
         let down = lines(&standing.down) + &closed::paragraphs(&closed) + &self.dialled_names();
-        let (kind, name) = (self.kind, self.name);
+        let (distribution, name) = (self.distribution, self.name);
         Some(
             Warning::NoQuorum {
-                kind,
+                distribution,
                 name,
                 voters,
                 well,
                 unreached: standing.unreached_voters(),
                 down,
-                way_out: standing.way_to_quorum(kind, name, None),
+                way_out: standing.way_to_quorum(distribution, name, None),
             }
             .into(),
         )
@@ -144,7 +144,7 @@ impl ClusterHealthChecks<'_> {
         let (_, healthy_followers) = standing.without(leader.as_deref().unwrap_or_default());
         let stall = Stall {
             leader,
-            stop_command: self.kind.stop(self.name),
+            stop_command: self.distribution.stop(self.name),
             voters,
             healthy_followers,
         };
@@ -159,7 +159,7 @@ impl ClusterHealthChecks<'_> {
             return None;
         }
         let servers: Vec<String> = self.cluster.servers.keys().cloned().collect();
-        let divergence = comparison::confirm(self.etcd_client, &servers, self.name, self.kind).await?;
+        let divergence = comparison::confirm(self.etcd_client, &servers, self.name, self.distribution).await?;
         let (name, divergence) = (self.name, divergence.to_string());
         self.claim_message("different data")
             .then(|| Finding::MembersDiffer { name, divergence }.into())
@@ -186,7 +186,7 @@ impl ClusterHealthChecks<'_> {
                 one.name
                     .rsplit_once('-')
                     .map(|(name, _)| name)
-                    .filter(|_| matches!(self.kind, Kind::K3s)),
+                    .filter(|_| matches!(self.distribution, Distribution::K3s)),
                 // A learner has no name before its first start.
                 one.peer_urls
                     .first()
@@ -202,7 +202,9 @@ impl ClusterHealthChecks<'_> {
             .filter(|one| !one.is_learner && is_stranger(one))
             .map(|one| one.name.as_str())
             .collect();
-        if let (Some(learner), [], Kind::Etcd) = (members.iter().find(is_stranger), voters.as_slice(), self.kind) {
+        if let (Some(learner), [], Distribution::Etcd) =
+            (members.iter().find(is_stranger), voters.as_slice(), self.distribution)
+        {
             return self.claim_message("unknown learner").then(|| {
                 Finding::UnknownLearner {
                     name: self.name,
@@ -244,10 +246,10 @@ impl ClusterHealthChecks<'_> {
         if apart.is_empty() || !self.claim_message("split") {
             return None;
         }
-        let (kind, name) = (self.kind, self.name);
+        let (distribution, name) = (self.distribution, self.name);
         Some(
             Warning::Split {
-                kind,
+                distribution,
                 name,
                 listed,
                 apart,
@@ -265,10 +267,10 @@ impl ClusterHealthChecks<'_> {
         }
         let names: BTreeMap<u64, String> = self.etcd_client.names_of(&members.unwrap_or_default());
         let raised = alarms.iter().map(|(id, alarm)| (*id, alarm.to_string())).collect();
-        let (kind, name) = (self.kind, self.name);
+        let (distribution, name) = (self.distribution, self.name);
         Some(
             Warning::Alarm {
-                kind,
+                distribution,
                 name,
                 raised,
                 names,
@@ -282,10 +284,10 @@ impl ClusterHealthChecks<'_> {
         if ended.is_empty() || !self.claim_message("expired") {
             return None;
         }
-        let (kind, name) = (self.kind, self.name);
+        let (distribution, name) = (self.distribution, self.name);
         Some(
             Warning::CertificatesExpired {
-                kind,
+                distribution,
                 name,
                 server,
                 ended,
@@ -301,9 +303,9 @@ impl ClusterHealthChecks<'_> {
             Some(damage) => Some(self.replacing(server, &damage).await),
             None => None,
         };
-        let (kind, log) = (self.kind, found.lines);
+        let (distribution, log) = (self.distribution, found.lines);
         Warning::ProcessEnds {
-            kind,
+            distribution,
             server,
             log,
             advice,
@@ -314,16 +316,18 @@ impl ClusterHealthChecks<'_> {
     /// How to repair the data of the member on this server, and whether that is safe now.
     pub async fn replacing(&self, server: &str, damage: &Damage) -> String {
         let remedy = Remedy::Replace {
-            block: self.kind.block(),
+            block: self.distribution.block(),
             server: server.to_owned(),
         };
-        let advice = self
-            .observe_member_states()
-            .await
-            .advice((self.kind, self.name), (server, damage), remedy);
-        match (self.kind, damage) {
-            (Kind::K3s, Damage::Doubled { .. }) => format!("{advice} The data directory is {DATA}/server/db/etcd."),
-            (Kind::K3s, Damage::SetBack) => format!(
+        let advice =
+            self.observe_member_states()
+                .await
+                .advice((self.distribution, self.name), (server, damage), remedy);
+        match (self.distribution, damage) {
+            (Distribution::K3s, Damage::Doubled { .. }) => {
+                format!("{advice} The data directory is {DATA}/server/db/etcd.")
+            }
+            (Distribution::K3s, Damage::SetBack) => format!(
                 "{advice} But if you have just restored a snapshot on {server}, don't replace it: stop k3s on all servers, and restore again."
             ),
             _ => advice,

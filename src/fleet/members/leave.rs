@@ -14,12 +14,12 @@ use super::leaving::{Departed, StepError, code, explain, failed, left_to_success
 use super::list_changes::until_listed;
 use super::survey::{QUERY_TIMEOUT, Survey, survey_as};
 use super::turn::take_lock;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::refusals::SharedRefusal;
 use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
+use crate::core::membership::leaving::{ClusterPlan, DeleteReason, Leaving, LeavingRefusal};
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::quorum;
 use crate::core::reconcile::leave::{self, Backend, DesiredState, RemoveMemberError};
@@ -39,7 +39,7 @@ const REACH: Duration = Duration::from_secs(15);
 
 /// The member that leaves, as its state has it.
 pub(crate) struct Leaver<'a> {
-    pub kind: Kind,
+    pub distribution: Distribution,
     pub connections: &'a Connections,
     pub cluster: &'a ClusterModel,
     /// The cluster's name in the configuration. For k3s, `cluster` has another one.
@@ -49,7 +49,7 @@ pub(crate) struct Leaver<'a> {
     /// etcd's ID of it, if the member list may not have its name.
     pub id: Option<u64>,
     /// Its key in this process.
-    pub thing: String,
+    pub resource_key: String,
     pub unit: String,
     /// False for a k3s with a datastore: it is in no member list.
     pub has_etcd: bool,
@@ -82,7 +82,7 @@ pub(crate) trait Steps: Sync {
 
 /// A delete that Terraform asks for.
 pub(crate) struct Delete {
-    pub fate: Fate,
+    pub reason: DeleteReason,
     pub plan: ClusterPlan,
     pub plan_allows_unreachable: bool,
     pub object: Option<Incarnation>,
@@ -98,7 +98,7 @@ impl Delete {
         of_departed: impl FnOnce(Departed) -> Option<Diagnostic>,
     ) -> Diagnostics {
         let leaver = steps.leaver();
-        let (kind, cluster, name, server) = (leaver.kind, leaver.cluster, leaver.name, leaver.server);
+        let (kind, cluster, name, server) = (leaver.distribution, leaver.cluster, leaver.name, leaver.server);
         let limits = match leaver.connections.limits(Instant::now() + self.within) {
             Ok(limits) => limits,
             Err(error) => return Diagnostic::error(error.to_string(), "This step changed nothing.").into(),
@@ -110,7 +110,7 @@ impl Delete {
         let desired = DesiredState {
             server: server.to_owned(),
             servers: cluster.servers.keys().cloned().collect(),
-            fate: self.fate,
+            delete_reason: self.reason,
             cluster: self.plan,
         };
         let backend = Performer {
@@ -122,7 +122,7 @@ impl Delete {
             etcd_client: Mutex::default(),
         };
         let allowed = self.plan_allows_unreachable || backend.leaver.connections.allows_unreachable();
-        if (self.fate, self.plan) == (Fate::Gone, ClusterPlan::Goes)
+        if (self.reason, self.plan) == (DeleteReason::Gone, ClusterPlan::Goes)
             && !allowed
             && let Some(refusal) = backend.refuse_unreached_quorum().await
         {
@@ -171,13 +171,13 @@ impl Admin for Performer<'_> {
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, StepError> {
-        take_lock(survey, limits.deadline, self.leaver.kind)
+        take_lock(survey, limits.deadline, self.leaver.distribution)
             .await
             .map_err(StepError::Turn)
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
-        comparison::of_survey(survey, self.leaver.kind).await
+        comparison::of_survey(survey, self.leaver.distribution).await
     }
 
     async fn move_leader(&self, survey: &Survey) {
@@ -261,7 +261,7 @@ impl Backend for Performer<'_> {
     async fn has_successor(&self, survey: Option<&Survey>) -> Result<bool, StepError> {
         let (leaver, in_cluster) = (&self.leaver, self.in_cluster());
         let survey = survey.filter(|_| self.host().is_none());
-        let known = in_cluster.is_superseded(leaver.connections, &leaver.thing, self.object.as_ref(), survey);
+        let known = in_cluster.is_superseded(leaver.connections, &leaver.resource_key, self.object.as_ref(), survey);
         known.await.map_err(StepError::Owner)
     }
 

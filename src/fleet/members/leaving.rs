@@ -7,7 +7,7 @@ use super::hand_over::hand_over;
 use super::list_changes::Unlisted;
 use super::survey::Survey;
 use super::turn::TurnError;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::refusals::Code;
 use crate::config::schema::member::MEMBER;
 use crate::config::warnings::Warning;
@@ -119,10 +119,10 @@ pub fn still_runs(session: &Session, what: &str, server: &str, cluster: &str) ->
 }
 
 /// The error of a delete.
-pub fn failed(kind: Kind, server: &str, detail: String) -> Diagnostic {
+pub fn failed(kind: Distribution, server: &str, detail: String) -> Diagnostic {
     let summary = match kind {
-        Kind::Etcd => format!("Member {server} can't leave the cluster"),
-        Kind::K3s => format!("k3s server {server} can't leave the cluster"),
+        Distribution::Etcd => format!("Member {server} can't leave the cluster"),
+        Distribution::K3s => format!("k3s server {server} can't leave the cluster"),
     };
     Diagnostic::error(summary, detail).at(MEMBER.server())
 }
@@ -130,7 +130,7 @@ pub fn failed(kind: Kind, server: &str, detail: String) -> Diagnostic {
 /// Ends a delete that takes longer than `within`. A script on a server whose disk hangs would otherwise get its own, longer limit. Every step of a
 /// delete may be cut off, and the next one continues.
 pub async fn in_time(
-    kind: Kind,
+    kind: Distribution,
     server: &str,
     within: Duration,
     delete: impl Future<Output = Diagnostics>,

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::survey::{QUERY_TIMEOUT, Survey};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::core::membership::maintenance::{UNKNOWN_MEMBER, differing};
 use crate::core::reconcile::session::Session;
 use crate::core::reconcile::turn::{self, Late};
@@ -33,9 +33,12 @@ pub enum TurnError {
         "the alarm CORRUPT is raised: the data of the members on {servers} differs from the data of the other members. The majority probably has the right \
          data, but that is not certain. So first save a copy of the database (member/snap/db) of the members that differ. Replace those members \
          (terraform apply -replace). Then disarm the alarm ({}). Until then the provider changes no other member",
-        .kind.disarm()
+        .distribution.disarm()
     )]
-    Corrupt { servers: String, kind: Kind },
+    Corrupt {
+        servers: String,
+        distribution: Distribution,
+    },
     /// The same, and etcd can't tell which member is right.
     #[error(
         "the alarm CORRUPT is raised, for no member in particular. The members hold different data, no majority agrees, and etcd can't tell which member \
@@ -44,7 +47,7 @@ pub enum TurnError {
         .0.etcdctl(),
         .0.disarm()
     )]
-    Undecided(Kind),
+    Undecided(Distribution),
     /// The provider is not configured.
     #[error(transparent)]
     Connections(#[from] ConnectionError),
@@ -93,7 +96,7 @@ impl turn::Lock for Lock {
 ///
 /// # Errors
 /// [`TurnError`], if the lock can't be taken, or members' data differ.
-pub async fn take_lock(survey: &Survey, deadline: Instant, kind: Kind) -> Result<Lock, TurnError> {
+pub async fn take_lock(survey: &Survey, deadline: Instant, kind: Distribution) -> Result<Lock, TurnError> {
     let key = format!("terraform-provider-etcd/{}/lock", survey.servers.cluster);
     let lock = Lock::take(&survey.voters, &survey.servers, &key, &HOLDER, deadline).await?;
     if lock.is_under_alarm()
@@ -106,7 +109,7 @@ pub async fn take_lock(survey: &Survey, deadline: Instant, kind: Kind) -> Result
 }
 
 /// After a corruption alarm, it is unknown which data is right. So members without the alarm are not touched.
-async fn may_disturb(survey: &Survey, kind: Kind) -> Result<(), TurnError> {
+async fn may_disturb(survey: &Survey, distribution: Distribution) -> Result<(), TurnError> {
     let alarms = survey.api.alarms(QUERY_TIMEOUT).await.map_err(LockError::from)?;
     let corrupt = alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);
     let corrupt: Vec<u64> = corrupt.map(|(id, _)| *id).collect();
@@ -116,11 +119,11 @@ async fn may_disturb(survey: &Survey, kind: Kind) -> Result<(), TurnError> {
         return Ok(());
     }
     if differing.contains(&UNKNOWN_MEMBER) {
-        return Err(TurnError::Undecided(kind));
+        return Err(TurnError::Undecided(distribution));
     }
     let name = |id: &u64| survey.names.get(id).cloned().unwrap_or_else(|| format!("{id:x}"));
     let servers = differing.iter().map(name).collect::<Vec<_>>().join(", ");
-    Err(TurnError::Corrupt { servers, kind })
+    Err(TurnError::Corrupt { servers, distribution })
 }
 
 #[cfg(test)]
@@ -129,8 +132,11 @@ mod tests {
 
     #[test]
     fn the_advice_for_k3s_names_nothing_that_only_etcd_members_have() {
-        let (servers, kind) = ("b1".to_owned(), Kind::K3s);
-        for error in [TurnError::Corrupt { servers, kind }, TurnError::Undecided(kind)] {
+        let (servers, distribution) = ("b1".to_owned(), Distribution::K3s);
+        for error in [
+            TurnError::Corrupt { servers, distribution },
+            TurnError::Undecided(distribution),
+        ] {
             let text = error.to_string();
             assert!(text.contains("client.key alarm disarm"), "{text}");
             assert!(!text.contains("action") && !text.contains("etcdctl-"), "{text}");

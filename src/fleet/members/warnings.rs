@@ -1,7 +1,7 @@
 //! The warnings about members that contradict each other or the state, or commit no write. `docs/guides/codes.md` lists their codes.
 
 use super::closed::{self, Closed};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::core::membership::health::Stall;
 use crate::core::membership::member::MemberRefusal;
 use crate::etcd::api::Member;
@@ -39,7 +39,7 @@ pub(crate) enum Finding<'a> {
         server: &'a str,
         unit: String,
         fault: ReconnectFault,
-        kind: Kind,
+        distribution: Distribution,
     },
     UnknownLearner {
         name: &'a str,
@@ -99,7 +99,7 @@ impl From<Finding<'_>> for Diagnostic {
                 server,
                 unit,
                 fault,
-                kind,
+                distribution,
             } => {
                 let cause = match fault {
                     ReconnectFault::LacksSs => "lacks `ss`. Install the package iproute2 or iproute there.".to_owned(),
@@ -109,9 +109,9 @@ impl From<Finding<'_>> for Diagnostic {
                         by_hand::log(&unit)
                     ),
                 };
-                let retries = match kind {
-                    Kind::Etcd => "set `tcp_retries2 = 5` in its etcd_member",
-                    Kind::K3s => "set the sysctl `net.ipv4.tcp_retries2` to 5 there",
+                let retries = match distribution {
+                    Distribution::Etcd => "set `tcp_retries2 = 5` in its etcd_member",
+                    Distribution::K3s => "set the sysctl `net.ipv4.tcp_retries2` to 5 there",
                 };
                 let detail = format!(
                     "The member works, but if a NAT forgets its connections, it accepts no writes for minutes. Server {server} {cause}\n\nIf that is not \

@@ -56,7 +56,7 @@ pub(crate) enum Subject {
     /// A thing that an import may have put at two addresses, by its name in [`crate::fleet::newest`].
     Twins {
         #[serde(rename = "thing")]
-        thing: String,
+        resource_key: String,
         #[serde(rename = "imported_stays")]
         imported_stays: bool,
     },

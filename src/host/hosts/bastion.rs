@@ -14,7 +14,7 @@ use super::{ConnectOptions, Connection, Hosts, Role, Tunnel};
 use crate::host::carried;
 use crate::host::connecting::DIAL;
 use crate::host::errors::{ConnectError, TunnelError};
-use crate::host::ssh::{Fate, Wire};
+use crate::host::ssh::{ConnectionStatus, Wire};
 use crate::host::target::Target;
 
 /// How long one machine may keep the others waiting.
@@ -29,7 +29,7 @@ impl Hosts {
         bastion: &'a Target,
         target: &'a Target,
         until: Instant,
-        fate: Arc<Fate>,
+        fate: Arc<ConnectionStatus>,
     ) -> Pin<Box<dyn Future<Output = Result<Wire, ConnectError>> + Send + 'a>> {
         Box::pin(async move {
             let server = || target.to_string();
@@ -90,7 +90,7 @@ impl Hosts {
             .lock()
             .await
             .clone()
-            .filter(|kept| kept.ssh.fate().reason().is_none());
+            .filter(|kept| kept.ssh.status().reason().is_none());
         let (connection, turn) = match stalled {
             Some(kept) => {
                 drop(turn);

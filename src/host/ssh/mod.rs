@@ -3,10 +3,10 @@
 //! Every channel is a pair of local sockets: the thread carries bytes between its end and libssh2, the caller has the other end as an ordinary tokio
 //! stream. So the system does the flow control, and only that thread calls libssh2, which is not thread-safe.
 
-mod fate;
 mod libssh2;
 mod near;
 mod quick_ack;
+mod status;
 mod transport;
 mod wire;
 
@@ -19,10 +19,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::host::platform::{Socket, socket_pair};
-pub(super) use fate::Fate;
 pub(super) use near::Near;
 use near::{Far, ends};
 pub(super) use quick_ack::QuickAck;
+pub(super) use status::ConnectionStatus;
 use transport::Channels;
 pub(super) use transport::{Attempt, Fault, Methods, Transport};
 pub(super) use wire::Wire;
@@ -34,7 +34,7 @@ pub(super) type Session = libssh2::Libssh2;
 pub(super) struct Ssh {
     commands: Option<Sender<Command>>,
     waker: Socket,
-    fate: Arc<Fate>,
+    status: Arc<ConnectionStatus>,
     forwards_none: AtomicBool,
 }
 
@@ -72,7 +72,7 @@ impl Ssh {
         session: impl Transport,
         wire: Wire,
         keep_alive: Duration,
-        fate: Arc<Fate>,
+        status: Arc<ConnectionStatus>,
         spare_channel: bool,
     ) -> io::Result<Self> {
         let (waker, woken) = socket_pair()?;
@@ -84,7 +84,7 @@ impl Ssh {
             commands: receiver,
             woken,
             keep_alive,
-            fate: Arc::clone(&fate),
+            status: Arc::clone(&status),
             spare_channel,
         };
         std::thread::Builder::new()
@@ -93,7 +93,7 @@ impl Ssh {
         Ok(Self {
             commands: Some(commands),
             waker,
-            fate,
+            status,
             forwards_none: AtomicBool::new(false),
         })
     }
@@ -108,13 +108,13 @@ impl Ssh {
     }
 
     /// How the connection ended, if it did.
-    pub(super) fn fate(&self) -> &Arc<Fate> {
-        &self.fate
+    pub(super) fn status(&self) -> &Arc<ConnectionStatus> {
+        &self.status
     }
 
     /// Ends the connection, because the peer is not to be listened to any longer.
     pub(super) fn end(&self, reason: impl Into<String>) {
-        self.fate.end(reason);
+        self.status.end(reason);
         self.wake();
     }
 
@@ -156,7 +156,7 @@ impl Ssh {
         let ended = || {
             io::Error::new(
                 io::ErrorKind::NotConnected,
-                self.fate.reason().unwrap_or("the connection was closed").to_owned(),
+                self.status.reason().unwrap_or("the connection was closed").to_owned(),
             )
         };
         let commands = self.commands.as_ref().ok_or_else(ended)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use super::{Command, Fate, Wire};
+use super::{Command, ConnectionStatus, Wire};
 use crate::host::identity::Identity;
 use crate::host::platform::Socket;
 use crate::host::target::Credential;
@@ -64,7 +64,7 @@ pub(crate) struct Channels {
     /// Gets a byte for each command, and for the end.
     pub(super) woken: Socket,
     pub(super) keep_alive: Duration,
-    pub(super) fate: Arc<Fate>,
+    pub(super) status: Arc<ConnectionStatus>,
     /// Whether to open a channel before the first command asks for it.
     pub(super) spare_channel: bool,
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 
-use super::Fate;
+use super::ConnectionStatus;
 use crate::host::platform::{Socket, Stream, has_room_for, socket_pair};
 
 /// Bytes that are carried at once between a peer and its session.
@@ -32,7 +32,10 @@ impl Wire {
     ///
     /// # Errors
     /// If the system has no more sockets.
-    pub(crate) fn to(peer: impl AsyncRead + AsyncWrite + Send + 'static, fate: Arc<Fate>) -> io::Result<Self> {
+    pub(crate) fn to(
+        peer: impl AsyncRead + AsyncWrite + Send + 'static,
+        fate: Arc<ConnectionStatus>,
+    ) -> io::Result<Self> {
         let (socket, other) = socket_pair()?;
         other.set_nonblocking(true)?;
         let other = Arc::new(Stream::from_std(other)?);
@@ -71,7 +74,7 @@ impl Wire {
     }
 }
 
-async fn carry(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell: Socket, fate: Arc<Fate>) {
+async fn carry(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell: Socket, fate: Arc<ConnectionStatus>) {
     let (from_peer, mut to_peer) = tokio::io::split(peer);
     let mut from_peer = BufReader::with_capacity(PUMPED, from_peer);
     let inbound = async {

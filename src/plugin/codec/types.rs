@@ -11,12 +11,12 @@ pub fn attributes_type(attributes: &[Attribute]) -> Type {
     Type::Object(
         attributes
             .iter()
-            .map(|one| (one.name.to_owned(), kind_type(&one.kind)))
+            .map(|one| (one.name.to_owned(), attribute_value_type(&one.kind)))
             .collect(),
     )
 }
 
-fn kind_type(kind: &Kind) -> Type {
+fn attribute_value_type(kind: &Kind) -> Type {
     match kind {
         Kind::Plain(r#type) => r#type.clone(),
         Kind::Single(attributes) => attributes_type(attributes),

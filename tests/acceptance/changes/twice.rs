@@ -15,7 +15,7 @@ use crate::takeover::adoption::servers;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-fn a_thing_that_is_imported_at_another_address_is_not_deleted_at_the_first() -> Result<()> {
+fn an_object_imported_at_another_address_is_not_deleted_at_the_first() -> Result<()> {
     imported_again("twice", Extent::Core)
 }
 

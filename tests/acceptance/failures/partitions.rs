@@ -15,7 +15,7 @@ use crate::harness::terraform::Terraform;
 use crate::prefix;
 use crate::security::certificates::{grow_old, sums};
 use crate::security::user_cas::make_user_cas;
-use crate::takeover::plain::{self, Kind};
+use crate::takeover::plain::{self, PlainSetup};
 
 use change::Change;
 
@@ -211,10 +211,10 @@ fn while_a_plain_cluster_is_taken_over() -> Result<()> {
     let lab = lab("cut-adopt")?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work())?;
-    plain::make(&lab, &THREE, VERSION, Kind::Own, &terraform.work())?;
+    plain::make(&lab, &THREE, VERSION, PlainSetup::Own, &terraform.work())?;
     let ids = member_list(&lab, "a1")?.into_iter().map(|one| one.id).collect();
-    let wanted = plain::configuration(&lab, &THREE, VERSION, Kind::Own)?;
-    let imports = plain::imports(&lab, &THREE, Kind::Own, false)?;
+    let wanted = plain::configuration(&lab, &THREE, VERSION, PlainSetup::Own)?;
+    let imports = plain::imports(&lab, &THREE, PlainSetup::Own, false)?;
     terraform.configure(&(wanted.render() + &imports))?;
     let scene = Scene {
         lab: &lab,
@@ -232,5 +232,5 @@ fn while_a_plain_cluster_is_taken_over() -> Result<()> {
         };
         Ok(THREE.iter().any(handed))
     })?;
-    plain::by_names(&lab, &THREE, &ids, Kind::Own)
+    plain::by_names(&lab, &THREE, &ids, PlainSetup::Own)
 }

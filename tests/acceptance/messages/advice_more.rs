@@ -13,7 +13,7 @@ use crate::harness::terraform::Terraform;
 use crate::messages::advice::{ETCD, Night, THREE, between, command, usual};
 use crate::prefix;
 use crate::security::user_cas::make_user_cas;
-use crate::takeover::plain::{Kind, configuration, imports, make};
+use crate::takeover::plain::{PlainSetup, configuration, imports, make};
 use crate::takeover::plain_faults::import_ids;
 
 /// The same with `recovery`, in the words that it takes.
@@ -328,13 +328,13 @@ fn of_refusals_to_take_a_cluster_over() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-plain")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work())?;
-    make(&lab, &THREE, ETCD, Kind::Debian, &terraform.work())?;
+    make(&lab, &THREE, ETCD, PlainSetup::Debian, &terraform.work())?;
     ctl(&lab, "a1", "put kept yes")?;
-    let usual =
-        configuration(&lab, &THREE, ETCD, Kind::Debian)?.member("timeouts", "{ create = \"60s\", update = \"60s\" }");
+    let usual = configuration(&lab, &THREE, ETCD, PlainSetup::Debian)?
+        .member("timeouts", "{ create = \"60s\", update = \"60s\" }");
     terraform.configure(&usual.render())?;
     let night = Night { lab: &lab, terraform };
-    let imports = imports(&lab, &THREE, Kind::Debian, true)?;
+    let imports = imports(&lab, &THREE, PlainSetup::Debian, true)?;
 
     // Its log is in a folder of its own.
     let aside = "systemctl stop etcd; mv /var/lib/etcd/default/member/wal /var/lib/etcd/log; \
@@ -397,7 +397,7 @@ fn of_refusals_to_take_a_cluster_over() -> Result<()> {
     // One of the members was not imported.
     night.terraform.write("main.tf", &usual.render())?;
     import(|address| !address.contains("this[\"c1\"]"))?;
-    let newer = configuration(&lab, &THREE, "3.7.3", Kind::Debian)?;
+    let newer = configuration(&lab, &THREE, "3.7.3", PlainSetup::Debian)?;
     night.refused(
         &newer,
         &["Adopt it with `version` set to a release of 3.6", "in a later apply"],

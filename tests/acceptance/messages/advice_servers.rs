@@ -13,7 +13,7 @@ use crate::harness::terraform::Terraform;
 use crate::messages::advice::{ETCD, Night, THREE, between, usual};
 use crate::prefix;
 use crate::security::user_cas::make_user_cas;
-use crate::takeover::plain::{Kind, configuration, imports, make};
+use crate::takeover::plain::{PlainSetup, configuration, imports, make};
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
@@ -168,7 +168,7 @@ fn of_refusals_to_take_over_a_cluster_with_half_of_tls() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-half")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work())?;
-    make(&lab, &THREE, ETCD, Kind::Own, &terraform.work())?;
+    make(&lab, &THREE, ETCD, PlainSetup::Own, &terraform.work())?;
     ctl(&lab, "a1", "put kept yes")?;
     let all_options = |host: &str, edit: &str| -> Result<()> {
         on(
@@ -184,9 +184,9 @@ fn of_refusals_to_take_over_a_cluster_with_half_of_tls() -> Result<()> {
             "-E '/^client-transport/,$ s/(client-cert-auth|trusted-ca-file)/#&/'",
         )?;
     }
-    let usual = configuration(&lab, &THREE, ETCD, Kind::Own)?;
+    let usual = configuration(&lab, &THREE, ETCD, PlainSetup::Own)?;
     terraform.configure(&usual.render())?;
-    terraform.write("import.tf", &imports(&lab, &THREE, Kind::Own, true)?)?;
+    terraform.write("import.tf", &imports(&lab, &THREE, PlainSetup::Own, true)?)?;
     let night = Night { lab: &lab, terraform };
     night.refused(
         &usual,

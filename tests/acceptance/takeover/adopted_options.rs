@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use crate::harness::outside::on;
 use crate::harness::terraform::Terraform;
 use crate::prefix;
-use crate::takeover::plain::{Kind, configuration, imports, make};
+use crate::takeover::plain::{PlainSetup, configuration, imports, make};
 
 /// The member's name and addresses, and the protections that the guide says the provider turns on.
 const CHANGED: [&str; 8] = [
@@ -45,7 +45,7 @@ fn an_adopted_member_keeps_the_defaults_of_its_flags() -> Result<()> {
     for version in ["3.4.23", "3.5.30", "3.6.16", "3.7.3"] {
         let lab = Builder::standard(&prefix("flags")).only(&["a1"]).up()?;
         let terraform = Terraform::new(&lab, "1.15")?;
-        make(&lab, &["a1"], version, Kind::Debian, &terraform.work())?;
+        make(&lab, &["a1"], version, PlainSetup::Debian, &terraform.work())?;
         on(
             &lab,
             "a1",
@@ -53,10 +53,10 @@ fn an_adopted_member_keeps_the_defaults_of_its_flags() -> Result<()> {
         )?;
         let before = reported(&lab, "etcd")?;
         let options = "{ snapshot-count = 20000, auto-compaction-retention = 8 }";
-        let adopted = configuration(&lab, &["a1"], version, Kind::Debian)?
+        let adopted = configuration(&lab, &["a1"], version, PlainSetup::Debian)?
             .member("config", options)
             .member("data_dir", "\"/var/lib/etcd/default\"");
-        terraform.converge(&(adopted.render() + &imports(&lab, &["a1"], Kind::Debian, false)?))?;
+        terraform.converge(&(adopted.render() + &imports(&lab, &["a1"], PlainSetup::Debian, false)?))?;
         let mut changed = reported(&lab, "etcd-main")?;
         changed.retain(|key, value| before.get(key) != Some(value));
         ensure!(changed.is_empty(), "{version}: {changed:?}");

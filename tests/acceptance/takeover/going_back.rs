@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use etcd_lab::{Builder, FileSystem, Lab};
 
-use super::plain::{HOSTS, Kind, by_names, configuration, imports, make};
+use super::plain::{HOSTS, PlainSetup, by_names, configuration, imports, make};
 use crate::disasters::lost_quorum::{FORGET, recovery};
 use crate::harness::configuration::Configuration;
 use crate::harness::etcd_version::USUAL;
@@ -18,12 +18,12 @@ struct Old<'a> {
     lab: &'a Lab,
     terraform: Terraform<'a>,
     hosts: &'a [&'a str],
-    kind: Kind,
+    kind: PlainSetup,
     configuration: Configuration,
 }
 
 impl<'a> Old<'a> {
-    fn new(lab: &'a Lab, hosts: &'a [&'a str], kind: Kind) -> Result<Self> {
+    fn new(lab: &'a Lab, hosts: &'a [&'a str], kind: PlainSetup) -> Result<Self> {
         let terraform = Terraform::new(lab, "1.15")?;
         make_user_cas(&terraform.work())?;
         make(lab, hosts, USUAL, kind, &terraform.work())?;
@@ -101,7 +101,7 @@ impl<'a> Old<'a> {
 #[test]
 fn an_only_member_goes_back_from_each_data_directory() -> Result<()> {
     let lab = Builder::standard(&prefix("back-one")).only(&["c1"]).up()?;
-    let mut old = Old::new(&lab, &["c1"], Kind::Debian)?;
+    let mut old = Old::new(&lab, &["c1"], PlainSetup::Debian)?;
     let owners = on(&lab, "c1", OWNERS)?;
     for data_dir in ["\"/var/lib/etcd/default\"", "null"] {
         old.configuration = old.configuration.member("data_dir", data_dir);
@@ -115,7 +115,7 @@ fn an_only_member_goes_back_from_each_data_directory() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn one_of_three_goes_back_and_is_no_survivor() -> Result<()> {
     let lab = Builder::standard(&prefix("back-three")).only(&HOSTS).up()?;
-    let old = Old::new(&lab, &HOSTS, Kind::Own)?;
+    let old = Old::new(&lab, &HOSTS, PlainSetup::Own)?;
     let ids = member_list(&lab, "a1")?.iter().map(|one| one.id).collect();
     on(
         &lab,
@@ -130,7 +130,7 @@ fn one_of_three_goes_back_and_is_no_survivor() -> Result<()> {
     old.goes_back(&on(&lab, "c1", OWNERS)?)?;
 
     lab.power_off_together(&HOSTS[..2])?;
-    let alone = configuration(&lab, &["c1"], USUAL, Kind::Own)?.cluster("recovery", recovery("c1", &HOSTS[..2]));
+    let alone = configuration(&lab, &["c1"], USUAL, PlainSetup::Own)?.cluster("recovery", recovery("c1", &HOSTS[..2]));
     old.terraform.write("main.tf", &alone.render())?;
     let state = std::fs::read_to_string(old.terraform.work().join("terraform.tfstate"))?;
     old.terraform
@@ -140,7 +140,7 @@ fn one_of_three_goes_back_and_is_no_survivor() -> Result<()> {
     lab.power_on_together(&HOSTS[..2])?;
     eventually("all members serve", || Ok(one_cluster(&lab, &HOSTS).is_ok()))?;
     old.is_adopted()?;
-    by_names(&lab, &HOSTS, &ids, Kind::Own)
+    by_names(&lab, &HOSTS, &ids, PlainSetup::Own)
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn the_way_back_outlasts_kills_and_power_cuts() -> Result<()> {
         .only(&["c1"])
         .disk("c1", FileSystem::Ext4)
         .up()?;
-    let old = Old::new(&lab, &["c1"], Kind::Own)?;
+    let old = Old::new(&lab, &["c1"], PlainSetup::Own)?;
     let (owners, cluster) = (
         on(&lab, "c1", &format!("sync -f /etc; {OWNERS}"))?,
         one_cluster(&lab, &["c1"])?,
@@ -175,7 +175,7 @@ fn the_way_back_outlasts_kills_and_power_cuts() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_goes_back_if_a_drop_in_keeps_its_service_from_starting() -> Result<()> {
     let lab = Builder::standard(&prefix("back-drop-in")).only(&["c1"]).up()?;
-    let old = Old::new(&lab, &["c1"], Kind::Debian)?;
+    let old = Old::new(&lab, &["c1"], PlainSetup::Debian)?;
     let drop_in = "/etc/systemd/system/etcd-main.service.d/own.conf";
     old.configure("127.0.0.1")?;
     for text in [
@@ -196,7 +196,7 @@ fn a_member_goes_back_if_a_drop_in_keeps_its_service_from_starting() -> Result<(
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_keeps_its_new_service_if_the_old_one_is_gone() -> Result<()> {
     let lab = Builder::standard(&prefix("back-gone")).only(&["c1"]).up()?;
-    let old = Old::new(&lab, &["c1"], Kind::Own)?;
+    let old = Old::new(&lab, &["c1"], PlainSetup::Own)?;
     let drop_in = "/etc/systemd/system/etcd-main.service.d/own.conf";
     let removes = "[Service]\nExecStartPre=+/bin/rm -f /etc/systemd/system/kv-store.service\n";
     lab.write_file("c1", drop_in, removes.as_bytes())?;
@@ -217,7 +217,7 @@ fn a_member_keeps_its_new_service_if_the_old_one_is_gone() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_machine_from_the_old_image_does_not_block_a_recovery() -> Result<()> {
     let lab = Builder::standard(&prefix("old-image")).only(&HOSTS).up()?;
-    let old = Old::new(&lab, &HOSTS, Kind::Own)?;
+    let old = Old::new(&lab, &HOSTS, PlainSetup::Own)?;
     old.is_adopted()?;
     old.terraform.coded("apply", &["-refresh-only"])?.ok()?;
     lab.power_off("a1")?;
@@ -226,7 +226,7 @@ fn a_machine_from_the_old_image_does_not_block_a_recovery() -> Result<()> {
         "b1",
         &format!("{FORGET}; rm -r /etc/systemd/system/kv-store.service.d; systemctl daemon-reload"),
     )?;
-    let rest = configuration(&lab, &HOSTS[1..], USUAL, Kind::Own)?.cluster("recovery", recovery("c1", &["a1"]));
+    let rest = configuration(&lab, &HOSTS[1..], USUAL, PlainSetup::Own)?.cluster("recovery", recovery("c1", &["a1"]));
     old.terraform.write("main.tf", &rest.render())?;
     old.terraform.coded("apply", &[])?.warned("cluster-recovered", &[])?;
     old.serves()

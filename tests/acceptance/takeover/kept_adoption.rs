@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use super::installers::{DROP_IN, old_unit_stays_off};
-use super::plain::{HOSTS, Kind, by_names, configuration, imports, make};
+use super::plain::{HOSTS, PlainSetup, by_names, configuration, imports, make};
 use super::upgrades::{configure_kept, keep_files, keep_state, kept_folder, put_back, stored};
 use crate::disasters::lost_quorum::recovery;
 use crate::harness::etcd_version::USUAL;
@@ -24,11 +24,11 @@ fn an_older_provider_adopts_the_kept_cluster() -> Result<()> {
     let lab = Builder::standard(&prefix("adopted-keep")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.use_provider(&std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?)?;
-    make(&lab, &HOSTS, USUAL, Kind::Debian, &terraform.work())?;
-    let mut older = configuration(&lab, &HOSTS, USUAL, Kind::Debian)?;
+    make(&lab, &HOSTS, USUAL, PlainSetup::Debian, &terraform.work())?;
+    let mut older = configuration(&lab, &HOSTS, USUAL, PlainSetup::Debian)?;
     older.cluster.remove("advertise_to_clients");
     let text = older.render();
-    terraform.configure(&(text.clone() + &imports(&lab, &HOSTS, Kind::Debian, false)?))?;
+    terraform.configure(&(text.clone() + &imports(&lab, &HOSTS, PlainSetup::Debian, false)?))?;
     terraform.apply()?;
     terraform.converge(&text)?;
     keep_files(&lab, &kept)?;
@@ -61,7 +61,7 @@ fn start_kept(lab: &Lab, kept: &Path) -> Result<BTreeSet<u64>> {
     }
     let ids = members.iter().map(|member| member.id).collect();
     eventually("the kept unit runs the cluster", || {
-        Ok(one_cluster(lab, &HOSTS).is_ok() && by_names(lab, &HOSTS, &ids, Kind::Debian).is_ok())
+        Ok(one_cluster(lab, &HOSTS).is_ok() && by_names(lab, &HOSTS, &ids, PlainSetup::Debian).is_ok())
     })?;
     Ok(ids)
 }
@@ -111,7 +111,7 @@ fn a_kept_cluster_that_was_adopted_is_followed() -> Result<()> {
     writer.stop()?.nothing_lost()?;
     ensure!(one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
     ensure!(ctl(&lab, "c1", "get before --print-value-only")? == "all-that");
-    by_names(&lab, &HOSTS, &ids, Kind::Debian)?;
+    by_names(&lab, &HOSTS, &ids, PlainSetup::Debian)?;
     for host in HOSTS {
         ensure!(
             etcd_configuration(&lab, host)?.0.contains("30000"),
@@ -152,7 +152,7 @@ fn a_kept_cluster_that_was_adopted_is_recovered_and_grows() -> Result<()> {
     let text = configure_kept(&lab, &terraform, &kept)?;
     lab.power_off_together(&HOSTS[1..])?;
     let mut alone =
-        configuration(&lab, &HOSTS[..1], USUAL, Kind::Debian)?.cluster("recovery", recovery("a1", &HOSTS[1..]));
+        configuration(&lab, &HOSTS[..1], USUAL, PlainSetup::Debian)?.cluster("recovery", recovery("a1", &HOSTS[1..]));
     alone.cluster.remove("advertise_to_clients");
     terraform.converge(&alone.render())?;
     old_unit_stays_off(&lab, "a1")?;

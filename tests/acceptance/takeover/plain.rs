@@ -26,7 +26,7 @@ use crate::security::user_cas::make_user_cas;
 pub(crate) const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 /// How a cluster was set up.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum PlainSetup {
     /// As Debian's package does, but for where its program lies: options in the environment, no TLS.
     Debian,
     /// A hand-written unit and configuration file, TLS, and the data right in `/var/lib/etcd`.
@@ -35,7 +35,7 @@ pub(crate) enum Kind {
     HandWrittenSingleCa,
 }
 
-impl Kind {
+impl PlainSetup {
     fn service(self) -> &'static str {
         match self {
             Self::Debian => "etcd.service",
@@ -140,8 +140,8 @@ fn issue(lab: &Lab, host: &str, folder: &Path, authority: &str) -> Result<(Strin
 
 /// A cluster of members named `n-<host>` on these hosts, with the addresses that all of them are reached by. The authorities lie in
 /// `folder`.
-pub(crate) fn make(lab: &Lab, hosts: &[&str], version: &str, kind: Kind, folder: &Path) -> Result<()> {
-    if kind == Kind::HandWrittenSingleCa {
+pub(crate) fn make(lab: &Lab, hosts: &[&str], version: &str, kind: PlainSetup, folder: &Path) -> Result<()> {
+    if kind == PlainSetup::HandWrittenSingleCa {
         for ending in ["crt", "key"] {
             fs::copy(
                 folder.join(format!("peer.{ending}")),
@@ -163,7 +163,7 @@ pub(crate) fn make(lab: &Lab, hosts: &[&str], version: &str, kind: Kind, folder:
                 unit.replace("VERSION", version),
             ),
         ];
-        if kind != Kind::Debian {
+        if kind != PlainSetup::Debian {
             for authority in ["peer", "client"] {
                 let (certificate, key) = issue(lab, host, folder, authority)?;
                 let trusted = fs::read_to_string(folder.join(format!("{authority}.crt")))?;
@@ -178,7 +178,7 @@ pub(crate) fn make(lab: &Lab, hosts: &[&str], version: &str, kind: Kind, folder:
         for (path, text) in files {
             let _ = write!(script, "cat >{path} <<'END'\n{text}END\n");
         }
-        if kind != Kind::Debian {
+        if kind != PlainSetup::Debian {
             script.push_str("rmdir /var/lib/etcd/default; cp /etc/kv-pki/client.* /etc/plain-client/\ncp /etc/kv-pki/client-ca.crt /etc/plain-client/ca.crt\n");
         }
         let _ = write!(script, "systemctl enable --now --no-block {}", kind.service());
@@ -188,7 +188,7 @@ pub(crate) fn make(lab: &Lab, hosts: &[&str], version: &str, kind: Kind, folder:
 }
 
 /// Import blocks for everything, by identity or by ID.
-pub(crate) fn imports(lab: &Lab, hosts: &[&str], kind: Kind, by_id: bool) -> Result<String> {
+pub(crate) fn imports(lab: &Lab, hosts: &[&str], kind: PlainSetup, by_id: bool) -> Result<String> {
     let mut text = String::from("locals {\n  existing = {\n");
     for host in hosts {
         let (network, private) = (lab.spec().site_of(host)?, lab.private_address(host)?);
@@ -225,7 +225,7 @@ pub(crate) fn imports(lab: &Lab, hosts: &[&str], kind: Kind, by_id: bool) -> Res
 }
 
 /// All members vote, under their old IDs, and by their names as peer URLs; and nothing runs under the old service or would at a boot.
-pub(crate) fn by_names(lab: &Lab, hosts: &[&str], ids: &BTreeSet<u64>, kind: Kind) -> Result<()> {
+pub(crate) fn by_names(lab: &Lab, hosts: &[&str], ids: &BTreeSet<u64>, kind: PlainSetup) -> Result<()> {
     let listed = member_list(lab, hosts[0])?;
     ensure!(
         listed.iter().map(|one| one.id).collect::<BTreeSet<_>>() == *ids,
@@ -250,53 +250,59 @@ pub(crate) fn by_names(lab: &Lab, hosts: &[&str], ids: &BTreeSet<u64>, kind: Kin
 }
 
 /// The configuration that takes such a cluster over; the authorities lie in Terraform's folder.
-pub(crate) fn configuration(lab: &Lab, hosts: &[&str], version: &str, kind: Kind) -> Result<Configuration> {
+pub(crate) fn configuration(lab: &Lab, hosts: &[&str], version: &str, kind: PlainSetup) -> Result<Configuration> {
     let configuration = Configuration::new(lab, hosts, version)?.member("config", "{ \"snapshot-count\" = \"20000\" }");
     let keys = "{ main = { peer_private_key = file(\"peer.key\"), client_private_key = file(\"client.key\") } }";
     Ok(match kind {
-        Kind::Debian => configuration
+        PlainSetup::Debian => configuration
             .cluster("tls", "{ enabled = false }")
             .cluster("advertise_to_clients", "\"names\""),
-        Kind::Own => configuration
+        PlainSetup::Own => configuration
             .cluster(
                 "tls",
                 "{ peer_ca_certificate = file(\"peer.crt\"), client_ca_certificate = file(\"client.crt\") }",
             )
             .provider("certificate_authorities", keys),
-        Kind::HandWrittenSingleCa => configuration.provider("certificate_authorities", keys),
+        PlainSetup::HandWrittenSingleCa => configuration.provider("certificate_authorities", keys),
     })
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_is_taken_over_by_identity() -> Result<()> {
-    taken_over("plain-36", "3.6.16", Kind::Debian, false, Extent::Full)
+    taken_over("plain-36", "3.6.16", PlainSetup::Debian, false, Extent::Full)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_of_3_5_is_taken_over_by_id() -> Result<()> {
-    taken_over("plain-35", "3.5.30", Kind::Debian, true, Extent::Full)
+    taken_over("plain-35", "3.5.30", PlainSetup::Debian, true, Extent::Full)
 }
 
 #[test]
 fn a_plain_cluster_with_tls_is_taken_over() -> Result<()> {
-    taken_over("plain-tls", CHOSEN, Kind::Own, false, Extent::Core)
+    taken_over("plain-tls", CHOSEN, PlainSetup::Own, false, Extent::Core)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_with_tls_grows_after_it_was_taken_over() -> Result<()> {
-    taken_over("plain-tls-whole", CHOSEN, Kind::Own, false, Extent::Full)
+    taken_over("plain-tls-whole", CHOSEN, PlainSetup::Own, false, Extent::Full)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_of_3_4_with_one_ca_is_taken_over() -> Result<()> {
-    taken_over("plain-tls-34", "3.4.23", Kind::HandWrittenSingleCa, true, Extent::Full)
+    taken_over(
+        "plain-tls-34",
+        "3.4.23",
+        PlainSetup::HandWrittenSingleCa,
+        true,
+        Extent::Full,
+    )
 }
 
-fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent) -> Result<()> {
+fn taken_over(name: &str, version: &str, kind: PlainSetup, by_id: bool, extent: Extent) -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = Builder::standard(&prefix(name))
         .only(extent.pick(&HOSTS[..], &four[..]))
@@ -313,7 +319,7 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
     let before = hosts()?;
     let writer = Writer::start(&lab, &HOSTS)?;
 
-    if kind == Kind::Own {
+    if kind == PlainSetup::Own {
         // root runs it, and nothing can be executed where root's own data is.
         lab.exec(
             "a1",
@@ -341,7 +347,10 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
         "a running cluster is called lost:\n{planned}"
     );
     let warned = planned.contains("Code: certificate-names-dropped") && planned.contains("b1.old.example");
-    ensure!(warned == (kind != Kind::Debian), "of names that get lost:\n{planned}");
+    ensure!(
+        warned == (kind != PlainSetup::Debian),
+        "of names that get lost:\n{planned}"
+    );
     ensure!(hosts()? == before, "the plan changed something");
 
     let begun = Instant::now();

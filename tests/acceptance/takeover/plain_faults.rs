@@ -12,7 +12,7 @@ use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
 use crate::prefix;
 use crate::security::user_cas::make_user_cas;
-use crate::takeover::plain::{HOSTS, Kind, by_names, configuration, imports, make};
+use crate::takeover::plain::{HOSTS, PlainSetup, by_names, configuration, imports, make};
 
 const VERSION: &str = CHOSEN;
 const APPLY: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
@@ -42,9 +42,9 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     let lab = Builder::standard(&prefix("plain-no")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work())?;
-    make(&lab, &HOSTS, VERSION, Kind::Debian, &terraform.work())?;
-    let configured = configuration(&lab, &HOSTS, VERSION, Kind::Debian)?.render();
-    let imports_of = |hosts: &[&str]| imports(&lab, hosts, Kind::Debian, true);
+    make(&lab, &HOSTS, VERSION, PlainSetup::Debian, &terraform.work())?;
+    let configured = configuration(&lab, &HOSTS, VERSION, PlainSetup::Debian)?.render();
+    let imports_of = |hosts: &[&str]| imports(&lab, hosts, PlainSetup::Debian, true);
     let imports = imports_of(&HOSTS)?;
     let whole = configured.clone() + &imports;
     terraform.configure(&whole)?;
@@ -74,7 +74,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         &["Server c1: the member listens for peers on port 2380, but the server's peer_port is 2390."],
     )?;
     let two = ["a1", "b1"];
-    let fewer = configuration(&lab, &two, VERSION, Kind::Debian)?.render() + &imports_of(&two)?;
+    let fewer = configuration(&lab, &two, VERSION, PlainSetup::Debian)?.render() + &imports_of(&two)?;
     refused(
         &terraform,
         &fewer,
@@ -160,7 +160,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         .unchanged_but_for(&lab, is_purged)
         .context("after a refused destroy")?;
     lab.exec("c1", "systemctl stop etcd")?.ok()?;
-    let short = configuration(&lab, &HOSTS, VERSION, Kind::Debian)?.member("timeouts", "{ update = \"15s\" }");
+    let short = configuration(&lab, &HOSTS, VERSION, PlainSetup::Debian)?.member("timeouts", "{ update = \"15s\" }");
     refused(
         &terraform,
         &short.render(),
@@ -170,7 +170,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         ],
     )?;
     // Its service is still the one that has it, so no delete takes it for gone.
-    let two_members = configuration(&lab, &HOSTS, VERSION, Kind::Debian)?.members_on(&["a1", "b1"]);
+    let two_members = configuration(&lab, &HOSTS, VERSION, PlainSetup::Debian)?.members_on(&["a1", "b1"]);
     refused(&terraform, &two_members.render(), &["Member c1 was not adopted yet"])?;
     ensure!(member_list(&lab, "a1")?.len() == 3, "its member was removed");
     for host in HOSTS {
@@ -218,8 +218,8 @@ fn the_advice_on_an_imported_member_that_lost_its_data_works() -> Result<()> {
     let lab = Builder::standard(&prefix("plain-lost")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work())?;
-    make(&lab, &HOSTS, VERSION, Kind::Debian, &terraform.work())?;
-    let configured = configuration(&lab, &HOSTS, VERSION, Kind::Debian)?.render();
+    make(&lab, &HOSTS, VERSION, PlainSetup::Debian, &terraform.work())?;
+    let configured = configuration(&lab, &HOSTS, VERSION, PlainSetup::Debian)?.render();
     terraform.configure(&configured)?;
     for (address, id) in import_ids(&lab)? {
         terraform
@@ -227,7 +227,7 @@ fn the_advice_on_an_imported_member_that_lost_its_data_works() -> Result<()> {
             .ok()?;
     }
     lab.exec("c1", "systemctl stop etcd; rm -rf /var/lib/etcd/*")?.ok()?;
-    let short = configuration(&lab, &HOSTS, VERSION, Kind::Debian)?.member("timeouts", "{ update = \"15s\" }");
+    let short = configuration(&lab, &HOSTS, VERSION, PlainSetup::Debian)?.member("timeouts", "{ update = \"15s\" }");
     refused(
         &terraform,
         &short.render(),
@@ -284,11 +284,11 @@ fn taking_over_goes_on_wherever_it_was_cut_off() -> Result<()> {
     let lab = Builder::standard(&prefix("plain-cut")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work())?;
-    make(&lab, &HOSTS, VERSION, Kind::Own, &terraform.work())?;
+    make(&lab, &HOSTS, VERSION, PlainSetup::Own, &terraform.work())?;
     let cluster = one_cluster(&lab, &HOSTS)?;
     let ids: BTreeSet<u64> = member_list(&lab, "a1")?.into_iter().map(|one| one.id).collect();
-    let text = configuration(&lab, &HOSTS, VERSION, Kind::Own)?.render();
-    terraform.configure(&(text.clone() + &imports(&lab, &HOSTS, Kind::Own, false)?))?;
+    let text = configuration(&lab, &HOSTS, VERSION, PlainSetup::Own)?.render();
+    terraform.configure(&(text.clone() + &imports(&lab, &HOSTS, PlainSetup::Own, false)?))?;
     let writer = Writer::start(&lab, &HOSTS)?;
 
     let with = |file: &str| -> Result<Vec<&str>> {
@@ -327,5 +327,5 @@ fn taking_over_goes_on_wherever_it_was_cut_off() -> Result<()> {
     eprintln!("cut off three times: {written}");
     written.nothing_lost()?;
     ensure!(one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
-    by_names(&lab, &HOSTS, &ids, Kind::Own)
+    by_names(&lab, &HOSTS, &ids, PlainSetup::Own)
 }

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use etcd_lab::Builder;
 
-use super::plain::{HOSTS, Kind, configuration, imports, make};
+use super::plain::{HOSTS, PlainSetup, configuration, imports, make};
 use crate::harness::etcd_version::USUAL;
 use crate::harness::outside::{ctl, eventually, member_list, on, one_cluster};
 use crate::harness::page::Section;
@@ -15,11 +15,11 @@ use crate::prefix;
 fn an_adoption_that_was_killed_and_finished_is_undone() -> Result<()> {
     let lab = Builder::standard(&prefix("undo")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make(&lab, &HOSTS, USUAL, Kind::Debian, &terraform.work())?;
+    make(&lab, &HOSTS, USUAL, PlainSetup::Debian, &terraform.work())?;
     ctl(&lab, "a1", "put kept yes")?;
     let (cluster, before) = (one_cluster(&lab, &HOSTS)?, member_list(&lab, "a1")?);
-    let text = configuration(&lab, &HOSTS, USUAL, Kind::Debian)?.render();
-    terraform.configure(&(text.clone() + &imports(&lab, &HOSTS, Kind::Debian, false)?))?;
+    let text = configuration(&lab, &HOSTS, USUAL, PlainSetup::Debian)?.render();
+    terraform.configure(&(text.clone() + &imports(&lab, &HOSTS, PlainSetup::Debian, false)?))?;
 
     // The state then has the old data directory, and the server has the new one.
     let mut running = terraform.start(&["apply", "-auto-approve"])?;

@@ -7,7 +7,7 @@ use crate::harness::configuration::Configuration;
 use crate::harness::outside::on;
 use crate::harness::scene::{Scene, VERSION};
 use crate::prefix;
-use crate::takeover::plain::{Kind, imports};
+use crate::takeover::plain::{PlainSetup, imports};
 
 const TWO: [&str; 2] = ["a1", "b1"];
 
@@ -49,7 +49,7 @@ fn a_client_in_a_third_network_follows_public_addresses() -> Result<()> {
     ensure!(terraform.attributes("etcd_cluster.main")?["endpoints"] == endpoints);
 
     terraform.forget()?;
-    let imports = imports(&lab, &TWO, Kind::Debian, true)?.replace(", adopted_from = \"etcd.service\"", "");
+    let imports = imports(&lab, &TWO, PlainSetup::Debian, true)?.replace(", adopted_from = \"etcd.service\"", "");
     terraform.write("main.tf", &(with("public_addresses") + &imports))?;
     let said = terraform.apply()?;
     ensure!(said.contains("5 imported, 0 added, 0 changed"), "{said}");

@@ -11,7 +11,7 @@ use super::observation::Observation;
 use super::preflight::Preflight;
 use super::restoring::Restoring;
 use super::servers::{has_log, observe_and_borrow, prepare};
-use crate::config::kind::Kind as Program;
+use crate::config::distribution::Distribution as Program;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, relocated};
 use crate::core::membership::member_list::MemberList;

@@ -27,7 +27,8 @@ use crate::fleet::servers::mounted;
 use crate::host::{FileSpec, Fragment, MOUNTS, PRIVILEGE, Script};
 
 const FENCE: Fragment = Fragment::steps(include_str!("fence.sh"), &[PRIVILEGE, CONFIG_VALUE]);
-const DATA_FACTS: Fragment = Fragment::steps(include_str!("data_facts.sh"), &[CONFIG_VALUE, MADE_FOR, MOUNTS]);
+const INSPECT_DATA_DIR_SCRIPT: Fragment =
+    Fragment::steps(include_str!("data_facts.sh"), &[CONFIG_VALUE, MADE_FOR, MOUNTS]);
 
 impl Recovering<'_> {
     /// Each member's status, and what it says of the membership.
@@ -111,7 +112,7 @@ impl Recovering<'_> {
                 let script = Script::new("checking the member's data")
                     .set("cluster", &self.before.name)
                     .set("unit", unit);
-                let of_data = host.run_checked(&script.include(DATA_FACTS)).await?;
+                let of_data = host.run_checked(&script.include(INSPECT_DATA_DIR_SCRIPT)).await?;
                 let old = match &self.before.adopted_from {
                     Some(service) => foreign::observe_foreign_service(&host, &self.before.name, service, None).await?,
                     None => foreign::ObservedForeignService::default(),

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::restoring::{Order, snapshot_folder};
-use crate::etcd::snapshot::Facts;
+use crate::etcd::snapshot::SnapshotInfo;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, Script, Upload};
 use crate::store::stores::{Fetched, Stores};
@@ -37,8 +37,8 @@ impl Restoring {
         }))
     }
 
-    pub(crate) fn facts(&self) -> &Facts {
-        &self.snapshot.facts
+    pub(crate) fn snapshot_info(&self) -> &SnapshotInfo {
+        &self.snapshot.snapshot_info
     }
 
     /// The instructions for restoring that the servers get.
@@ -47,7 +47,7 @@ impl Restoring {
             token: cluster.token().to_owned(),
             snapshot: remote(topology.cluster()),
             bump_revision: self.bump_revision,
-            minor: self.snapshot.facts.needs_minor(),
+            minor: self.snapshot.snapshot_info.needs_minor(),
             alone: false,
         }
     }
@@ -82,7 +82,7 @@ impl Restoring {
 /// Brings a snapshot to [`remote`] on a server, unless it is there.
 pub(super) async fn upload(host: &Host, cluster: &ClusterName, snapshot: &Fetched) -> Result<(), String> {
     // The snapshot and the restored data may be on the same disk.
-    let needed = (snapshot.facts.size / 1024 + 1) * 2;
+    let needed = (snapshot.snapshot_info.size / 1024 + 1) * 2;
     let prepare = Script::new("making room for the snapshot")
         .set("folder", snapshot_folder(cluster))
         .set("needed", needed.to_string())
@@ -92,7 +92,7 @@ pub(super) async fn upload(host: &Host, cluster: &ClusterName, snapshot: &Fetche
         from: snapshot.file.clone(),
         to: remote(cluster),
         mode: 0o600,
-        sha256: snapshot.facts.sha256.clone(),
+        sha256: snapshot.snapshot_info.sha256.clone(),
         skip_if_present: true,
     };
     host.upload(&upload).await.map(drop).map_err(|error| error.to_string())

@@ -79,7 +79,7 @@ impl RollingBack<'_> {
     }
 
     fn bump(&self, record: &Record) -> u64 {
-        record.new_revision().abs_diff(self.snapshot.facts.revision)
+        record.new_revision().abs_diff(self.snapshot.snapshot_info.revision)
     }
 
     async fn run_on(&self, server: &str, script: &Script) -> Result<Output, String> {
@@ -184,7 +184,7 @@ impl Backend for RollingBack<'_> {
             token: record.token.clone(),
             snapshot: remote(self.planned.cluster()),
             bump_revision: Some(self.bump(record)),
-            minor: self.snapshot.facts.needs_minor(),
+            minor: self.snapshot.snapshot_info.needs_minor(),
             alone: true,
         };
         let script = Script::new("permitting the member to start with the snapshot")

@@ -4,12 +4,12 @@ use async_trait::async_trait;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::close_stale_connections::close_stale_connections;
+use super::member_resource_key;
 use super::model::MemberModel;
 use super::observation::ObservedMemberServer;
 use super::observe::{self, ObserveOptions};
 use super::parts::with_removal;
-use super::thing;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::core::membership::leaving::Leaving;
 use crate::core::membership::member::{Data, Service};
 use crate::core::topology::Topology;
@@ -39,14 +39,14 @@ impl Steps for Leave<'_> {
     fn leaver(&self) -> Leaver<'_> {
         let (cluster, server) = (&self.member.cluster, &self.member.server);
         Leaver {
-            kind: Kind::Etcd,
+            distribution: Distribution::Etcd,
             connections: self.connections,
             cluster,
             name: &cluster.name,
             topology: self.topology,
             server,
             id: self.member.id(),
-            thing: thing(cluster.token(), server),
+            resource_key: member_resource_key(cluster.token(), server),
             unit: self.layout.unit_name(),
             has_etcd: true,
         }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::apply_context::MemberApply;
 use super::errors::MemberApplyError;
-use super::join_facts;
+use super::join_preconditions;
 use crate::core::membership::joining;
 use crate::core::membership::member::PeerUrl;
 use crate::etcd::api::{Api, ApiError, Member};
@@ -108,7 +108,8 @@ impl MemberApply<'_> {
     /// Adds the member as a learner, and waits until the others can resolve its name.
     pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         let quota = Some(self.member.quota());
-        let facts = join_facts::query_join_preconditions(self.etcd_client()?, quota, &survey.healthy_members).await;
+        let facts =
+            join_preconditions::query_join_preconditions(self.etcd_client()?, quota, &survey.healthy_members).await;
         if let Some(refusal) = joining::join_refusal(&facts) {
             let server = self.member.server.clone();
             return Err(MemberApplyError::Join { server, refusal });

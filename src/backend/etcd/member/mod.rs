@@ -12,7 +12,7 @@ pub(crate) mod errors;
 mod file;
 mod go_back;
 mod install;
-pub(crate) mod join_facts;
+pub(crate) mod join_preconditions;
 pub(crate) mod leave;
 mod listeners;
 mod lost;
@@ -54,6 +54,6 @@ pub(crate) struct Decoded {
 }
 
 /// A member's key in this process, independent of the Terraform object that owns it.
-pub(crate) fn thing(token: &str, server: &str) -> String {
+pub(crate) fn member_resource_key(token: &str, server: &str) -> String {
     format!("member {token}/{server}")
 }

@@ -17,7 +17,7 @@ use super::outcome::Up;
 use super::own_data::Accepted;
 use super::verify::{Lacks, Missing, Verified};
 use super::{binary, copied};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::identity::{ClusterId, MemberId};
@@ -202,11 +202,13 @@ impl Admin for Reached<'_, '_> {
             server: self.member.member.server.clone(),
             source,
         };
-        take_lock(survey, limits.deadline, Kind::Etcd).await.map_err(refused)
+        take_lock(survey, limits.deadline, Distribution::Etcd)
+            .await
+            .map_err(refused)
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
-        comparison::of_survey(survey, Kind::Etcd).await
+        comparison::of_survey(survey, Distribution::Etcd).await
     }
 
     async fn move_leader(&self, survey: &Survey) {

@@ -10,7 +10,7 @@ use super::apply_context::MemberApply;
 use super::errors::MemberApplyError;
 use super::observe::{self, ObserveOptions};
 use crate::ambient::clock;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::health::{Fsyncs, Remark, remarks};
 use crate::core::membership::member::Service;
@@ -141,7 +141,7 @@ impl MemberApply<'_> {
         let (log, all) = tokio::join!(self.log(host), self.who_is_down());
         let advice = match all.has_quorum() {
             Some(false) => {
-                let way = all.way_to_quorum(Kind::Etcd, &self.member.cluster.name, None);
+                let way = all.way_to_quorum(Distribution::Etcd, &self.member.cluster.name, None);
                 format!("The cluster has no quorum.{}\n{way}", not_well(&all.down))
             }
             _ => "Usually a peer port is blocked. Check that the servers reach each other on their peer ports, and apply again.".to_owned(),
@@ -346,7 +346,7 @@ impl MemberApply<'_> {
         let server = self.member.server.clone();
         let remedy = match self.existed {
             true => Remedy::Replace {
-                block: Kind::Etcd.block(),
+                block: Distribution::Etcd.block(),
                 server,
             },
             false => Remedy::MoveDataAsideByHand {
@@ -357,7 +357,7 @@ impl MemberApply<'_> {
         };
         let standings = self.who_is_down().await;
         standings.advice(
-            (Kind::Etcd, &self.member.cluster.name),
+            (Distribution::Etcd, &self.member.cluster.name),
             (&self.member.server, damage),
             remedy,
         )

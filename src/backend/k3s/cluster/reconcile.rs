@@ -14,7 +14,7 @@ use super::member_identity::member_identifier;
 use super::prepare::{Parts, prepare};
 use crate::backend::k3s::etcd_client::end_stale_connections;
 use crate::backend::k3s::observe::{self, Observation};
-use crate::config::kind::Kind as Program;
+use crate::config::distribution::Distribution as Program;
 use crate::config::model::k3s::{DATA, K3sClusterModel};
 use crate::config::model::server::relocated;
 use crate::core::membership::bootstrap::Holding;

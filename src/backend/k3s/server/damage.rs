@@ -3,7 +3,7 @@
 use super::apply_context::K3sServerApply;
 use super::errors::K3sApplyError;
 use crate::backend::k3s::etcd_client;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::damage::Damage;
 use crate::etcd::api::TlsMaterial;
@@ -51,6 +51,6 @@ pub(crate) fn of_cluster<'a>(
         name,
         etcd_client,
         unit: "k3s.service".to_owned(),
-        kind: Kind::K3s,
+        distribution: Distribution::K3s,
     }
 }

@@ -4,10 +4,10 @@ use async_trait::async_trait;
 
 use super::install::stop_joining;
 use super::model::K3sServerModel;
-use super::thing;
+use super::server_resource_key;
 use crate::backend::k3s::peers::{Object, delete_object};
 use crate::backend::k3s::{REMOVE, etcd_client, observe};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DATA;
 use crate::core::membership::k3s::Data;
@@ -37,14 +37,14 @@ impl Steps for Leave<'_> {
     fn leaver(&self) -> Leaver<'_> {
         let (cluster, server) = (&self.server.cluster, &self.server.server);
         Leaver {
-            kind: Kind::K3s,
+            distribution: Distribution::K3s,
             connections: self.connections,
             cluster: self.etcd,
             name: &cluster.name,
             topology: self.topology,
             server,
             id: None,
-            thing: thing(cluster.id(), server),
+            resource_key: server_resource_key(cluster.id(), server),
             unit: "k3s.service".to_owned(),
             has_etcd: self.translation.is_some(),
         }

@@ -14,6 +14,6 @@ pub(crate) mod release;
 mod steps;
 
 /// The name of a k3s server in this process. It is the same for each of its objects.
-pub(crate) fn thing(id: &str, server: &str) -> String {
+pub(crate) fn server_resource_key(id: &str, server: &str) -> String {
     format!("k3s {id}/{server}")
 }

@@ -14,7 +14,7 @@ use super::errors::K3sApplyError;
 use super::install::{self, Installed, Permit};
 use super::program::{Program, provide, upload_ahead};
 use crate::backend::k3s::{directory, etcd_client};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::incarnation::Incarnation;
@@ -183,13 +183,13 @@ impl Admin for Reached<'_, '_> {
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, K3sApplyError> {
         let server = self.name().to_owned();
-        take_lock(survey, limits.deadline, Kind::K3s)
+        take_lock(survey, limits.deadline, Distribution::K3s)
             .await
             .map_err(|source| K3sApplyError::Turn { server, source })
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
-        comparison::of_survey(survey, Kind::K3s).await
+        comparison::of_survey(survey, Distribution::K3s).await
     }
 
     async fn move_leader(&self, survey: &Survey) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::core::membership::maintenance::{Member, VersionAndProgress};
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::limits::Limits;
@@ -52,7 +52,7 @@ impl Admin for Members<'_> {
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, Diagnostic> {
-        take_lock(survey, limits.deadline, Kind::Etcd)
+        take_lock(survey, limits.deadline, Distribution::Etcd)
             .await
             .map_err(|error| self.invocation.busy(&error))
     }

@@ -10,7 +10,7 @@ use super::schema::{MEMBER_STATUS, PAIR_STATUS, REJECTED, STATUS};
 use super::{snapshots, steady};
 use crate::ambient::clock;
 use crate::backend::etcd::status::{Rejected, StatusObservation, agreement};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::schema::member::CERTIFICATES;
 use crate::core::membership::damage::copied;
 use crate::core::membership::health::{self, Elsewhere, MemberRole, Pair, judge};
@@ -231,7 +231,7 @@ impl<'a> ObservedCluster<'a> {
             unreached: look.unreached.clone(),
             service: Some(look.server.service.clone()).filter(|_| look.unreached.is_none() && !active),
             log_command: by_hand::log(&unit_name(self.topology.cluster())),
-            stop_command: Kind::Etcd.stop(self.topology.cluster().as_str()),
+            stop_command: Distribution::Etcd.stop(self.topology.cluster().as_str()),
             unhealthy,
             writes_stall: look.writes_stall,
             id,

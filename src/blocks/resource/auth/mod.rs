@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::objects::{AccessEntity, Claim};
 use crate::blocks::access::updating::{self, Cause};
 use crate::blocks::access::{
     AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
@@ -40,7 +40,7 @@ impl AuthResource {
         if !is_enabled(&api).await? {
             return Ok(None);
         }
-        let private = Thing::of(KIND, state)
+        let private = AccessEntity::of(KIND, state)
             .refreshed_private_state(&api, &request.private)
             .await?;
         Ok(Some((state.clone(), private)))
@@ -68,7 +68,7 @@ impl AuthResource {
     }
 
     async fn switch_off(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let thing = Thing::of(KIND, prior);
+        let thing = AccessEntity::of(KIND, prior);
         // The create after this finds it on.
         if thing.is_replaced(private) {
             return Ok(());

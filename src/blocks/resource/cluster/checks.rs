@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use super::{ClusterResource, measured, older, plan, recovering, renaming, restoring, rolling_back};
 use crate::blocks::ownership::bootstrapped::{as_known, is_lost};
 use crate::blocks::ownership::older_state::note_servers;
-use crate::blocks::ownership::{cluster_fate, rebootstrap, replacing, size};
+use crate::blocks::ownership::{cluster_destroy_notes, rebootstrap, replacing, size};
 use crate::blocks::snapshot::planned::note_restore;
 use crate::config::model::ca_checks;
 use crate::config::model::private_state::ClusterPrivateState;
@@ -178,7 +178,7 @@ impl ClusterResource {
             }
         }
         if intent != Destroy && prior.get(CLUSTER.name()) != planned.get(CLUSTER.name()) {
-            cluster_fate::note_replacement(if prior.is_null() { planned } else { prior });
+            cluster_destroy_notes::note_replacement(if prior.is_null() { planned } else { prior });
         }
     }
 

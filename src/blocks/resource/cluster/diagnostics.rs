@@ -13,7 +13,7 @@ use crate::backend::etcd::cluster::reconcile::ClusterBackend;
 use crate::backend::etcd::cluster::restoring::Restoring;
 use crate::blocks::ownership::previous::{how_to_keep, set_aside};
 use crate::blocks::ownership::rerouting;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
@@ -32,7 +32,9 @@ use crate::plugin::path::Path;
 /// The diagnostics of a change. For the servers that leave, see [`left`].
 pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterOutcome<Restoring>) -> Diagnostics {
     let cluster = &change.cluster.name;
-    let mut diagnostics: Diagnostics = set_aside(Kind::Etcd, cluster, &done.aside).into_iter().collect();
+    let mut diagnostics: Diagnostics = set_aside(Distribution::Etcd, cluster, &done.aside)
+        .into_iter()
+        .collect();
     match &done.error {
         None | Some(ReconcileClusterError::Preflight | ReconcileClusterError::NotRetired(_)) => {}
         Some(ReconcileClusterError::Snapshot(why)) => diagnostics.push(unusable(why)),
@@ -49,8 +51,9 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
             let servers = change
                 .before()
                 .map(|before| (&before.cluster.servers, &change.cluster.servers));
-            diagnostics
-                .extend(servers.and_then(|servers| rerouting::refusal((Kind::Etcd, cluster), obstacle, servers)));
+            diagnostics.extend(
+                servers.and_then(|servers| rerouting::refusal((Distribution::Etcd, cluster), obstacle, servers)),
+            );
         }
         Some(ReconcileClusterError::BootstrapRefused(reasons)) => {
             diagnostics.append(refusals(change.topology.cluster(), &change.cluster.servers, reasons));
@@ -147,7 +150,7 @@ fn refusals(
             "A cluster is bootstrapped on all of its servers or on none, so this step changed nothing on any server.",
         );
         if std::mem::take(&mut is_there) {
-            detail.push_str(&how_to_keep(Kind::Etcd, cluster.as_str(), servers));
+            detail.push_str(&how_to_keep(Distribution::Etcd, cluster.as_str(), servers));
         }
         let at = CLUSTER.servers().entry(server);
         let at = match reasons.first() {

@@ -78,7 +78,7 @@ fn of_adoption(found: &ImportedCluster) -> Diagnostics {
         (!options.is_empty()).then_some(Warning::AdoptionOptionsDropped { options }),
         found
             .advertises_otherwise
-            .then(|| Warning::AdvertisedKindChanges { urls: urls.collect() }),
+            .then(|| Warning::AdvertisedUrlsChange { urls: urls.collect() }),
     ];
     warnings.into_iter().flatten().map(Diagnostic::from).collect()
 }

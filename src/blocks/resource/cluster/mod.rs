@@ -41,8 +41,8 @@ use crate::backend::etcd::cluster::servers::bootstrap_decision_input;
 use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::blocks::ownership::bootstrapped::note_refresh;
 use crate::blocks::ownership::replacing::{self, Holds};
-use crate::blocks::ownership::{cluster_fate, rebootstrap, size};
-use crate::config::kind::Kind;
+use crate::blocks::ownership::{cluster_destroy_notes, rebootstrap, size};
+use crate::config::distribution::Distribution;
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, PREPARED, STRANDED, phase};
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::mocked::without_mocked_ports;
@@ -229,7 +229,7 @@ impl ClusterResource {
         }
         if state.get(CLUSTER.restored()).is_unknown() {
             let restored = established.restored.as_ref();
-            let restored = restored.map_or(Value::Null, |snapshot| restoring::value(snapshot.facts()));
+            let restored = restored.map_or(Value::Null, |snapshot| restoring::value(snapshot.snapshot_info()));
             state.set(CLUSTER.restored(), restored);
         }
         if state.get(CLUSTER.founders()).is_unknown() {
@@ -343,7 +343,7 @@ impl Resource for ClusterResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        cluster_fate::note_destroy(prior);
+        cluster_destroy_notes::note_destroy(prior);
         let private = ClusterPrivateState::planned(&private, self.connections.allows_unreachable());
         (private, rebootstrap::goes(&self.connections, rebootstrap::ETCD, prior))
     }
@@ -378,7 +378,7 @@ impl Resource for ClusterResource {
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let within = timeouts::get(&request.planned, CLUSTER.timeouts().create(), CREATE);
         rebootstrap::done(rebootstrap::ETCD, &request.planned);
-        cluster_fate::note_created(&request.planned);
+        cluster_destroy_notes::note_created(&request.planned);
         self.carry_out(request, within).await
     }
 

@@ -120,7 +120,7 @@ impl ClusterResource {
         let awaits_adoption = refreshed.lost && self.awaits_adoption(cluster, &state, &private.adopted).await;
         refreshed.lost &= !awaits_adoption;
         let session = self.connections.session(cluster.token());
-        diagnostics.append(note_refresh(&session, Kind::Etcd, &mut state, refreshed));
+        diagnostics.append(note_refresh(&session, Distribution::Etcd, &mut state, refreshed));
         let shown = observed
             .iter()
             .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.shown())));

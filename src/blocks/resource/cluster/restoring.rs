@@ -11,7 +11,7 @@ use crate::config::schema::cluster::{CLUSTER, RESTORED};
 use crate::core::membership::intent::Intent;
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::core::reconcile::session::Restore;
-use crate::etcd::snapshot::Facts;
+use crate::etcd::snapshot::SnapshotInfo;
 use crate::fleet::command;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::declare::object;
@@ -20,7 +20,7 @@ use crate::plugin::value::{Value, from_value};
 use crate::store::stores::Stores;
 
 /// A snapshot as `restored` has it.
-pub(super) fn value(facts: &Facts) -> Value {
+pub(super) fn value(facts: &SnapshotInfo) -> Value {
     object!(RESTORED {
         sha256: facts.sha256.as_str(),
         revision: facts.revision,
@@ -67,7 +67,7 @@ async fn of_new(
     let facts = fetched
         .map_err(|why| diagnostics.push(unusable(&why.to_string())))
         .ok()?
-        .facts;
+        .snapshot_info;
     planned.set(CLUSTER.restored(), value(&facts));
     Some(Restore {
         size: facts.size,

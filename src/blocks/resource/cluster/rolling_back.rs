@@ -56,7 +56,7 @@ pub(super) async fn refine(
         _ => return Err(ClusterRefusal::RollbackUnknown.into()),
     };
     let fetched = stores.fetch(&file).await;
-    let facts = fetched.map_err(|why| unusable(&why.to_string()))?.facts;
+    let facts = fetched.map_err(|why| unusable(&why.to_string()))?.snapshot_info;
     planned.set(CLUSTER.restored(), restoring::value(&facts));
     let mut warnings = Diagnostics::from(Diagnostic::from(Warning::RollbackPlanned {
         cluster,
@@ -130,7 +130,7 @@ pub(super) async fn run(
         .as_ref()
         .and_then(|planned| planned.sha256.as_deref());
     let snapshot = match old.connections.stores().fetch(file).await {
-        Ok(snapshot) if Some(snapshot.facts.sha256.as_str()) == sha256 => snapshot,
+        Ok(snapshot) if Some(snapshot.snapshot_info.sha256.as_str()) == sha256 => snapshot,
         Ok(_) => {
             return (
                 None,
@@ -159,10 +159,10 @@ pub(super) async fn run(
         after: planned.after.clone(),
         lost: planned.lost.clone(),
         snapshot: Snapshot {
-            sha256: snapshot.facts.sha256.clone(),
-            size: snapshot.facts.size,
-            revision: snapshot.facts.revision,
-            needs_minor: snapshot.facts.needs_minor(),
+            sha256: snapshot.snapshot_info.sha256.clone(),
+            size: snapshot.snapshot_info.size,
+            revision: snapshot.snapshot_info.revision,
+            needs_minor: snapshot.snapshot_info.needs_minor(),
         },
         known_revision: target.known_revision,
     };

@@ -123,7 +123,7 @@ pub(crate) enum Warning<'a> {
     },
     /// The URLs that the members advertise now.
     #[strum(serialize = "advertised-kind-changes")]
-    AdvertisedKindChanges {
+    AdvertisedUrlsChange {
         urls: Vec<&'a str>,
     },
     AdvertisedPrivateAcrossNetworks {
@@ -390,7 +390,7 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "Some options of the members have no effect", detail)
             }
-            Warning::AdvertisedKindChanges { urls } => {
+            Warning::AdvertisedUrlsChange { urls } => {
                 let detail = format!(
                     "The members advertise {} to clients. After the adoption they advertise their private addresses, unless `advertise_to_clients` \
                      of the etcd_cluster says otherwise. Check that clients which follow the member list, such as Patroni, reach those addresses.",

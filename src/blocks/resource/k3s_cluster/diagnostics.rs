@@ -9,7 +9,7 @@ use crate::backend::k3s::cluster::cleanup::InUse;
 use crate::backend::k3s::cluster::reconcile::FailedCheck;
 use crate::backend::k3s::unit;
 use crate::blocks::ownership::{previous, rerouting};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::bootstrap::BootstrapRefusal;
@@ -37,7 +37,7 @@ pub(super) fn refusal(
         | ReconcileClusterError::ListenersFirst(_)
         | ReconcileClusterError::QuorumOnOldMachines(_) => {
             let servers = (&before.servers, &cluster.servers);
-            rerouting::refusal((Kind::K3s, &cluster.name), obstacle, servers)
+            rerouting::refusal((Distribution::K3s, &cluster.name), obstacle, servers)
                 .into_iter()
                 .collect()
         }
@@ -59,7 +59,7 @@ pub(super) fn refusal(
 /// The errors and warnings about single servers, after a change.
 pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
     let at = |name: &str| K3S_CLUSTER.servers().entry(name);
-    let mut all: Diagnostics = previous::set_aside(Kind::K3s, &cluster.name, &done.aside)
+    let mut all: Diagnostics = previous::set_aside(Distribution::K3s, &cluster.name, &done.aside)
         .into_iter()
         .collect();
     for (name, failure) in &done.unwritten {
@@ -88,7 +88,7 @@ fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<Bootst
     let all = all.map(|(server, refusal)| {
         let mut detail = format!("Server {server} {refusal}.\nNothing was changed on any server.");
         if std::mem::take(&mut is_there) {
-            detail.push_str(&previous::how_to_keep(Kind::K3s, name, &cluster.servers));
+            detail.push_str(&previous::how_to_keep(Distribution::K3s, name, &cluster.servers));
         }
         let code: &'static str = match refusal {
             BootstrapRefusal::K3s(refusal) => refusal.into(),
@@ -107,7 +107,7 @@ fn not_retired(renewed: &BTreeSet<String>, why: &NotRetired) -> Diagnostic {
         NotRetired::NoQuorum | NotRetired::Quorum { .. } => format!(
             "Bring the other servers back, run `{}` where k3s is stopped, and apply again. {}",
             by_hand::start("k3s"),
-            Kind::K3s.lost_for_good()
+            Distribution::K3s.lost_for_good()
         ),
         NotRetired::MemberStillResponds(_) | NotRetired::Failed(_) => "Apply again.".to_owned(),
     };

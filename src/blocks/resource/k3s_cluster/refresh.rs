@@ -7,7 +7,7 @@ use super::{K3sClusterResource, READ, decoded, rules};
 use crate::backend::k3s::observe;
 use crate::blocks::ownership::bootstrapped::note_refresh;
 use crate::blocks::ownership::replacing::{self, Holds};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::bootstrap_phase::phase;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::Data;
@@ -49,13 +49,13 @@ impl K3sClusterResource {
                     if service.drift(&seen.reconnect).is_some() {
                         drift.push(Warning::ReconnectDrift { name, unit }.into());
                     } else if let Some(fault) = service.fault(&seen.reconnect) {
-                        let kind = Kind::K3s;
+                        let distribution = Distribution::K3s;
                         diagnostics.push(
                             Finding::SilentConnectionsNotClosed {
                                 server,
                                 unit,
                                 fault,
-                                kind,
+                                distribution,
                             }
                             .into(),
                         );
@@ -102,7 +102,7 @@ impl K3sClusterResource {
         // With a `datastore` no server has data.
         refreshed.lost &= decoded.translation.is_some();
         let session = self.connections.session(cluster.id());
-        diagnostics.append(note_refresh(&session, Kind::K3s, &mut state, refreshed));
+        diagnostics.append(note_refresh(&session, Distribution::K3s, &mut state, refreshed));
         let machines = observed.iter().map(|(name, seen)| {
             let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {
                 holding if holding.data == Data::Etcd => Holds::Data,

@@ -11,7 +11,7 @@ use crate::backend::k3s::cluster::cleanup::{Before, places};
 use crate::backend::k3s::observe::observe;
 use crate::backend::k3s::unit;
 use crate::blocks::ownership::bootstrapped::is_bootstrapped_in_state;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::model::renamed;
 use crate::config::schema::k3s::K3S_CLUSTER;
@@ -85,7 +85,7 @@ pub(super) fn refusal(
         _ => None,
     });
     if let Some((name, id)) = listed {
-        let etcdctl = Kind::K3s.etcdctl();
+        let etcdctl = Distribution::K3s.etcdctl();
         let other = cluster.servers.keys().next().map_or("another server", String::as_str);
         let _ = write!(
             detail,

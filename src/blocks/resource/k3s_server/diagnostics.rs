@@ -5,7 +5,7 @@ use super::warnings::Warning;
 use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::server::model::K3sServerModel;
 use crate::backend::k3s::unit;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::fleet::members::leaving::{Departed, failed};
 use crate::fleet::servers::mounted;
@@ -44,7 +44,7 @@ pub(super) fn of_departed(model: &K3sServerModel, departed: Departed) -> Option<
         Departed::Mounted(mounts) => {
             let state = "k3s is stopped there, and has left its cluster. All its files are still there.";
             let detail = mounted::refusal(server, &mounts, state)?;
-            Some(mounted::coded(failed(Kind::K3s, server, detail)))
+            Some(mounted::coded(failed(Distribution::K3s, server, detail)))
         }
     }
 }

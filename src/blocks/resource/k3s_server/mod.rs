@@ -23,11 +23,11 @@ use crate::backend::k3s::peers::peers;
 use crate::backend::k3s::server::apply_context::K3sServerApply;
 use crate::backend::k3s::server::leave::Leave;
 use crate::backend::k3s::server::model::K3sServerModel;
-use crate::backend::k3s::server::{install, model, thing};
+use crate::backend::k3s::server::{install, model, server_resource_key};
 use crate::blocks::import::given;
 use crate::blocks::ownership::change::Request;
 use crate::blocks::ownership::{ordering, size};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::API_PORT;
 use crate::config::model::private_state::{Note, PrivateState};
@@ -38,7 +38,7 @@ use crate::config::schema::{download_password, timeouts};
 use crate::core::membership::incarnation::is_superseded;
 use crate::core::membership::k3s::tokens::{self, Fingerprint};
 use crate::core::membership::k3s::versions::upgrades;
-use crate::core::membership::leaving::Fate;
+use crate::core::membership::leaving::DeleteReason;
 use crate::core::topology::{Topology, Translation};
 use crate::fleet::members::claim::Owner;
 use crate::fleet::members::leave::Delete;
@@ -137,7 +137,7 @@ impl K3sServerResource {
             left: planned.known(K3S_SERVER.binary()).zip(sum),
             restart: plan::restart(prior, planned),
         };
-        let thing = thing(decoded.server.cluster.id(), &decoded.server.server);
+        let thing = server_resource_key(decoded.server.cluster.id(), &decoded.server.server);
         let (state, diagnostics) = match request.run(thing, Box::pin(bring_up.run()), Result::is_ok).await {
             Ok(up) => {
                 let servers = &up.unverified;
@@ -438,18 +438,18 @@ impl Resource for K3sServerResource {
             if private.has(Note::KeepsData) {
                 decoded.server.on_destroy = None;
             }
-            let fate = if private.has(Note::Created) {
-                Fate::Replaced
+            let reason = if private.has(Note::Created) {
+                DeleteReason::Replaced
             } else {
-                Fate::Gone
+                DeleteReason::Gone
             };
-            let owner = match fate {
-                Fate::Gone => self.owner(&decoded, &private).await,
-                Fate::Replaced => Owner::Itself,
+            let owner = match reason {
+                DeleteReason::Gone => self.owner(&decoded, &private).await,
+                DeleteReason::Replaced => Owner::Itself,
             };
             if owner != Owner::Itself {
                 let server = &decoded.server.server;
-                diagnostics.extend(owner.remark(Kind::K3s.member(), server));
+                diagnostics.extend(owner.remark(Distribution::K3s.member(), server));
                 tracing::info!(
                     server,
                     "k3s there belongs to a newer Terraform resource: it stays as it is"
@@ -464,7 +464,7 @@ impl Resource for K3sServerResource {
                 etcd: &decoded.etcd,
             };
             let delete = Delete {
-                fate,
+                reason,
                 plan,
                 plan_allows_unreachable: private.has(Note::AllowsUnreachable),
                 object: private.object.clone(),
@@ -472,8 +472,9 @@ impl Resource for K3sServerResource {
             };
             let of_departed = |departed| diagnostics::of_departed(&decoded.server, departed);
             let run = Box::pin(delete.run(&steps, of_departed));
-            diagnostics
-                .append(crate::fleet::members::leaving::in_time(Kind::K3s, &decoded.server.server, within, run).await);
+            diagnostics.append(
+                crate::fleet::members::leaving::in_time(Distribution::K3s, &decoded.server.server, within, run).await,
+            );
         }
         let mut object = private.object.clone();
         if private.has(Note::Created)

@@ -2,7 +2,7 @@
 
 use super::{Decoded, K3sServerResource};
 use crate::backend::k3s::directory;
-use crate::backend::k3s::server::thing;
+use crate::backend::k3s::server::server_resource_key;
 use crate::blocks::ownership::objects::Members;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::k3s::K3S_CLUSTER;
@@ -13,14 +13,14 @@ use crate::fleet::members::claim::{OnServer, Owner};
 pub(super) const MEMBERS: Members = Members {
     block: "etcd_k3s_server",
     cluster: K3S_CLUSTER.id(),
-    thing,
+    resource_key: server_resource_key,
 };
 
 impl Decoded {
     fn on_server<'a>(&'a self, folder: &'a str) -> Option<OnServer<'a>> {
         let (name, cluster) = (&self.server.server, &self.server.cluster);
         Some(OnServer {
-            thing: thing(cluster.id(), name),
+            resource_key: server_resource_key(cluster.id(), name),
             server: cluster.servers.get(name)?,
             folder,
             of: ("id", cluster.id()),

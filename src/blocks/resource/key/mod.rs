@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::objects::{AccessEntity, Claim};
 use crate::blocks::access::updating::{self, Cause};
 use crate::blocks::access::{
     AccessError, Cluster, READ, belongs_to_another, deleted, import, looked, plan, plan_destroy,
@@ -42,7 +42,7 @@ impl KeyResource {
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
         let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
-        let thing = Thing::of(KIND, state);
+        let thing = AccessEntity::of(KIND, state);
         let (there, private) = tokio::try_join!(
             api.entry(key(state), READ),
             thing.refreshed_private_state(&api, &request.private)
@@ -88,7 +88,7 @@ impl KeyResource {
 
     async fn delete_key(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
         let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
-        let thing = Thing::of(KIND, prior);
+        let thing = AccessEntity::of(KIND, prior);
         for _ in 0..ATTEMPTS {
             let noted = thing.note(api).await?.map_or(0, |note| note.revision);
             if belongs_to_another(&self.connections, &thing, api, private).await? {

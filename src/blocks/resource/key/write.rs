@@ -25,9 +25,9 @@ pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'
     let secret = value::secret(&request.config);
     let is_secret = secret.is_some();
     let wanted = secret.or_else(|| value::shown(&request.planned).filter(|_| value::is_exact(request)));
-    let (note_key, object) = (claim.thing().key().to_owned(), claim.object().to_string());
+    let (note_key, object) = (claim.entity().key().to_owned(), claim.object().to_string());
     for _ in 0..ATTEMPTS {
-        let (there, note) = tokio::try_join!(api.entry(key, READ), claim.thing().note(api))?;
+        let (there, note) = tokio::try_join!(api.entry(key, READ), claim.entity().note(api))?;
         let (revision, noted) = (
             there.as_ref().map(|there| there.revision),
             note.as_ref().map(|note| note.revision),

@@ -14,7 +14,7 @@ use super::{MemberResource, decoded, drift, moved, own_data, plan, program, side
 use crate::backend::etcd::member::apply_context::MemberApply;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::outcome::Up;
-use crate::backend::etcd::member::{Decoded, thing};
+use crate::backend::etcd::member::{Decoded, member_resource_key};
 use crate::blocks::ownership::change::Request;
 use crate::blocks::ownership::{ordering, size};
 use crate::config::model::keys::Keys;
@@ -149,7 +149,7 @@ impl<'a> Change<'a> {
     }
 
     async fn run(&self, bring_up: &mut MemberApply<'_>) -> Result<Up, MemberApplyError> {
-        let thing = thing(self.member().cluster.token(), &self.member().server);
+        let thing = member_resource_key(self.member().cluster.token(), &self.member().server);
         self.request
             .run(thing, Box::pin(bring_up.run()), |outcome| {
                 matches!(outcome, Ok(_) | Err(MemberApplyError::Stopped { runs: true }))

@@ -11,7 +11,7 @@ use super::warnings::Warning;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{copied, transfer};
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::service_state::ServiceState;
 use crate::core::membership::damage::Damage;
 use crate::etcd::api::{Api, Status};
@@ -132,7 +132,7 @@ impl MemberHealthChecks<'_> {
             name: &cluster.name,
             etcd_client: self.etcd_client,
             unit: self.decoded.layout.unit_name(),
-            kind: Kind::Etcd,
+            distribution: Distribution::Etcd,
         }
     }
 

@@ -2,10 +2,10 @@
 
 use super::quota::quota;
 use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
-use crate::backend::etcd::member::join_facts;
+use crate::backend::etcd::member::join_preconditions;
 use crate::blocks::ownership::ordering::refuse_replacement;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::joining::{JoinFacts, JoinRefusal, join_refusal};
+use crate::core::membership::joining::{JoinPreconditions, JoinRefusal, join_refusal};
 use crate::core::reconcile::session::Session;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrowing::borrow;
@@ -47,7 +47,7 @@ impl MemberResource {
     }
 
     /// The room that the other members have, and their minor versions.
-    async fn query_other_members(&self, planned: &Value) -> Option<(JoinFacts, Vec<u64>)> {
+    async fn query_other_members(&self, planned: &Value) -> Option<(JoinPreconditions, Vec<u64>)> {
         let Decoded {
             mut member, topology, ..
         } = decoded(planned).ok()?;
@@ -63,7 +63,7 @@ impl MemberResource {
             .filter_map(|(_, _, status)| Version::parse(&status.version).ok());
         let minors = versions.map(|version| version.number().1).collect();
         Some((
-            join_facts::query_join_preconditions(&etcd_client, quota(planned), &answers).await,
+            join_preconditions::query_join_preconditions(&etcd_client, quota(planned), &answers).await,
             minors,
         ))
     }

@@ -6,10 +6,10 @@ use super::warnings::Warning;
 use super::{Decoded, MemberResource};
 use crate::backend::etcd::member::leave::Leave;
 use crate::backend::etcd::member::parts::revocations;
-use crate::config::kind::Kind;
+use crate::config::distribution::Distribution;
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::warnings;
-use crate::core::membership::leaving::{ClusterPlan, Fate};
+use crate::core::membership::leaving::{ClusterPlan, DeleteReason};
 use crate::etcd::manual_cleanup;
 use crate::fleet::members::claim::Owner;
 use crate::fleet::members::leave::Delete;
@@ -25,9 +25,9 @@ impl MemberResource {
         (private, plan): (&PrivateState, ClusterPlan),
         within: Duration,
     ) -> Diagnostics {
-        let (fate, owner) = match private.has(Note::Created) {
-            true => (Fate::Replaced, Owner::Itself),
-            false => (Fate::Gone, self.owner(&decoded, private).await),
+        let (reason, owner) = match private.has(Note::Created) {
+            true => (DeleteReason::Replaced, Owner::Itself),
+            false => (DeleteReason::Gone, self.owner(&decoded, private).await),
         };
         // A member whose own server went to another cluster may still be in the member list of this one.
         if !matches!(owner, Owner::Itself | Owner::OtherCluster) {
@@ -37,7 +37,7 @@ impl MemberResource {
                 ?owner,
                 "the member belongs to a newer Terraform resource: it stays as it is"
             );
-            return owner.remark(Kind::Etcd.member(), server).into_iter().collect();
+            return owner.remark(Distribution::Etcd.member(), server).into_iter().collect();
         }
         let strangers = leave_out_strangers(&self.connections, &mut decoded.member.cluster).await;
         let member = &decoded.member;
@@ -55,7 +55,7 @@ impl MemberResource {
             layout: &decoded.layout,
         };
         let delete = Delete {
-            fate,
+            reason,
             plan,
             plan_allows_unreachable: private.has(Note::AllowsUnreachable),
             object: private.object.clone(),
@@ -80,7 +80,7 @@ fn of_departed(leave: &Leave<'_>, departed: Departed) -> Option<Diagnostic> {
         })),
         Departed::Mounted(mounts) => {
             let detail = mounted::refusal(name, &mounts, "The member was removed from its cluster.")?;
-            Some(mounted::coded(failed(Kind::Etcd, name, detail)))
+            Some(mounted::coded(failed(Distribution::Etcd, name, detail)))
         }
         Departed::Rests => Some(Warning::LastMemberStopped { name, cluster, data }.into()),
     }

@@ -256,7 +256,13 @@ impl Resource for MemberResource {
             Ok(decoded) => {
                 let server = decoded.member.server.clone();
                 let leave = Box::pin(self.leave(decoded, (&private, plan), within));
-                crate::fleet::members::leaving::in_time(crate::config::kind::Kind::Etcd, &server, within, leave).await
+                crate::fleet::members::leaving::in_time(
+                    crate::config::distribution::Distribution::Etcd,
+                    &server,
+                    within,
+                    leave,
+                )
+                .await
             }
             Err(diagnostics) => diagnostics,
         };

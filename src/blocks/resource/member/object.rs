@@ -3,7 +3,7 @@
 use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
 use super::{Decoded, MemberResource, READ};
-use crate::backend::etcd::member::thing;
+use crate::backend::etcd::member::member_resource_key;
 use crate::blocks::ownership::objects::Members;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::cluster::CLUSTER;
@@ -15,14 +15,14 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 pub(super) const MEMBERS: Members = Members {
     block: "etcd_member",
     cluster: CLUSTER.token(),
-    thing,
+    resource_key: member_resource_key,
 };
 
 impl Decoded {
     fn on_server(&self) -> Option<OnServer<'_>> {
         let (member, token) = (&self.member, self.member.cluster.token());
         Some(OnServer {
-            thing: thing(token, &member.server),
+            resource_key: member_resource_key(token, &member.server),
             server: member.server()?,
             folder: self.layout.etc_dir().as_str(),
             of: ("token", token),

@@ -28,7 +28,7 @@ pub(super) fn warnings(
         server,
         unit: unit_name(&service.name),
         fault,
-        kind: crate::config::kind::Kind::Etcd,
+        distribution: crate::config::distribution::Distribution::Etcd,
     });
     let missing = MissingTools {
         ss: observed.lacks_ss,

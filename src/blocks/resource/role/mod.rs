@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::objects::{AccessEntity, Claim};
 use crate::blocks::access::updating::{self, Cause};
 use crate::blocks::access::warnings::Warning;
 use crate::blocks::access::{
@@ -40,7 +40,7 @@ impl RoleResource {
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
         let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
-        let (name, thing) = (name(state), Thing::of(KIND, state));
+        let (name, thing) = (name(state), AccessEntity::of(KIND, state));
         let (observed, private) = tokio::join!(
             observe(&api, &name),
             thing.refreshed_private_state(&api, &request.private)
@@ -91,7 +91,7 @@ impl RoleResource {
     async fn delete_role(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
         let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
         let name = &name(prior);
-        let thing = Thing::of(KIND, prior);
+        let thing = AccessEntity::of(KIND, prior);
         if belongs_to_another(&self.connections, &thing, api, private).await? {
             return Ok(());
         }

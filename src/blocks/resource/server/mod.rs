@@ -47,7 +47,7 @@ const READ: Duration = Duration::from_secs(20);
 
 attributes! {
     /// The attributes that `etcd_server` has next to the arguments of every server.
-    struct ServerFacts as FACTS {
+    struct ServerResourceAttributes as FACTS {
         /// The name of the server.
         id: String [computed, use_state],
         /// The SSH host key that the server presented, pinned at the first connection.

@@ -155,9 +155,12 @@ fn state_of(mut state: Value, taken: &Taken) -> Value {
     let file = taken.file.clone();
     state.set(SNAPSHOT.id(), file.as_str());
     state.set(SNAPSHOT.file(), file);
-    state.set(SNAPSHOT.revision(), taken.facts.revision);
-    state.set(SNAPSHOT.size(), i64::try_from(taken.facts.size).unwrap_or(i64::MAX));
-    state.set(SNAPSHOT.sha256(), taken.facts.sha256.as_str());
+    state.set(SNAPSHOT.revision(), taken.snapshot_info.revision);
+    state.set(
+        SNAPSHOT.size(),
+        i64::try_from(taken.snapshot_info.size).unwrap_or(i64::MAX),
+    );
+    state.set(SNAPSHOT.sha256(), taken.snapshot_info.sha256.as_str());
     state.set(SNAPSHOT.member(), taken.member.as_str());
     state.set(SNAPSHOT.cluster_id(), format!("{:x}", taken.cluster_id));
     state.set(SNAPSHOT.etcd_version(), taken.etcd_version.as_str());

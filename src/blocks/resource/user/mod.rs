@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::objects::{AccessEntity, Claim};
 use crate::blocks::access::updating::{self, Cause, has_other_data};
 use crate::blocks::access::{
     AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
@@ -41,7 +41,7 @@ impl UserResource {
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
         let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
-        let (name, thing) = (name(state), Thing::of(KIND, state));
+        let (name, thing) = (name(state), AccessEntity::of(KIND, state));
         let (observed, private) = tokio::try_join!(
             api.user(&name, READ),
             thing.refreshed_private_state(&api, &request.private)
@@ -110,7 +110,7 @@ impl UserResource {
     async fn delete_user(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
         let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
         let name = &name(prior);
-        let thing = Thing::of(KIND, prior);
+        let thing = AccessEntity::of(KIND, prior);
         if belongs_to_another(&self.connections, &thing, api, private).await? {
             return Ok(());
         }

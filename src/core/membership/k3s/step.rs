@@ -95,7 +95,7 @@ pub struct Facts {
 pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
     match (facts.progress, &facts.others) {
         (Progress::Untouched, _) => match (before_start(observed, memory, desired, facts), memory.cluster) {
-            (step, Some(Cluster::Lives(_))) if needs_lock(&step) && !facts.locked => Step::Perform(Operation::Lock),
+            (step, Some(Cluster::HasLeader(_))) if needs_lock(&step) && !facts.locked => Step::Perform(Operation::Lock),
             (step, _) => step,
         },
         (Progress::Started, _) => Step::Perform(Operation::AwaitReady),
@@ -173,10 +173,10 @@ fn before_start(observed: &Observed, memory: &Memory, desired: &Desired, facts: 
         super::Start::SetAside => Step::SetAside,
         super::Start::Join(_) => enter(memory, desired, facts),
         super::Start::Resume => unusable_data(cluster, memory, facts).unwrap_or_else(|| match (runs, cluster) {
-            (true, Cluster::Lives(_)) => once_it_votes(memory, Step::Verify),
+            (true, Cluster::HasLeader(_)) => once_it_votes(memory, Step::Verify),
             // It must not keep the turn from the servers that would make the quorum.
             (true, Cluster::NoQuorum) => Step::Refuse(MemberRefusal::NoQuorum),
-            (false, Cluster::Lives(_)) => begin(Start::Resume, Progress::Started),
+            (false, Cluster::HasLeader(_)) => begin(Start::Resume, Progress::Started),
             (false, Cluster::NoQuorum) => begin(Start::Resume, Progress::WithoutQuorum),
         }),
     }
@@ -188,7 +188,7 @@ fn unusable_data(cluster: Cluster, memory: &Memory, facts: &Facts) -> Option<Ste
     if memory.copied.is_some() {
         return Some(Step::Refuse(MemberRefusal::Copied));
     }
-    if !matches!(cluster, Cluster::Lives(lives) if lives.own == Listed::Not) {
+    if !matches!(cluster, Cluster::HasLeader(lives) if lives.own == Listed::Not) {
         return None;
     }
     match facts.unlisted {
@@ -230,11 +230,11 @@ fn enter(memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::membership::member::{Lives, PeerUrl};
+    use crate::core::membership::member::{ClusterWithLeader, PeerUrl};
 
     /// A cluster with two other voters.
-    fn lives(own: Listed, healthy: usize) -> Cluster {
-        Cluster::Lives(Lives {
+    fn cluster_with_leader(own: Listed, healthy: usize) -> Cluster {
+        Cluster::HasLeader(ClusterWithLeader {
             own,
             others: 2,
             healthy,
@@ -268,7 +268,10 @@ mod tests {
             locked: true,
             ..Facts::default()
         };
-        let (renews, weak) = (begin(Start::Restart, Progress::WithoutQuorum), lives(Listed::Voter, 1));
+        let (renews, weak) = (
+            begin(Start::Restart, Progress::WithoutQuorum),
+            cluster_with_leader(Listed::Voter, 1),
+        );
         assert_eq!(step(Cluster::NoQuorum, true, Facts::default()), renews);
         assert_eq!(step(weak, true, beside(Other::Expired)), renews);
         let doubt = Facts {
@@ -289,7 +292,7 @@ mod tests {
     fn data_is_moved_aside_only_if_a_quorum_confirms_the_removal_twice() {
         let step = |unlisted, locked| {
             step(
-                lives(Listed::Not, 2),
+                cluster_with_leader(Listed::Not, 2),
                 false,
                 Facts {
                     unlisted,

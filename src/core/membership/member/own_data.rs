@@ -45,9 +45,9 @@ pub(super) fn recognise(observed: &Observed, memory: &Memory, desired: &Desired)
         return Some(Step::Perform(Operation::Inquire));
     };
     Some(match cluster {
-        Cluster::Lives(_) if inquiry.cluster_id != Some(ids.cluster) => Step::Refuse(MemberRefusal::ForeignData),
+        Cluster::HasLeader(_) if inquiry.cluster_id != Some(ids.cluster) => Step::Refuse(MemberRefusal::ForeignData),
         _ if memory.copied.is_some() => Step::Refuse(MemberRefusal::Copied),
-        Cluster::Lives(lives) if lives.own == Listed::Not => Step::SetAside,
+        Cluster::HasLeader(lives) if lives.own == Listed::Not => Step::SetAside,
         Cluster::NoQuorum if !expected => Step::Refuse(MemberRefusal::Unrecognised),
         // Two processes would have one ID, and vote twice.
         _ if inquiry.runs_elsewhere && !runs => Step::Refuse(MemberRefusal::RunsElsewhere),
@@ -60,18 +60,20 @@ pub(super) fn replace_stale(memory: &Memory) -> Step {
     match memory.cluster {
         None => Step::ObserveCluster,
         Some(Cluster::NoQuorum) => Step::Refuse(MemberRefusal::NoQuorum),
-        Some(Cluster::Lives(lives)) if lives.own == Listed::Not => Step::SetAside,
-        Some(Cluster::Lives(lives)) if lives.healthy < quorum(lives.others) => Step::Refuse(MemberRefusal::Quorum {
-            others: lives.others,
-            healthy: lives.healthy,
-        }),
-        Some(Cluster::Lives(_)) => Step::RemoveOld,
+        Some(Cluster::HasLeader(lives)) if lives.own == Listed::Not => Step::SetAside,
+        Some(Cluster::HasLeader(lives)) if lives.healthy < quorum(lives.others) => {
+            Step::Refuse(MemberRefusal::Quorum {
+                others: lives.others,
+                healthy: lives.healthy,
+            })
+        }
+        Some(Cluster::HasLeader(_)) => Step::RemoveOld,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Lives, PeerUrl, next_step};
+    use super::super::{ClusterWithLeader, PeerUrl, next_step};
     use super::*;
 
     const OWN: Ids = Ids { cluster: 7, member: 1 };
@@ -86,8 +88,8 @@ mod tests {
         }
     }
 
-    fn lives(own: Listed, healthy: usize) -> Cluster {
-        Cluster::Lives(Lives {
+    fn cluster_with_leader(own: Listed, healthy: usize) -> Cluster {
+        Cluster::HasLeader(ClusterWithLeader {
             own,
             others: 2,
             healthy,
@@ -126,7 +128,7 @@ mod tests {
     fn the_states_ids_are_accepted_if_the_member_runs_nowhere_else() {
         let own = returned(OWN);
         assert_eq!(step(&own, &Memory::default()), Step::Perform(Operation::Inquire));
-        for cluster in [Cluster::NoQuorum, lives(Listed::Voter, 2)] {
+        for cluster in [Cluster::NoQuorum, cluster_with_leader(Listed::Voter, 2)] {
             assert_eq!(step(&own, &memory_with_evidence(cluster, false)), WRITE);
             let twice = Step::Refuse(MemberRefusal::RunsElsewhere);
             assert_eq!(step(&own, &memory_with_evidence(cluster, true)), twice);
@@ -142,8 +144,8 @@ mod tests {
             assert_eq!(alone, Step::Refuse(MemberRefusal::Unrecognised));
         }
         let (listed, removed) = (
-            memory_with_evidence(lives(Listed::Voter, 2), false),
-            memory_with_evidence(lives(Listed::Not, 2), false),
+            memory_with_evidence(cluster_with_leader(Listed::Voter, 2), false),
+            memory_with_evidence(cluster_with_leader(Listed::Not, 2), false),
         );
         assert_eq!(step(&other_member, &listed), WRITE);
         assert_eq!(step(&other_member, &removed), Step::SetAside);
@@ -159,9 +161,9 @@ mod tests {
             };
             step(&Observed::to_be_restarted("t"), &memory)
         };
-        assert_eq!(stale(lives(Listed::Voter, 2)), Step::RemoveOld);
-        assert_eq!(stale(lives(Listed::Not, 2)), Step::SetAside);
-        assert!(matches!(stale(lives(Listed::Voter, 1)), Step::Refuse(_)));
+        assert_eq!(stale(cluster_with_leader(Listed::Voter, 2)), Step::RemoveOld);
+        assert_eq!(stale(cluster_with_leader(Listed::Not, 2)), Step::SetAside);
+        assert!(matches!(stale(cluster_with_leader(Listed::Voter, 1)), Step::Refuse(_)));
         assert!(matches!(stale(Cluster::NoQuorum), Step::Refuse(_)));
     }
 

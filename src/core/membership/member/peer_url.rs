@@ -1,7 +1,7 @@
 //! A member whose port for peers changes has two peer URLs in the member list for a while. The others dial whichever answers
 //! (`urlPicker` in etcd's `rafthttp`), so they reach it before its restart and after.
 
-use super::{Cluster, Lives, MemberRefusal, Memory, Operation, Step};
+use super::{Cluster, ClusterWithLeader, MemberRefusal, Memory, Operation, Step};
 
 /// Which peer URLs the member list has of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl PeerUrl {
 /// The step before the restart that moves the member to its desired peer URL. The cluster must have been observed first.
 pub(super) fn before_restart(memory: &Memory) -> Option<Step> {
     match memory.cluster {
-        Some(Cluster::Lives(lives)) if lives.peer_url == PeerUrl::Other => Some(Step::Perform(Operation::AddUrl)),
+        Some(Cluster::HasLeader(lives)) if lives.peer_url == PeerUrl::Other => Some(Step::Perform(Operation::AddUrl)),
         _ => None,
     }
 }
@@ -40,7 +40,7 @@ pub(super) fn settle(memory: &Memory) -> Option<Step> {
         (Some(_), _) if memory.copied.is_some() => Step::Refuse(MemberRefusal::Copied),
         (Some(_), None) => Step::ObserveCluster,
         (Some(_), Some(Cluster::NoQuorum)) => Step::Refuse(MemberRefusal::Unsettled),
-        (Some(_), Some(Cluster::Lives(Lives { peer_url, .. }))) => match peer_url {
+        (Some(_), Some(Cluster::HasLeader(ClusterWithLeader { peer_url, .. }))) => match peer_url {
             PeerUrl::OnlyDesired => return None,
             PeerUrl::Both => Step::Perform(Operation::SettleUrl),
             PeerUrl::Other => Step::Perform(Operation::AddUrl),

@@ -127,7 +127,7 @@ fn desired() -> Desired {
 #[test]
 fn a_wiped_member_leaves_before_it_joins_again() {
     let lives = |own| {
-        Some(Cluster::Lives(Lives {
+        Some(Cluster::HasLeader(ClusterWithLeader {
             own,
             others: 2,
             healthy: 2,
@@ -159,15 +159,15 @@ fn a_wiped_member_leaves_before_it_joins_again() {
     assert_eq!(looked(lives(Listed::Not)), Step::Perform(Operation::AddLearner));
     assert_eq!(looked(lives(Listed::Unstarted)), Step::Install(Start::Join));
     // An earlier run has added it with another port, and was cut off.
-    let Some(Cluster::Lives(listed)) = lives(Listed::Unstarted) else {
+    let Some(Cluster::HasLeader(listed)) = lives(Listed::Unstarted) else {
         panic!()
     };
-    let elsewhere = Cluster::Lives(Lives {
+    let elsewhere = Cluster::HasLeader(ClusterWithLeader {
         peer_url: PeerUrl::Other,
         ..listed
     });
     assert_eq!(looked(Some(elsewhere)), Step::RemoveOld);
-    let weak = Some(Cluster::Lives(Lives {
+    let weak = Some(Cluster::HasLeader(ClusterWithLeader {
         own: Listed::Voter,
         others: 2,
         healthy: 1,
@@ -227,7 +227,7 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
         ..permitted()
     };
     let lives = |others, healthy, leads| {
-        Some(Cluster::Lives(Lives {
+        Some(Cluster::HasLeader(ClusterWithLeader {
             own: Listed::Voter,
             others,
             healthy,
@@ -341,7 +341,7 @@ fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
         ..permitted()
     };
     let lives = |own| {
-        Cluster::Lives(Lives {
+        Cluster::HasLeader(ClusterWithLeader {
             own,
             others: 4,
             healthy: 3,
@@ -371,7 +371,7 @@ fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
 #[test]
 fn members_stay_within_one_minor_version() {
     let lives = |own, minors| {
-        Some(Cluster::Lives(Lives {
+        Some(Cluster::HasLeader(ClusterWithLeader {
             own,
             others: 2,
             healthy: 2,
@@ -429,7 +429,7 @@ fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
         ..permitted()
     };
     let lives = |own, healthy, leads| {
-        Some(Cluster::Lives(Lives {
+        Some(Cluster::HasLeader(ClusterWithLeader {
             own,
             others: 2,
             healthy,
@@ -473,7 +473,7 @@ fn a_port_for_peers_changes_with_two_urls_for_a_while() {
         data: Data::Member,
         service: Service::Running,
         restart_needed,
-        cluster: Some(Cluster::Lives(Lives {
+        cluster: Some(Cluster::HasLeader(ClusterWithLeader {
             own: Listed::Voter,
             others: 2,
             healthy: 2,

@@ -136,7 +136,9 @@ fn decide(list: &MemberList, servers: usize, memory: &mut Memory) -> Step {
         },
         ..Desired::default()
     };
-    memory.cluster = Some(Cluster::Lives(list.lives(PeerUrl::OnlyDesired, None)));
+    memory.cluster = Some(Cluster::HasLeader(
+        list.to_cluster_with_leader(PeerUrl::OnlyDesired, None),
+    ));
     next_step(&Observed::to_be_restarted(&desired.token), memory, &desired)
 }
 

@@ -261,7 +261,7 @@ impl<B: Backend> Run<'_, B> {
     }
 
     async fn write_token(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let (backend, has_quorum) = (self.backend, matches!(self.memory.cluster, Some(Cluster::Lives(_))));
+        let (backend, has_quorum) = (self.backend, matches!(self.memory.cluster, Some(Cluster::HasLeader(_))));
         // It changes no list, and others that are to make the quorum may wait for their turn.
         self.end_turn().await;
         let before = backend.observed(&self.observation);

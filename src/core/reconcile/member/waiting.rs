@@ -37,7 +37,9 @@ impl<B: Backend> Run<'_, B> {
     pub(super) fn cluster(&self, survey: Option<&B::Survey>) -> Cluster {
         survey.map_or(Cluster::NoQuorum, |survey| {
             let list = self.backend.list(survey);
-            Cluster::Lives(list.lives(self.backend.peer_url(survey), self.backend.data_id(&self.observation)))
+            Cluster::HasLeader(
+                list.to_cluster_with_leader(self.backend.peer_url(survey), self.backend.data_id(&self.observation)),
+            )
         })
     }
 

@@ -14,11 +14,11 @@ pub struct Departures {
     leaving: watch::Sender<BTreeSet<String>>,
     /// The members that are being removed at this moment.
     removing: watch::Sender<BTreeSet<String>>,
-    facts: Mutex<Facts>,
+    state: Mutex<MemberChangesState>,
 }
 
 #[derive(Default)]
-struct Facts {
+struct MemberChangesState {
     /// The members that are to be there.
     coming: BTreeSet<String>,
     /// The list, as a quorum confirmed it, by which members of this run rest.
@@ -28,12 +28,12 @@ struct Facts {
 impl Departures {
     pub(super) fn clear(&self) {
         self.leaving.send_modify(BTreeSet::clear);
-        *locked(&self.facts) = Facts::default();
+        *locked(&self.state) = MemberChangesState::default();
     }
 
     /// A member is to leave, and will not come back in this run.
     pub fn announce_leaving(&self, member: &str) {
-        locked(&self.facts).coming.remove(member);
+        locked(&self.state).coming.remove(member);
         self.leaving.send_modify(|all| {
             all.insert(member.to_owned());
         });
@@ -41,7 +41,7 @@ impl Departures {
 
     /// A member is to be there.
     pub fn announce_coming(&self, member: &str) {
-        let mut facts = locked(&self.facts);
+        let mut facts = locked(&self.state);
         facts.coming.insert(member.to_owned());
         facts.ending = None;
         drop(facts);
@@ -57,7 +57,7 @@ impl Departures {
 
     /// The members that are to be there, as far as Terraform asked for that.
     pub fn coming(&self) -> BTreeSet<String> {
-        locked(&self.facts).coming.clone()
+        locked(&self.state).coming.clone()
     }
 
     /// Whether all of these members are to leave for good.
@@ -96,12 +96,12 @@ impl Departures {
 
     /// All members in this list leave in this run, so they are stopped without a change of the list.
     pub fn note_ending(&self, list: &MemberList) {
-        locked(&self.facts).ending = Some(list.clone());
+        locked(&self.state).ending = Some(list.clone());
     }
 
     /// The list by which members of this run rest.
     pub fn ending(&self) -> Option<MemberList> {
-        locked(&self.facts).ending.clone()
+        locked(&self.state).ending.clone()
     }
 }
 

@@ -9,11 +9,11 @@ use crate::core::membership::leadership::Preference;
 
 #[derive(Default)]
 pub struct Measurements {
-    facts: Mutex<Facts>,
+    state: Mutex<MeasurementsState>,
 }
 
 #[derive(Default)]
-struct Facts {
+struct MeasurementsState {
     round_trip: Option<Duration>,
     leader_preference: Option<Preference>,
     /// The round trips that preflights measured, in ms, by who dials whom.
@@ -22,31 +22,31 @@ struct Facts {
 
 impl Measurements {
     pub fn note_leader_preference(&self, preference: Preference) {
-        locked(&self.facts).leader_preference = Some(preference);
+        locked(&self.state).leader_preference = Some(preference);
     }
 
     /// As the cluster's refresh or plan has it, which is newer than the states of its members.
     pub fn leader_preference(&self) -> Option<Preference> {
-        locked(&self.facts).leader_preference.clone()
+        locked(&self.state).leader_preference.clone()
     }
 
     /// Notes the longest round trip between servers of the cluster.
     pub fn note_round_trip(&self, round_trip: Duration) {
-        locked(&self.facts).round_trip = Some(round_trip);
+        locked(&self.state).round_trip = Some(round_trip);
     }
 
     /// The longest round trip between servers of the cluster, if this process saw it measured.
     pub fn round_trip(&self) -> Option<Duration> {
-        locked(&self.facts).round_trip
+        locked(&self.state).round_trip
     }
 
     /// Notes the round trips between its servers, in ms, by who dials whom.
     pub fn note_pairs(&self, pairs: BTreeMap<(String, String), f64>) {
-        locked(&self.facts).pairs = pairs;
+        locked(&self.state).pairs = pairs;
     }
 
     /// The same as the state of the cluster has them, if this process saw that.
     pub fn pairs(&self) -> BTreeMap<(String, String), f64> {
-        locked(&self.facts).pairs.clone()
+        locked(&self.state).pairs.clone()
     }
 }

@@ -7,28 +7,28 @@ use super::locked;
 
 #[derive(Default)]
 pub struct MemberFailures {
-    facts: Mutex<Facts>,
+    state: Mutex<MemberFailuresState>,
 }
 
 #[derive(Default)]
-struct Facts {
+struct MemberFailuresState {
     failed: BTreeSet<String>,
     overdue: Option<String>,
 }
 
 impl MemberFailures {
     pub(super) fn clear(&self) {
-        *locked(&self.facts) = Facts::default();
+        *locked(&self.state) = MemberFailuresState::default();
     }
 
     /// The member has the turn, and has not become healthy in the usual time.
     pub fn note_overdue(&self, member: &str) {
-        locked(&self.facts).overdue.get_or_insert_with(|| member.to_owned());
+        locked(&self.state).overdue.get_or_insert_with(|| member.to_owned());
     }
 
     /// The call that brings this member up has ended.
     pub fn note_end(&self, member: &str, is_up: bool) {
-        let mut facts = locked(&self.facts);
+        let mut facts = locked(&self.state);
         if is_up {
             facts.failed.remove(member);
             facts.overdue.take_if(|overdue| overdue == member);
@@ -39,11 +39,11 @@ impl MemberFailures {
 
     /// The first member that kept the turn for long, and has not come up since.
     pub fn overdue(&self) -> Option<String> {
-        locked(&self.facts).overdue.clone()
+        locked(&self.state).overdue.clone()
     }
 
     /// The members whose calls have failed.
     pub fn failed(&self) -> BTreeSet<String> {
-        locked(&self.facts).failed.clone()
+        locked(&self.state).failed.clone()
     }
 }

@@ -10,11 +10,11 @@ use crate::core::membership::replacing::Absent;
 
 #[derive(Default)]
 pub struct RunObservations {
-    facts: Mutex<Facts>,
+    state: Mutex<RunObservationsState>,
 }
 
 #[derive(Default)]
-struct Facts {
+struct RunObservationsState {
     is_bootstrapped: Option<bool>,
     all_data_gone: bool,
     /// `None` in a process that has not refreshed.
@@ -34,113 +34,113 @@ struct Facts {
 impl RunObservations {
     /// A cluster that is founded stays so.
     pub(super) fn clear(&self) {
-        let mut facts = locked(&self.facts);
-        *facts = Facts {
+        let mut facts = locked(&self.state);
+        *facts = RunObservationsState {
             is_bootstrapped: facts.is_bootstrapped.filter(|founded| *founded),
-            ..Facts::default()
+            ..RunObservationsState::default()
         };
     }
 
     /// Notes whether the cluster was seen to be founded.
     pub fn record_bootstrapped(&self, founded: bool) {
-        locked(&self.facts).is_bootstrapped = Some(founded);
+        locked(&self.state).is_bootstrapped = Some(founded);
     }
 
     /// Whether the cluster was founded, as far as this run has seen its servers.
     pub fn is_bootstrapped(&self) -> Option<bool> {
-        locked(&self.facts).is_bootstrapped
+        locked(&self.state).is_bootstrapped
     }
 
     pub fn note_absent(&self, absent: Absent) {
-        locked(&self.facts).absent = Some(absent);
+        locked(&self.state).absent = Some(absent);
     }
 
     /// The servers that this run's refresh found without data, or did not reach.
     pub fn absent(&self) -> Option<Absent> {
-        locked(&self.facts).absent.clone()
+        locked(&self.state).absent.clone()
     }
 
     /// Notes how far a member has come. Returns that of all members so far.
     pub fn note_position(&self, server: &str, position: Position) -> Vec<Position> {
-        let positions = &mut locked(&self.facts).positions;
+        let positions = &mut locked(&self.state).positions;
         positions.insert(server.to_owned(), position);
         positions.values().copied().collect()
     }
 
     pub fn note_comparison(&self, disagreement: Option<Disagreement>) {
-        let mut facts = locked(&self.facts);
+        let mut facts = locked(&self.state);
         (facts.compared, facts.disagreement) = (true, disagreement);
     }
 
     /// Whether this run has compared the members' data, or has tried to.
     pub fn has_compared(&self) -> bool {
-        locked(&self.facts).compared
+        locked(&self.state).compared
     }
 
     pub fn disagreement(&self) -> Option<Disagreement> {
-        locked(&self.facts).disagreement.clone()
+        locked(&self.state).disagreement.clone()
     }
 
     pub fn note_shown(&self, shown: BTreeMap<String, Shown>) {
-        locked(&self.facts).shown = shown;
+        locked(&self.state).shown = shown;
     }
 
     /// The tokens and CAs of the servers that this run's refresh has reached.
     pub fn shown(&self) -> BTreeMap<String, Shown> {
-        locked(&self.facts).shown.clone()
+        locked(&self.state).shown.clone()
     }
 
     pub fn note_servers(&self, servers: BTreeSet<String>) {
-        locked(&self.facts).servers = Some(servers);
+        locked(&self.state).servers = Some(servers);
     }
 
     /// The servers in the cluster's state and plan. A member's own state may be older.
     pub fn servers(&self) -> Option<BTreeSet<String>> {
-        locked(&self.facts).servers.clone()
+        locked(&self.state).servers.clone()
     }
 
     pub fn note_all_data_gone(&self, gone: bool) {
-        locked(&self.facts).all_data_gone = gone;
+        locked(&self.state).all_data_gone = gone;
     }
 
     /// Whether this run's refresh reached all servers of the founded cluster, and found no data.
     pub fn is_all_data_gone(&self) -> bool {
-        locked(&self.facts).all_data_gone
+        locked(&self.state).all_data_gone
     }
 
     pub fn note_no_quorum(&self) {
-        locked(&self.facts).no_quorum = true;
+        locked(&self.state).no_quorum = true;
     }
 
     /// Whether a member's refresh in this run found that the cluster has no quorum.
     pub fn has_no_quorum(&self) -> bool {
-        locked(&self.facts).no_quorum
+        locked(&self.state).no_quorum
     }
 
     pub fn note_quorum_before_rerouting(&self) {
-        locked(&self.facts).had_quorum = true;
+        locked(&self.state).had_quorum = true;
     }
 
     /// Whether this run saw a quorum before it sent members to new addresses.
     pub fn had_quorum_before_rerouting(&self) -> bool {
-        locked(&self.facts).had_quorum
+        locked(&self.state).had_quorum
     }
 
     pub fn note_voters(&self, voters: Option<usize>) {
-        locked(&self.facts).voters = voters;
+        locked(&self.state).voters = voters;
     }
 
     /// How many members voted when a step of this run last failed, if a quorum answered.
     pub fn voters(&self) -> Option<usize> {
-        locked(&self.facts).voters
+        locked(&self.state).voters
     }
 
     pub fn note_no_data(&self, no_data: bool) {
-        locked(&self.facts).no_data = no_data;
+        locked(&self.state).no_data = no_data;
     }
 
     /// Whether this run's refresh has seen that no server has data, whether the cluster was founded or not.
     pub fn has_no_data(&self) -> bool {
-        locked(&self.facts).no_data
+        locked(&self.state).no_data
     }
 }

@@ -7,11 +7,11 @@ use super::locked;
 
 #[derive(Default)]
 pub struct Once {
-    facts: Mutex<Facts>,
+    state: Mutex<OncePerRunState>,
 }
 
 #[derive(Default)]
-struct Facts {
+struct OncePerRunState {
     /// The first member that was not changed because others were missing.
     refused: Option<String>,
     reported_messages: BTreeSet<String>,
@@ -21,28 +21,28 @@ struct Facts {
 
 impl Once {
     pub(super) fn clear(&self) {
-        *locked(&self.facts) = Facts::default();
+        *locked(&self.state) = OncePerRunState::default();
     }
 
     /// Notes that a member was not changed because others were missing. Returns the first such member of the cluster, if that is another one.
     pub fn note_refusal(&self, member: &str) -> Option<String> {
-        let mut facts = locked(&self.facts);
+        let mut facts = locked(&self.state);
         let first = facts.refused.get_or_insert_with(|| member.to_owned());
         (first != member).then(|| first.clone())
     }
 
     /// Takes the right to say this of the cluster. Returns `false` if another call has it.
     pub fn claim_message(&self, what: &str) -> bool {
-        locked(&self.facts).reported_messages.insert(what.to_owned())
+        locked(&self.state).reported_messages.insert(what.to_owned())
     }
 
     /// Takes the task of marking the server as one of a founded cluster. Returns `false` if another call has it.
     pub fn claim_mark(&self, server: &str) -> bool {
-        locked(&self.facts).marked.insert(server.to_owned())
+        locked(&self.state).marked.insert(server.to_owned())
     }
 
     /// The server was not marked.
     pub fn release_mark(&self, server: &str) {
-        locked(&self.facts).marked.remove(server);
+        locked(&self.state).marked.remove(server);
     }
 }

@@ -17,11 +17,11 @@ const PLANS: Duration = Duration::from_secs(2);
 pub struct Plans {
     /// Whether the cluster stays, by a plan of this process.
     stays: watch::Sender<Option<bool>>,
-    facts: Mutex<Facts>,
+    state: Mutex<SharedPlanState>,
 }
 
 #[derive(Default)]
-struct Facts {
+struct SharedPlanState {
     /// This process refreshes members. If it plans too, it plans the cluster.
     refreshes: bool,
     /// A call has waited in vain for the plan of the cluster.
@@ -53,7 +53,7 @@ pub struct Restore {
 impl Plans {
     pub(super) fn clear(&self) {
         self.stays.send_replace(None);
-        *locked(&self.facts) = Facts::default();
+        *locked(&self.state) = SharedPlanState::default();
     }
 
     /// A plan of this process has the cluster stay.
@@ -74,12 +74,12 @@ impl Plans {
 
     /// This process refreshes the members.
     pub fn note_refresh(&self) {
-        locked(&self.facts).refreshes = true;
+        locked(&self.state).refreshes = true;
     }
 
     /// Whether this process has refreshed a member. The process of an apply has not.
     pub fn has_refreshed(&self) -> bool {
-        locked(&self.facts).refreshes
+        locked(&self.state).refreshes
     }
 
     /// The plan for the cluster, for that of a member that is to go. Terraform may plan the cluster later. With a low `-parallelism` it does so only after
@@ -87,7 +87,7 @@ impl Plans {
     /// If the whole run `skips_refresh`, it may be an apply as well.
     pub async fn cluster_plan(&self, skips_refresh: bool) -> ClusterPlan {
         let mut stays = self.stays.subscribe();
-        let may_stay = locked(&self.facts).refreshes || skips_refresh;
+        let may_stay = locked(&self.state).refreshes || skips_refresh;
         if may_stay {
             let _ = tokio::time::timeout(PLANS, stays.wait_for(Option::is_some)).await;
         }
@@ -102,31 +102,31 @@ impl Plans {
     /// Gives Terraform a moment to plan the cluster. It may never do so in this process, so only the first calls wait.
     pub async fn await_cluster_plan(&self) {
         let mut stays = self.stays.subscribe();
-        let has_waited = locked(&self.facts).waited;
+        let has_waited = locked(&self.state).waited;
         if !has_waited
             && tokio::time::timeout(PLANS, stays.wait_for(Option::is_some))
                 .await
                 .is_err()
         {
-            locked(&self.facts).waited = true;
+            locked(&self.state).waited = true;
         }
     }
 
     /// Notes that a plan of this process has an object of this thing come or go. Returns whether it has one come and another one go.
     pub fn note_object(&self, thing: &str, goes: bool) -> bool {
-        let mut facts = locked(&self.facts);
+        let mut facts = locked(&self.state);
         facts.planned[usize::from(goes)].insert(thing.to_owned());
         facts.planned.iter().all(|planned| planned.contains(thing))
     }
 
     /// Notes that a block of this plan creates or keeps this thing. Returns `false` if another block does so too.
     pub fn declare(&self, thing: &str) -> bool {
-        locked(&self.facts).declared.insert(thing.to_owned())
+        locked(&self.state).declared.insert(thing.to_owned())
     }
 
     /// Notes a server's planned shared options, and returns those of the others. Terraform plans server by server, so a later one learns of them.
     pub fn exchange_options(&self, server: &str, own: &Shared) -> BTreeMap<String, Shared> {
-        let mut facts = locked(&self.facts);
+        let mut facts = locked(&self.state);
         let mut others = facts.options.clone();
         others.remove(server);
         facts.options.insert(server.to_owned(), own.clone());
@@ -135,29 +135,29 @@ impl Plans {
 
     /// A plan of this process recovers the cluster without these servers.
     pub fn note_lost(&self, servers: &BTreeSet<String>) {
-        locked(&self.facts).lost.clone_from(servers);
+        locked(&self.state).lost.clone_from(servers);
     }
 
     /// Whether a plan of this process recovers the cluster without this server.
     pub fn is_lost(&self, server: &str) -> bool {
-        locked(&self.facts).lost.contains(server)
+        locked(&self.state).lost.contains(server)
     }
 
     /// The state has a member on this server.
     pub fn note_member(&self, server: &str) {
-        locked(&self.facts).members.insert(server.to_owned());
+        locked(&self.state).members.insert(server.to_owned());
     }
 
     /// Whether a create on this server takes the place of a member. Terraform does not tell the create.
     pub fn has_member(&self, server: &str) -> bool {
-        locked(&self.facts).members.contains(server)
+        locked(&self.state).members.contains(server)
     }
 
     pub fn note_restore(&self, restore: Option<Restore>) {
-        locked(&self.facts).restore = restore;
+        locked(&self.state).restore = restore;
     }
 
     pub fn restore(&self) -> Option<Restore> {
-        locked(&self.facts).restore
+        locked(&self.state).restore
     }
 }

@@ -95,7 +95,7 @@ fn a_create_waits_for_the_removal_of_its_member() {
 }
 
 #[test]
-fn a_plan_that_has_one_thing_come_and_go_is_noticed() {
+fn a_plan_that_creates_and_deletes_the_same_role_is_detected() {
     let session = Arc::new(Session::default());
     assert!(!session.plans.note_object("role app", false) && !session.plans.note_object("role other", true));
     assert!(session.plans.note_object("role app", true) && session.plans.note_object("role other", false));

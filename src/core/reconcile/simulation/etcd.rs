@@ -14,7 +14,7 @@ use super::chance::Chance;
 use super::history::{History, Id, List, initial_member_id, url, voters};
 use super::machine::{Files, Log, Machine, MemberSettings, Process, Server};
 use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::joining::{self, JoinFacts, JoinRefusal};
+use crate::core::membership::joining::{self, JoinPreconditions, JoinRefusal};
 use crate::core::membership::member::Ids;
 use crate::core::membership::quorum;
 
@@ -128,7 +128,7 @@ impl Simulation {
     /// What stops a member with these options from joining. One that `has_certificates` needs no keys.
     pub(super) fn join_refusal(&self, wanted: MemberSettings, has_certificates: bool) -> Option<JoinRefusal> {
         let quota = |files: MemberSettings| QUOTA / (1 + u64::from(self.small_quota.contains(&files.options)));
-        joining::join_refusal(&JoinFacts {
+        joining::join_refusal(&JoinPreconditions {
             has_ca_keys: Some(has_certificates || !self.lacks_keys),
             database: Some(self.database),
             quota: Some(quota(wanted)),

@@ -13,7 +13,7 @@ use super::machine::{Machine, Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, own_server, servers};
 use crate::core::membership::incarnation::{Incarnation, is_superseded};
-use crate::core::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
+use crate::core::membership::leaving::{ClusterPlan, DeleteReason, Leaving, LeavingRefusal};
 use crate::core::membership::member_list::{Entry, MemberList};
 use crate::core::reconcile::leave::{Backend, DesiredState, RemoveMemberError, leave};
 use crate::core::reconcile::limits::Limits;
@@ -36,11 +36,11 @@ pub(super) struct Leave<'a> {
 
 impl Leave<'_> {
     /// Takes it out of its cluster, and off its server.
-    pub(super) async fn run(&self, fate: Fate, cluster: ClusterPlan) -> Outcome {
+    pub(super) async fn run(&self, delete_reason: DeleteReason, cluster: ClusterPlan) -> Outcome {
         let desired = DesiredState {
             server: name(self.server),
             servers: self.servers.iter().copied().map(name).collect(),
-            fate,
+            delete_reason,
             cluster,
         };
         match leave(self, &self.process.session, &desired, &self.limits).await {

@@ -397,7 +397,7 @@ impl Stage {
     }
 
     /// Whether a quorum runs, and has the present addresses of the others.
-    fn lives(&self) -> bool {
+    fn has_running_quorum(&self) -> bool {
         let now = self.simulation().addresses(&(0..SERVERS).collect());
         self.has_quorum_of(|machine| {
             machine.runs() && machine.view.iter().all(|(other, address)| now[other] == *address)

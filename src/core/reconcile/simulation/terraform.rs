@@ -17,7 +17,7 @@ use super::member::MemberPlan;
 use super::turn::Process;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::joining::JoinRefusal;
-use crate::core::membership::leaving::Fate;
+use crate::core::membership::leaving::DeleteReason;
 use crate::core::membership::ordering::Size;
 use crate::core::membership::phase::Phase;
 
@@ -78,7 +78,7 @@ enum Planned {
 #[derive(Clone, Debug)]
 struct Delete {
     server: Server,
-    fate: Fate,
+    delete_reason: DeleteReason,
     servers: Servers,
     object: Incarnation,
     /// Its block has another name than that of a member which comes. So neither waits for the other.
@@ -189,7 +189,7 @@ impl Run {
 
     fn plan_destroy(&mut self) {
         let members = self.state.members.iter();
-        let members = members.map(|(server, one)| Planned::Delete(one.delete(*server, Fate::Gone)));
+        let members = members.map(|(server, one)| Planned::Delete(one.delete(*server, DeleteReason::Gone)));
         self.todo = members.chain(self.state.deletes_of_deposed()).collect();
         if let Some(cluster) = &self.state.cluster {
             let previous = cluster.previous(self.is_bootstrapped);
@@ -208,8 +208,8 @@ impl Run {
         self.todo.extend(self.state.deletes_of_deposed());
         for (server, one) in &self.state.members {
             let fate = match (config.members.contains(server), replace.contains(server)) {
-                (false, _) => Fate::Gone,
-                (true, true) if !self.creates_first.contains(server) => Fate::Replaced,
+                (false, _) => DeleteReason::Gone,
+                (true, true) if !self.creates_first.contains(server) => DeleteReason::Replaced,
                 (true, _) => continue,
             };
             self.todo.push(Planned::Delete(one.delete(*server, fate)));
@@ -468,7 +468,7 @@ impl Run {
                         self.state.members.insert(server, planned);
                         if let Some(at) = deposed {
                             world.note("created before the delete");
-                            let delete = self.state.deposed[at].1.delete(server, Fate::Gone);
+                            let delete = self.state.deposed[at].1.delete(server, DeleteReason::Gone);
                             self.todo.push(Planned::Delete(Delete {
                                 superseded: true,
                                 ..delete

@@ -14,14 +14,14 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::lane::{Fatal, Lane, is_again, is_fatal};
 use crate::host::platform::Socket;
-use crate::host::ssh::{Channels, Command, Destination, Fate, Wire};
+use crate::host::ssh::{Channels, Command, ConnectionStatus, Destination, Wire};
 
 pub(super) struct Carrier {
     session: ssh2::Session,
     wire: Wire,
     commands: Receiver<Command>,
     woken: Socket,
-    fate: Arc<Fate>,
+    status: Arc<ConnectionStatus>,
     waiting: VecDeque<Command>,
     lanes: Vec<Lane>,
     spare: Spare,
@@ -52,7 +52,7 @@ impl Carrier {
             commands,
             woken,
             keep_alive,
-            fate,
+            status,
             spare_channel,
         } = channels;
         session.set_blocking(false);
@@ -65,7 +65,7 @@ impl Carrier {
             wire,
             commands,
             woken,
-            fate,
+            status,
             waiting: VecDeque::new(),
             lanes: Vec::new(),
             spare: if spare_channel { Spare::Opening } else { Spare::None },
@@ -82,11 +82,11 @@ impl Carrier {
             Err(Fatal(reason)) => reason,
         };
         tracing::debug!(reason, "SSH connection ended");
-        self.fate.seal(reason);
+        self.status.seal(reason);
         for command in self.waiting.drain(..).chain(self.commands.try_iter()) {
             let _ = command
                 .opened
-                .send(Err(self.fate.reason().unwrap_or_default().to_owned()));
+                .send(Err(self.status.reason().unwrap_or_default().to_owned()));
         }
         // A courtesy; the peer notices the end of the connection anyway.
         let _ = self.session.disconnect(None, "done", None);
@@ -104,7 +104,7 @@ impl Carrier {
                 Err(TryRecvError::Disconnected) if self.lanes.is_empty() && self.waiting.is_empty() => return Ok(()),
                 Err(TryRecvError::Disconnected) => {}
             }
-            if let Some(reason) = self.fate.ended() {
+            if let Some(reason) = self.status.ended() {
                 return Err(Fatal(reason.to_owned()));
             }
             let round = self.round()?;
@@ -122,7 +122,7 @@ impl Carrier {
         let mut finished = Vec::new();
         for (index, lane) in self.lanes.iter_mut().enumerate() {
             let progress = lane.step(session, &mut || wire.can_send_whole_packet())?;
-            self.fate.handed_on(progress.handed_on);
+            self.status.handed_on(progress.handed_on);
             round.moved |= progress.moved;
             round.outbound_full |= progress.outbound_full;
             if progress.finished {

@@ -10,7 +10,7 @@ use crate::harness::terraform::Terraform;
 
 const REMOVE: &str = "sudo etcdctl-main user delete app";
 
-fn things() -> String {
+fn key_and_user_hcl() -> String {
     key("motd", "value = \"hello\"") + &block("resource \"etcd_user\"", "app", "name = \"app\"")
 }
 
@@ -35,7 +35,11 @@ fn is_kept(terraform: &Terraform<'_>, command: &str, arguments: &[&str]) -> Resu
 fn under_an_alias_a_user_goes_only_with_its_cluster() -> Result<()> {
     let lab = lab("keys-alias")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    bootstrap_and_stop(&lab, &terraform, &aliased(&(cluster(&lab)?.render() + &things()))?)?;
+    bootstrap_and_stop(
+        &lab,
+        &terraform,
+        &aliased(&(cluster(&lab)?.render() + &key_and_user_hcl()))?,
+    )?;
     let plan = terraform
         .coded("plan", &[])?
         .warned("access-not-refreshed", &[])?
@@ -57,7 +61,7 @@ fn under_an_alias_a_user_goes_only_with_its_cluster() -> Result<()> {
 fn each_destroy_of_the_cluster_passes_without_a_quorum() -> Result<()> {
     let lab = lab("keys-destroy")?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let text = cluster(&lab)?.member("on_destroy", "\"delete_data\"").render() + &things();
+    let text = cluster(&lab)?.member("on_destroy", "\"delete_data\"").render() + &key_and_user_hcl();
     for option in ["-parallelism=1", "-target=etcd_cluster.main"] {
         bootstrap_and_stop(&lab, &terraform, &text)?;
         terraform
@@ -89,7 +93,7 @@ fn no_other_delete_is_forgotten_in_silence() -> Result<()> {
     let mut other = Terraform::new(&lab, "1.15")?;
     other.write("cluster.json", &terraform.output("cluster")?.to_string())?;
     let provider = &base[..base.find("resource ").unwrap_or_default()];
-    let things = things().replace("etcd_cluster.main", "jsondecode(file(\"cluster.json\"))");
+    let things = key_and_user_hcl().replace("etcd_cluster.main", "jsondecode(file(\"cluster.json\"))");
     bootstrap_and_stop(
         &lab,
         &other,

@@ -12,7 +12,7 @@ use crate::harness::outside::{ctl, on};
 use crate::harness::reinstall::{HostKey, reinstall};
 use crate::harness::terraform::Terraform;
 
-fn things(version: u8) -> String {
+fn keys_and_role_hcl(version: u8) -> String {
     let role = format!("name = \"app\"\npermissions = [{{ access = \"read\", key = \"{version}\" }}]");
     key("plain", &format!("value = \"plain-{version}\""))
         + &key(
@@ -29,18 +29,18 @@ fn the_keys_of_a_snapshot_are_taken_over() -> Result<()> {
     let lab = lab("keys-restored")?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let (base, file) = (cluster(&lab)?.render(), terraform.work().join("main.db"));
-    terraform.converge(&(base.clone() + &things(1)))?;
+    terraform.converge(&(base.clone() + &keys_and_role_hcl(1)))?;
     on(
         &lab,
         "a1",
         "etcdctl-main put /app/applications theirs; etcdctl-main put /app/foreign old",
     )?;
     let snapshot = resource(&format!("path = {}", quoted(&file.display().to_string())));
-    terraform.converge(&(base.clone() + &things(1) + &snapshot))?;
-    terraform.converge(&(base + &things(2)))?;
+    terraform.converge(&(base.clone() + &keys_and_role_hcl(1) + &snapshot))?;
+    terraform.converge(&(base + &keys_and_role_hcl(2)))?;
 
     terraform.coded("destroy", &["-target=etcd_cluster.main"])?.ok()?;
-    let restored = cluster(&lab)?.cluster("restore", restore(&file, "")).render() + &things(2);
+    let restored = cluster(&lab)?.cluster("restore", restore(&file, "")).render() + &keys_and_role_hcl(2);
     terraform.write("main.tf", &restored)?;
     terraform.judge.forget_the_past();
     let said = terraform
@@ -143,13 +143,13 @@ fn a_password_or_a_role_that_no_plan_showed_stays() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn an_owner_that_outlives_a_restore_keeps_its_things() -> Result<()> {
+fn an_owner_that_outlives_a_restore_keeps_its_objects() -> Result<()> {
     let lab = lab("keys-renewed")?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let (base, file) = (cluster(&lab)?.render(), terraform.work().join("main.db"));
     let all = |version| {
         let roles = if version == 1 { "[etcd_role.app.name]" } else { "[]" };
-        things(version)
+        keys_and_role_hcl(version)
             + &block(
                 "resource \"etcd_user\"",
                 "app",

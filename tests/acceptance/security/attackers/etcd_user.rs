@@ -11,7 +11,7 @@ use crate::harness::outside::{ctl, eventually, on, one_cluster, status};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
 use crate::security::user_cas::make_user_cas;
-use crate::takeover::plain::{Kind, configuration, imports, make};
+use crate::takeover::plain::{PlainSetup, configuration, imports, make};
 
 const ETCD: &str = CHOSEN;
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
@@ -196,11 +196,11 @@ fn a_link_in_the_place_of_the_data_deletes_nothing_else() -> Result<()> {
     let lab = Builder::standard(&prefix("swapped")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work())?;
-    make(&lab, &["a1"], CHOSEN, Kind::Debian, &terraform.work())?;
-    let text = configuration(&lab, &["a1"], CHOSEN, Kind::Debian)?
+    make(&lab, &["a1"], CHOSEN, PlainSetup::Debian, &terraform.work())?;
+    let text = configuration(&lab, &["a1"], CHOSEN, PlainSetup::Debian)?
         .member("on_destroy", "\"delete_data\"")
         .member("data_dir", "\"/var/lib/etcd/default\"");
-    terraform.configure(&(text.render() + &imports(&lab, &["a1"], Kind::Debian, true)?))?;
+    terraform.configure(&(text.render() + &imports(&lab, &["a1"], PlainSetup::Debian, true)?))?;
     terraform.apply()?;
     let swap = "set -e; owner=$(stat -c %U /var/lib/etcd); mkdir -p /srv/others; echo kept >/srv/others/file; \
                 mount -t tmpfs others /srv/others; echo kept >/srv/others/file; \

@@ -102,7 +102,7 @@ pub(in crate::backend::etcd::member) fn issue(
             .push(secret(layout, &format!("{file}.crt"), certificate));
     }
     for leaf in leaves(member, topology, version, hosts)? {
-        let (kind, file, authority) = (leaf.kind, leaf.file, leaf.issuing_ca(authorities));
+        let (kind, file, authority) = (leaf.attribute_key, leaf.file, leaf.issuing_ca(authorities));
         let ca = || match leaf.is_for_clients() {
             true => keys.client_ca(&authority.certificate),
             false => keys.peer_ca(&authority.certificate),
@@ -191,7 +191,7 @@ fn ca_files(authorities: &ClusterCas) -> [(&'static str, &str); 2] {
 
 struct DesiredLeaf {
     /// Its name in `certificate_expiry`.
-    kind: &'static str,
+    attribute_key: &'static str,
     /// Its file, without ending.
     file: &'static str,
     mode: u32,
@@ -210,8 +210,8 @@ fn leaves(
         .cluster
         .certificate_lifetime()
         .unwrap_or(LIFETIME_UNTIL_CA_EXPIRES);
-    let leaf = |kind, file, request: LeafRequest| DesiredLeaf {
-        kind,
+    let leaf = |attribute_key, file, request: LeafRequest| DesiredLeaf {
+        attribute_key,
         file,
         mode: 0o640,
         request: request.with_lifetime(lifetime),
@@ -261,7 +261,7 @@ pub(crate) fn issued(
 
 impl DesiredLeaf {
     fn is_for_clients(&self) -> bool {
-        [CERTIFICATES.client().as_str(), CERTIFICATES.operator().as_str()].contains(&self.kind)
+        [CERTIFICATES.client().as_str(), CERTIFICATES.operator().as_str()].contains(&self.attribute_key)
     }
 
     fn issuing_ca<'a>(&self, authorities: &'a ClusterCas) -> &'a CaModel {

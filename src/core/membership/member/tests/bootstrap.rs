@@ -21,7 +21,7 @@ fn a_permit_is_void_once_the_peers_are_others() {
     let step = next_step(&looked(Cluster::NoQuorum), &desired());
     assert_eq!(step, Step::Refuse(MemberRefusal::NoCluster));
     // It founded nothing, and is listed as a voter: it starts as that.
-    let lives = Cluster::Lives(Lives {
+    let lives = Cluster::HasLeader(ClusterWithLeader {
         own: Listed::Unstarted,
         others: 2,
         healthy: 2,
@@ -131,7 +131,7 @@ fn data_without_a_token_gets_its_own_refusal() {
 fn an_abandoned_initial_member_is_removed_first() {
     let joins = |healthy, given_up| Case {
         permit: None,
-        cluster: Some(Cluster::Lives(Lives {
+        cluster: Some(Cluster::HasLeader(ClusterWithLeader {
             own: Listed::Not,
             others: 3,
             healthy,
@@ -153,7 +153,7 @@ fn an_abandoned_initial_member_is_removed_first() {
         data: Data::Member,
         service: Service::Running,
         restart_needed: true,
-        cluster: Some(Cluster::Lives(Lives {
+        cluster: Some(Cluster::HasLeader(ClusterWithLeader {
             own: Listed::Voter,
             others: 2,
             healthy: 1,

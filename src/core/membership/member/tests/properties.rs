@@ -21,12 +21,12 @@ struct MemberSimulation {
 }
 
 impl MemberSimulation {
-    fn lives(&self) -> bool {
+    fn cluster_has_quorum(&self) -> bool {
         self.healthy > 0 && self.healthy >= quorum(self.others + usize::from(self.listed == Listed::Voter))
     }
 
     fn perform(&mut self, step: &Step) -> Result<(), TestCaseError> {
-        let lives = self.lives();
+        let lives = self.cluster_has_quorum();
         let observed = &mut self.observed;
         match step {
             Step::Perform(Operation::BeginDowngrade | Operation::CancelDowngrade) => {
@@ -111,7 +111,7 @@ impl MemberSimulation {
                     "members that can't be asked are asked"
                 );
                 observed.cluster = Some(if lives {
-                    Cluster::Lives(Lives {
+                    Cluster::HasLeader(ClusterWithLeader {
                         own: self.listed,
                         others: self.others,
                         healthy: self.healthy,
@@ -377,11 +377,11 @@ proptest! {
                         let again = next_step(&world.observed, &desired);
                         if is_end(&again) {
                             // This world counts the others alone, and with few of them there is nothing to ask.
-                            let unsettled = again == Step::Refuse(MemberRefusal::Unsettled) && !world.lives();
+                            let unsettled = again == Step::Refuse(MemberRefusal::Unsettled) && !world.cluster_has_quorum();
                             prop_assert!(unsettled || !matches!(again, Step::Refuse(_)));
                             return Ok(());
                         }
-                        prop_assert!(!peer_url_differs || world.url == PeerUrl::OnlyDesired || !world.lives(), "{:?} is left", world.url);
+                        prop_assert!(!peer_url_differs || world.url == PeerUrl::OnlyDesired || !world.cluster_has_quorum(), "{:?} is left", world.url);
                         let looks = matches!(again, Step::Perform(Operation::CountStartedInitialMembers) | Step::AwaitHealth | Step::ObserveCluster);
                         let late = again == Step::Promote;
                         prop_assert!(looks || late || !verify, "a second run changes something: {again:?}");

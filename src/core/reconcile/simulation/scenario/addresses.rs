@@ -26,7 +26,7 @@ impl Stage {
             ..Act::default()
         })
         .await?;
-        if !self.lives() {
+        if !self.has_running_quorum() {
             return Err(format!("{kind:?} of {servers:?} has cost the quorum"));
         }
         for server in servers.into_iter().filter(|_| all >= 3) {

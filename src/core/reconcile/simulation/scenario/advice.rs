@@ -10,7 +10,7 @@ use crate::core::reconcile::simulation::terraform::PlanRefused;
 
 /// What the user does before the next apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum UserAction {
     Follow(Remedy),
     /// Starts the services of the members that are down.
     StartOthers,
@@ -35,46 +35,49 @@ pub(super) enum Deed {
 }
 
 /// The texts of these are in `blocks`.
-pub(super) fn of_plan(refused: PlanRefused) -> Vec<Deed> {
+pub(super) fn of_plan(refused: PlanRefused) -> Vec<UserAction> {
     match refused {
-        PlanRefused::Join(refusal) => vec![Deed::Follow(refusal.remedy())],
-        PlanRefused::Version => vec![Deed::RevertVersion],
+        PlanRefused::Join(refusal) => vec![UserAction::Follow(refusal.remedy())],
+        PlanRefused::Version => vec![UserAction::RevertVersion],
         // "Change the servers in one apply, and `version` in the next."
-        PlanRefused::TwoApplies { running_minor } => vec![Deed::SetVersion(running_minor)],
-        PlanRefused::AllServersReplaced => vec![Deed::KeepServers],
+        PlanRefused::TwoApplies { running_minor } => vec![UserAction::SetVersion(running_minor)],
+        PlanRefused::AllServersReplaced => vec![UserAction::KeepServers],
         // The user has no newer state.
         PlanRefused::OlderState => vec![],
     }
 }
 
-pub(super) fn of_apply(why: &Why) -> Vec<Deed> {
+pub(super) fn of_apply(why: &Why) -> Vec<UserAction> {
     match why {
-        Why::Join(refusal) => vec![Deed::Follow(refusal.remedy())],
+        Why::Join(refusal) => vec![UserAction::Follow(refusal.remedy())],
         Why::Member(refusal) => actions_advised_by(refusal, of_member(refusal)),
         Why::Leaving(refusal) => actions_advised_by(refusal, of_leaving(refusal)),
         Why::BootstrapRefused(all) => all
             .iter()
             .flat_map(|one| actions_advised_by(one, bootstrap_refusal_advice(one)))
             .collect(),
-        Why::ServerRemovalRefused(_) | Why::StillInUse | Why::HoldsData => vec![Deed::KeepServers],
-        Why::NotStarted | Why::EndedWhileStarting => vec![Deed::MendData],
+        Why::ServerRemovalRefused(_) | Why::StillInUse | Why::HoldsData => vec![UserAction::KeepServers],
+        Why::NotStarted | Why::EndedWhileStarting => vec![UserAction::MendData],
         // These say to apply again, after a repair of what no longer fails.
         Why::Unreached | Why::Late | Why::Stopped | Why::Pairs | Why::Halted | Why::Cluster(_) => vec![],
     }
 }
 
-type Quotes = Vec<(&'static str, Deed)>;
+type Quotes = Vec<(&'static str, UserAction)>;
 
-fn actions_advised_by(refusal: &impl ToString, quotes: Quotes) -> Vec<Deed> {
+fn actions_advised_by(refusal: &impl ToString, quotes: Quotes) -> Vec<UserAction> {
     let text = refusal.to_string();
     let found = quotes.into_iter().filter(|(words, _)| text.contains(words));
     let remedies = [Remedy::PostponeRemoval, Remedy::DeclareMembers].into_iter();
     let remedies = remedies.filter(|remedy| text.contains(&remedy.to_string()));
-    found.map(|(_, deed)| deed).chain(remedies.map(Deed::Follow)).collect()
+    found
+        .map(|(_, deed)| deed)
+        .chain(remedies.map(UserAction::Follow))
+        .collect()
 }
 
 fn start_members_advice() -> Quotes {
-    vec![("Bring ", Deed::StartOthers)]
+    vec![("Bring ", UserAction::StartOthers)]
 }
 
 fn of_member(refusal: &MemberRefusal) -> Quotes {
@@ -84,35 +87,35 @@ fn of_member(refusal: &MemberRefusal) -> Quotes {
             start_members_advice()
         }
         DowngradeNotReady => vec![
-            ("Bring back", Deed::StartOthers),
-            ("remove it from `servers`", Deed::DropEmptyServers),
+            ("Bring back", UserAction::StartOthers),
+            ("remove it from `servers`", UserAction::DropEmptyServers),
         ],
-        Unrecognised => vec![("bring the other members back", Deed::StartOthers)],
+        Unrecognised => vec![("bring the other members back", UserAction::StartOthers)],
         StartedOnly => vec![
-            ("Start the other members", Deed::StartOthers),
-            ("back as they were", Deed::RevertSettings),
+            ("Start the other members", UserAction::StartOthers),
+            ("back as they were", UserAction::RevertSettings),
         ],
         JoinFirst { .. } => vec![
-            ("revert that change", Deed::RevertVersion),
-            ("remove it from `servers`", Deed::DropEmptyServers),
+            ("revert that change", UserAction::RevertVersion),
+            ("remove it from `servers`", UserAction::DropEmptyServers),
         ],
-        Version { minor, last } => vec![("Set `version`", Deed::SetVersion(last + u64::from(minor > last)))],
-        Skew { minor, other } => vec![("Set `version`", Deed::SetVersion((minor - 1).max(*other)))],
-        JoinsApart { other, .. } => vec![("et `version`", Deed::SetVersion(*other))],
-        Unlisted => vec![("Stop the member's service", Deed::Stop)],
-        K3s(NotNow::Apart | NotNow::OtherAddress) => vec![("stop k3s", Deed::Stop)],
+        Version { minor, last } => vec![("Set `version`", UserAction::SetVersion(last + u64::from(minor > last)))],
+        Skew { minor, other } => vec![("Set `version`", UserAction::SetVersion((minor - 1).max(*other)))],
+        JoinsApart { other, .. } => vec![("et `version`", UserAction::SetVersion(*other))],
+        Unlisted => vec![("Stop the member's service", UserAction::Stop)],
+        K3s(NotNow::Apart | NotNow::OtherAddress) => vec![("stop k3s", UserAction::Stop)],
         K3s(NotNow::UnresponsiveLearner) => vec![
-            ("Repair that server", Deed::StartOthers),
-            ("remove it from the configuration", Deed::DropEmptyServers),
+            ("Repair that server", UserAction::StartOthers),
+            ("remove it from the configuration", UserAction::DropEmptyServers),
         ],
-        ForeignServiceStopped => vec![("Start that service", Deed::StartOthers)],
+        ForeignServiceStopped => vec![("Start that service", UserAction::StartOthers)],
         RestartFirst(closed) => vec![(
             "If that restart is refused too, remove the new servers",
-            Deed::PostponeJoins(closed.clone()),
+            UserAction::PostponeJoins(closed.clone()),
         )],
         // No simulated server has such a disk.
         DiskInData(_) => vec![],
-        Copied => vec![("copied or outdated data", Deed::MendData)],
+        Copied => vec![("copied or outdated data", UserAction::MendData)],
         // These say to apply again.
         JoinUnreachable | Rerouted | K3s(NotNow::InDoubt | NotNow::BootstrapInProgress(_)) => vec![],
         // Their causes have ended or are not simulated, so one that lasts is a circle.
@@ -129,10 +132,10 @@ fn of_leaving(refusal: &LeavingRefusal) -> Quotes {
     match refusal {
         Quorum { .. } | NoQuorum => start_members_advice(),
         LastOne => vec![
-            ("terraform state rm", Deed::ForgetDeposed),
-            ("remove this member in the next", Deed::KeepServers),
+            ("terraform state rm", UserAction::ForgetDeposed),
+            ("remove this member in the next", UserAction::KeepServers),
         ],
-        Awaited { .. } => vec![("If this member is down, put it back", Deed::KeepIfDown)],
+        Awaited { .. } => vec![("If this member is down, put it back", UserAction::KeepIfDown)],
         LastServer | Disagree(_) => vec![],
     }
 }
@@ -140,10 +143,10 @@ fn of_leaving(refusal: &LeavingRefusal) -> Quotes {
 fn bootstrap_refusal_advice(refusal: &BootstrapRefusal) -> Quotes {
     use BootstrapRefusal::*;
     match refusal {
-        PartlyBootstrapped { .. } => vec![("Put `servers` back", Deed::RevertServers)],
+        PartlyBootstrapped { .. } => vec![("Put `servers` back", UserAction::RevertServers)],
         // The plan's warning has the recovery that it points to.
         PermitLost => vec![],
-        K3s(_) => vec![("use a different server", Deed::RevertServers)],
+        K3s(_) => vec![("use a different server", UserAction::RevertServers)],
         Unreached(_) | HoldsData(_) | HoldsUnknownData(_) | Unmounted(_) | OtherCluster(_) | PortTaken(..) => vec![],
     }
 }

@@ -343,7 +343,7 @@ impl Stage {
             };
             self.state = self.run_and_kill(run, steps).await?;
         }
-        let lived = self.lives();
+        let lived = self.has_running_quorum();
         for _ in 0..4 {
             self.wait()?;
             let Ok(run) = self.plan(&Replace::default(), self.any_parallelism(), true) else {

@@ -5,7 +5,7 @@
 //! names a server with copied data, `mend_copies` takes from the simulation whose data that is, and which of the two members runs. A real message has
 //! the first, and `systemctl` shows the second. Only the judge, in [`super::ending`], knows more.
 
-use super::advice::{self, Deed};
+use super::advice::{self, UserAction};
 use super::{End, Stage, wipe};
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member_state::{Cause, MemberState};
@@ -54,11 +54,12 @@ impl Stage {
             let mut followed = Vec::new();
             for (server, deeds) in deeds {
                 for deed in deeds {
-                    if matches!(&deed, Deed::PostponeJoins(closed) if !is_restart_refused_too(closed, &last, &end)) {
+                    if matches!(&deed, UserAction::PostponeJoins(closed) if !is_restart_refused_too(closed, &last, &end))
+                    {
                         continue;
                     }
                     // Several errors may name the same remedy.
-                    if !(matches!(deed, Deed::Follow(_)) && followed.contains(&deed)) {
+                    if !(matches!(deed, UserAction::Follow(_)) && followed.contains(&deed)) {
                         followed.push(deed.clone());
                         self.carry_out(deed, server).await?;
                     }
@@ -118,13 +119,13 @@ impl Stage {
     }
 
     /// `refused` is the server that the message is about.
-    async fn carry_out(&mut self, deed: Deed, refused: Option<Server>) -> Result<(), Violation> {
+    async fn carry_out(&mut self, deed: UserAction, refused: Option<Server>) -> Result<(), Violation> {
         let server = refused.ok_or_else(|| format!("{deed:?} names no server"));
         match deed {
-            Deed::Follow(remedy) => self.follow(&remedy).await?,
-            Deed::MendData => self.mend_data(server?).await?,
-            Deed::Stop => self.simulation().machines[server?].end(Process::Stopped),
-            Deed::StartOthers => {
+            UserAction::Follow(remedy) => self.follow(&remedy).await?,
+            UserAction::MendData => self.mend_data(server?).await?,
+            UserAction::Stop => self.simulation().machines[server?].end(Process::Stopped),
+            UserAction::StartOthers => {
                 let mut world = self.simulation();
                 for server in self.state.servers() {
                     if world.machines[server].member_state(self.state.token().unwrap_or_default())
@@ -134,14 +135,14 @@ impl Stage {
                     }
                 }
             }
-            Deed::SetVersion(minor) => self.config.member_settings.minor = minor,
-            Deed::RevertVersion => {
+            UserAction::SetVersion(minor) => self.config.member_settings.minor = minor,
+            UserAction::RevertVersion => {
                 self.config.member_settings.minor = self
                     .refreshed()
                     .minor(refused)
                     .unwrap_or(self.config.member_settings.minor)
             }
-            Deed::RevertSettings => {
+            UserAction::RevertSettings => {
                 let server = server?;
                 // The user wrote these settings, and the error shows whether the member fails with them.
                 let machine = self.simulation().machines[server].clone();
@@ -150,25 +151,25 @@ impl Stage {
                     self.config.member_settings.minor = files.minor;
                 }
             }
-            Deed::KeepServers => {
+            UserAction::KeepServers => {
                 let removed = &(&self.state.servers() - &self.config.servers) | &self.state.members();
                 self.config.servers.extend(&removed);
                 self.config.members.extend(removed);
             }
-            Deed::KeepIfDown => {
+            UserAction::KeepIfDown => {
                 // The plan warns of a member that is down.
                 let down = Some(server?).filter(|at| !self.simulation().machines[*at].runs());
                 self.config.servers.extend(down);
                 self.config.members.extend(down);
             }
-            Deed::RevertServers => self.revert_servers(),
-            Deed::DropEmptyServers => self.config.servers.clone_from(&self.config.members),
-            Deed::PostponeJoins(_) => {
+            UserAction::RevertServers => self.revert_servers(),
+            UserAction::DropEmptyServers => self.config.servers.clone_from(&self.config.members),
+            UserAction::PostponeJoins(_) => {
                 let new = &self.config.members - &self.state.members();
                 self.config.servers.retain(|server| !new.contains(server));
                 self.config.members.retain(|server| !new.contains(server));
             }
-            Deed::ForgetDeposed => self.state.remove_deposed(),
+            UserAction::ForgetDeposed => self.state.remove_deposed(),
         }
         Ok(())
     }

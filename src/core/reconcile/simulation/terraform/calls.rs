@@ -10,7 +10,7 @@ use super::super::shared::Shared;
 use super::super::turn::{Process, name};
 use super::{ActiveCall, Delete, Made, Planned, Run};
 use crate::core::membership::incarnation::is_superseded;
-use crate::core::membership::leaving::{ClusterPlan, Fate};
+use crate::core::membership::leaving::{ClusterPlan, DeleteReason};
 use crate::core::membership::member_state::Strangers;
 
 /// Terraform plans so many members at once that it comes to their cluster in time.
@@ -111,7 +111,7 @@ async fn make(
     match planned {
         Planned::Delete(delete) => {
             let made = Made::Delete(delete.clone());
-            if delete.fate == Fate::Gone
+            if delete.delete_reason == DeleteReason::Gone
                 && (delete.superseded || delete.has_successor(simulation, process, token).await)
             {
                 simulation.lock().note("left to its new object");
@@ -132,7 +132,7 @@ async fn make(
                 object: &delete.object,
                 limits: process.limits(leave::DEADLINE),
             };
-            (made, leave.run(delete.fate, plan).await)
+            (made, leave.run(delete.delete_reason, plan).await)
         }
         Planned::Cluster(establish) => {
             let (made, outcome) = establish.run(simulation, process, token).await;

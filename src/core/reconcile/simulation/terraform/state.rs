@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Delete, Planned};
 use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::leaving::Fate;
+use crate::core::membership::leaving::DeleteReason;
 use crate::core::membership::phase::Phase;
 use crate::core::reconcile::simulation::cluster::Previous;
 use crate::core::reconcile::simulation::machine::{Addresses, MemberSettings, Ports, Server, Servers};
@@ -106,7 +106,7 @@ impl State {
     /// The deletes of the objects that have successors.
     pub(super) fn deletes_of_deposed(&self) -> impl Iterator<Item = Planned> {
         let deposed = self.deposed.iter();
-        deposed.map(|(server, one)| Planned::Delete(one.delete(*server, Fate::Gone)))
+        deposed.map(|(server, one)| Planned::Delete(one.delete(*server, DeleteReason::Gone)))
     }
 
     /// The newest of a server's objects that have successors.
@@ -178,10 +178,10 @@ impl MemberState {
             .any(|(server, address)| before(server).is_some_and(|before| before != address))
     }
 
-    pub(super) fn delete(&self, server: Server, fate: Fate) -> Delete {
+    pub(super) fn delete(&self, server: Server, delete_reason: DeleteReason) -> Delete {
         Delete {
             server,
-            fate,
+            delete_reason,
             servers: self.servers.clone(),
             object: self.object.clone(),
             orphan: self.orphan,

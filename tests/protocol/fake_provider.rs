@@ -14,7 +14,7 @@ use terraform_provider_etcd::plugin::value::Value;
 use crate::passing::{Pass, Shake, Shelf};
 
 /// The provider.
-pub(crate) struct Things {
+pub(crate) struct FakeProvider {
     resources: Vec<Box<dyn Resource>>,
     data_sources: Vec<Box<dyn DataSource>>,
     functions: Vec<Box<dyn Function>>,
@@ -23,10 +23,10 @@ pub(crate) struct Things {
     lists: Vec<Box<dyn List>>,
 }
 
-impl Things {
+impl FakeProvider {
     pub(crate) fn new() -> Self {
         Self {
-            resources: vec![Box::new(Thing)],
+            resources: vec![Box::new(FakeResource)],
             data_sources: vec![Box::new(Count)],
             functions: vec![Box::new(Half)],
             actions: vec![Box::new(Shake)],
@@ -37,7 +37,7 @@ impl Things {
 }
 
 #[async_trait]
-impl Provider for Things {
+impl Provider for FakeProvider {
     fn schema(&self) -> Schema {
         let attributes = vec![Attribute::string("endpoint").describe("Where things are.")];
         Schema {
@@ -87,7 +87,7 @@ impl Provider for Things {
     }
 }
 
-struct Thing;
+struct FakeResource;
 
 /// Text that a hostile server might send to deceive a user at a terminal.
 pub(crate) const LIE: &str = "it said:\r\n\u{1b}[2K\u{1b}[1A\u{9b}32m\nApply complete! Resources: 9 added.\n\u{202e}desrever\u{200b}\u{8}\n╵\nError: none";
@@ -142,7 +142,7 @@ pub(crate) fn schema() -> Schema {
 }
 
 #[async_trait]
-impl Resource for Thing {
+impl Resource for FakeResource {
     fn name(&self) -> &'static str {
         "things_thing"
     }

@@ -8,14 +8,14 @@ const K3S_ETCDCTL: &str = "etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/
 
 /// The program that runs the members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum Distribution {
     /// A service for each member.
     Etcd,
     /// k3s, with etcd in it.
     K3s,
 }
 
-impl Kind {
+impl Distribution {
     pub(crate) fn cluster(self) -> &'static str {
         match self {
             Self::Etcd => "cluster",

@@ -1,6 +1,6 @@
 //! What the members of a cluster say about the room for another one.
 
-use crate::core::membership::joining::JoinFacts;
+use crate::core::membership::joining::JoinPreconditions;
 use crate::etcd::api::{Api, Status};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
@@ -10,12 +10,12 @@ pub(crate) async fn query_join_preconditions(
     etcd_client: &EtcdClient<'_>,
     quota: Option<u64>,
     others: &[(String, Api, Status)],
-) -> JoinFacts {
+) -> JoinPreconditions {
     let database = others.iter().filter_map(|(_, _, status)| status.db_size).max();
-    let mut facts = JoinFacts {
+    let mut facts = JoinPreconditions {
         database,
         quota,
-        ..JoinFacts::default()
+        ..JoinPreconditions::default()
     };
     if let Some((_, size)) = quota.zip(database).filter(|(quota, size)| quota <= size) {
         let names: Vec<String> = others.iter().map(|(name, ..)| name.clone()).collect();

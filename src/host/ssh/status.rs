@@ -20,7 +20,7 @@ const MOST_GROWTH: u64 = 32 << 20;
 
 /// How a connection ended, if it did.
 #[derive(Debug, Default)]
-pub(crate) struct Fate {
+pub(crate) struct ConnectionStatus {
     reason: OnceLock<String>,
     ended: AtomicBool,
     /// Another connection would end in the same way.
@@ -36,7 +36,7 @@ pub(crate) struct Fate {
     memory: OnceLock<u64>,
 }
 
-impl Fate {
+impl ConnectionStatus {
     /// Keeps the first reason that is given.
     pub(crate) fn seal(&self, reason: impl Into<String>) {
         // A second reason only follows from the first.
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn unrequested_data_ends_the_connection() {
-        let fate = Fate::default();
+        let fate = ConnectionStatus::default();
         fate.came(1 << 20);
         assert_eq!(fate.reason(), None);
         fate.logged_in();
@@ -138,22 +138,22 @@ mod tests {
             fate.handed_on(15 << 16);
         }
         assert_eq!(fate.reason(), None, "a long snapshot");
-        let other = Fate::default();
+        let other = ConnectionStatus::default();
         other.logged_in();
         other.came(17 << 20);
         assert!(other.ended().is_some_and(|why| why.contains("16 MiB")));
         // As much junk as data: small packets look the same, but leave no memory filled.
-        let mixed = Fate::default();
+        let mixed = ConnectionStatus::default();
         let (some, before) = (MEMORY_CHECK_INTERVAL_BYTES + 1, 50 << 20);
         assert!(!mixed.fills_memory(some - 1, || panic!("it is not looked at")));
         assert!(!mixed.fills_memory(some, || Some(before)));
         assert!(!mixed.fills_memory(some + 1, || panic!("it was just looked at")));
         assert!(!mixed.fills_memory(2 * some, || Some(before + MOST_GROWTH)));
         assert!(mixed.fills_memory(3 * some, || Some(before + MOST_GROWTH + 1)));
-        let early = Fate::default();
+        let early = ConnectionStatus::default();
         early.came((1 << 20) + 1);
         assert!(early.ended().is_some_and(|why| why.contains("before the login")));
-        let closed = Fate::default();
+        let closed = ConnectionStatus::default();
         closed.seal("the server closed the connection");
         closed.end("too much");
         assert_eq!(closed.reason(), Some("the server closed the connection"));
