@@ -158,7 +158,7 @@ impl Provider for Etcd {
     }
 
     /// A destroy begins with a plan of the configuration, which is never applied. A refusal of that plan would only stop the destroy.
-    fn findings_of_plan(&self, findings: Diagnostics, deletes: bool) -> Diagnostics {
+    fn filter_plan_diagnostics(&self, findings: Diagnostics, deletes: bool) -> Diagnostics {
         let concerns_destroy =
             |one: &Diagnostic| one.code.is_some_and(stops_destroy) || (deletes && one.severity == Severity::Warning);
         let kept = findings

@@ -304,7 +304,7 @@ fn no_decision_reads_a_sentence() {
 }
 
 /// The lines of a file without its tests and comments.
-fn code_of(file: &Path) -> String {
+fn product_code(file: &Path) -> String {
     if product(file).is_empty() {
         return String::new();
     }
@@ -319,7 +319,7 @@ fn files_with(has: impl Fn(&str) -> bool) -> Vec<String> {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     sources(&src, &mut files);
-    files.retain(|file| has(&code_of(file)));
+    files.retain(|file| has(&product_code(file)));
     files.sort();
     let name = |file: &PathBuf| file.strip_prefix(&src).unwrap().to_string_lossy().replace('\\', "/");
     files.iter().map(name).collect()
@@ -496,7 +496,7 @@ fn imports(code: &BTreeMap<PathBuf, String>) -> Imports {
 }
 
 /// The same between the parts of rooms: a file directly in a room, or a folder with all that is in it.
-fn of_parts(imports: &Imports) -> Imports {
+fn imports_between_parts(imports: &Imports) -> Imports {
     let part = |module: &PathBuf| module.iter().take(2).collect::<PathBuf>();
     let mut parts = Imports::new();
     for (from, used) in imports {
@@ -534,18 +534,21 @@ fn files_have_no_import_cycle() {
 #[test]
 fn the_parts_of_a_layer_have_no_import_cycle() {
     let mut code = modules();
-    assert_eq!(modules_in_cycles(of_parts(&imports(&code))), Imports::new());
+    assert_eq!(
+        modules_in_cycles(imports_between_parts(&imports(&code))),
+        Imports::new()
+    );
     code.insert("fleet/servers/new".into(), "use crate::fleet::members::sight;".into());
     assert!(modules_in_cycles(imports(&code)).is_empty());
     assert!(
-        !modules_in_cycles(of_parts(&imports(&code))).is_empty(),
+        !modules_in_cycles(imports_between_parts(&imports(&code))).is_empty(),
         "the test sees no circle"
     );
 }
 
 #[test]
 fn only_the_loops_use_another_part_of_the_core() {
-    let mut parts = of_parts(&imports(&modules()));
+    let mut parts = imports_between_parts(&imports(&modules()));
     parts.retain(|part, used| part.parent() == Some(Path::new("core")) && !used.is_empty());
     let loops = ("core/reconcile".into(), ["core/membership".into()].into());
     assert_eq!(parts, Imports::from([loops]));

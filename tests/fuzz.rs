@@ -97,7 +97,7 @@ fn no_target_panics_or_takes_long() {
 }
 
 #[test]
-fn every_target_is_one_of_cargo_fuzz() {
+fn every_target_is_registered_with_cargo_fuzz() {
     let known: BTreeSet<String> = targets::TARGETS.iter().map(|(name, _)| (*name).to_owned()).collect();
     let stem = |path: &PathBuf| path.file_stem().unwrap().to_string_lossy().into_owned();
     assert_eq!(

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// These are given once for a cluster, or with the same text for all of its servers.
-const OF_THE_CLUSTER: &[&str] = &[
+const CLUSTER_WIDE_WARNINGS: &[&str] = &[
     "CertificatesExpired",
     "DatabaseNearlyFull",
     "MembersStillRun",
@@ -75,5 +75,5 @@ fn a_warning_about_one_server_names_it() {
     let mut unnamed = warnings();
     unnamed.retain(|one| one.is_about_one_server && !one.summary.contains("{server}"));
     let unnamed: BTreeSet<&str> = unnamed.iter().map(|one| one.variant.as_str()).collect();
-    assert_eq!(Vec::from_iter(unnamed), OF_THE_CLUSTER);
+    assert_eq!(Vec::from_iter(unnamed), CLUSTER_WIDE_WARNINGS);
 }

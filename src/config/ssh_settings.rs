@@ -45,7 +45,7 @@ pub struct ShownKeys {
 
 impl ShownKeys {
     /// The host keys of a connected server and its bastion.
-    pub fn of(host: &Host) -> Self {
+    pub fn from_host(host: &Host) -> Self {
         let bastion = host.target().bastion.as_deref().zip(host.bastion_key());
         Self {
             server: host.host_key().line(),
@@ -61,7 +61,7 @@ impl ShownKeys {
     pub async fn with_machine(host: &Host) -> Result<Self, RunError> {
         Ok(Self {
             machine: Some(host.machine_identity().await?),
-            ..Self::of(host)
+            ..Self::from_host(host)
         })
     }
 
@@ -248,7 +248,7 @@ impl SshConfig {
                 let key = theirs.host_key.or(key_of_provider);
                 let mut bastion = merged.machine(host, theirs.port, theirs.user, key, 1)?;
                 bastion.sudo = Sudo::No;
-                bastion.key_origin.is_of_bastion = true;
+                bastion.key_origin.is_bastion_key = true;
                 pin_bastion(&mut bastion, pins.bastion)?;
                 Some(Box::new(bastion))
             }
@@ -281,7 +281,7 @@ impl SshConfig {
             hop.host_key_checking = self.host_key_checking.clone().filter(|_| is_last && so_far == 0);
             let mut machine = hop.machine(jump.host.clone(), jump.port, jump.user.clone(), None, so_far + 1)?;
             machine.sudo = Sudo::No;
-            machine.key_origin.is_of_bastion = true;
+            machine.key_origin.is_bastion_key = true;
             if position > 0 {
                 machine.bastion = reached.take();
                 machine.proxy_command = None;

@@ -556,7 +556,7 @@ impl From<Warning<'_>> for Diagnostic {
     }
 }
 
-pub(crate) fn of_failure_domains(warning: &FailureDomainWarning) -> Diagnostic {
+pub(crate) fn failure_domain_warning(warning: &FailureDomainWarning) -> Diagnostic {
     let (code, detail) = (warning.into(), warning.to_string());
     match warning {
         FailureDomainWarning::EvenVoters { .. } => {

@@ -175,7 +175,7 @@ impl Api {
             let channel = endpoint
                 .connect_with_connector(connector)
                 .await
-                .map_err(|error| errors::of_transport(&member, &error))?;
+                .map_err(|error| errors::classify_connect_error(&member, &error))?;
             let client = Client::from_channel(bounds::bounded(channel.clone(), bounds::MAX_RESPONSE_BYTES), None).await;
             client.map(|client| (client, channel)).map_err(|error| unusable(&error))
         };
@@ -209,7 +209,7 @@ impl Api {
     pub async fn members(&self, timeout: Duration) -> Result<Vec<Member>, ApiError> {
         let mut client = self.client();
         let answer = self.call("member list", timeout, client.member_list()).await?;
-        Ok(answer.members().iter().map(member_of).collect())
+        Ok(answer.members().iter().map(convert_member).collect())
     }
 
     /// Asks the member for its status.
@@ -229,11 +229,11 @@ impl Api {
             raft_applied_index: answer.raft_applied_index(),
             revision: header.map_or(0, etcd_client::ResponseHeader::revision),
             version: remote_text::name(answer.version()),
-            storage_minor: versions::minor_of(answer.storage_version()),
+            storage_minor: versions::parse_minor_version(answer.storage_version()),
             downgrade_minor: answer
                 .downgrade_info()
                 .filter(|info| info.enabled())
-                .and_then(|info| versions::minor_of(info.target_version())),
+                .and_then(|info| versions::parse_minor_version(info.target_version())),
             db_size: u64::try_from(answer.db_size()).ok(),
             db_size_in_use: u64::try_from(answer.raft_used_db_size()).ok(),
             is_learner: answer.is_learner(),
@@ -294,7 +294,7 @@ impl Api {
                 client.member_add(peer_urls, Some(options)),
             )
             .await?;
-        answer.member().map(member_of).ok_or_else(|| ApiError::Rejected {
+        answer.member().map(convert_member).ok_or_else(|| ApiError::Rejected {
             member: self.member.clone(),
             call: "member add --learner".to_owned(),
             code: "no member in the answer".to_owned(),
@@ -380,7 +380,7 @@ impl Api {
         let answer = async move {
             match tokio::time::timeout(timeout, asking).await {
                 Ok(Ok(answer)) => Ok(answer),
-                Ok(Err(error)) => Err(errors::of_call(
+                Ok(Err(error)) => Err(errors::classify_call_error(
                     self.member.clone(),
                     call,
                     timeout,
@@ -408,7 +408,7 @@ impl fmt::Debug for Api {
     }
 }
 
-fn member_of(member: &etcd_client::Member) -> Member {
+fn convert_member(member: &etcd_client::Member) -> Member {
     Member {
         id: member.id(),
         name: remote_text::name(member.name()),

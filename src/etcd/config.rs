@@ -29,7 +29,7 @@ pub const QUOTA_OPTION: &str = "quota-backend-bytes";
 
 /// The quota in bytes that a value of [`QUOTA_OPTION`] means. etcd takes 2 GiB for none and for 0.
 #[must_use]
-pub fn quota_of(option: Option<&str>) -> u64 {
+pub fn effective_quota_bytes(option: Option<&str>) -> u64 {
     let bytes = option.and_then(|text| text.parse().ok());
     bytes.filter(|bytes| *bytes != 0).unwrap_or(2 << 30)
 }

@@ -176,7 +176,7 @@ impl ForeignMember {
     ///
     /// # Errors
     /// All obstacles to adopting it.
-    pub fn of(options: &Options, version: &Version) -> Result<Self, Vec<AdoptionBlocker>> {
+    pub fn from_options(options: &Options, version: &Version) -> Result<Self, Vec<AdoptionBlocker>> {
         let mut obstacles = Vec::new();
         let option = |key: &str, default: &str| options.get(key).cloned().unwrap_or_else(|| default.to_owned());
         let mut urls = |key: &'static str, default: &str| {
@@ -341,15 +341,15 @@ mod tests {
             .collect()
     }
 
-    fn of(text: &str) -> Result<ForeignMember, Vec<String>> {
+    fn foreign_member_from(text: &str) -> Result<ForeignMember, Vec<String>> {
         let version = Version::parse("3.5.30").unwrap();
-        ForeignMember::of(&options(text), &version)
+        ForeignMember::from_options(&options(text), &version)
             .map_err(|obstacles| obstacles.iter().map(ToString::to_string).collect())
     }
 
     #[test]
     fn a_plain_member_is_taken_as_it_is() {
-        let foreign_member = of("name=n1 data-dir=/var/lib/etcd/default listen-peer-urls=http://10.0.0.11:2380 proxy=off \
+        let foreign_member = foreign_member_from("name=n1 data-dir=/var/lib/etcd/default listen-peer-urls=http://10.0.0.11:2380 proxy=off \
              listen-client-urls=http://10.0.0.11:2379,http://127.0.0.1:2379 initial-advertise-peer-urls=http://10.0.0.11:2380 \
              snapshot-count=20000 auto-compaction-retention=8h experimental-initial-corrupt-check=true heartbeat-interval=150")
         .unwrap();
@@ -369,12 +369,12 @@ mod tests {
             foreign_member.listen_peer[0].takes(&[own])
                 && !foreign_member.listen_peer[0].takes(&["10.0.0.12".parse().unwrap()])
         );
-        assert_eq!(of("").unwrap().data_dir, "default.etcd");
+        assert_eq!(foreign_member_from("").unwrap().data_dir, "default.etcd");
     }
 
     #[test]
     fn a_trusted_ca_is_enough() {
-        let member = of(
+        let member = foreign_member_from(
             "listen-peer-urls=https://192.0.2.1:2380 listen-client-urls=https://192.0.2.1:2379 cert-file=a key-file=b \
              trusted-ca-file=c peer-cert-file=d peer-trusted-ca-file=e",
         )
@@ -385,14 +385,14 @@ mod tests {
     #[test]
     fn options_that_became_feature_gates_are_dropped_or_translated() {
         let given = options("experimental-initial-corrupt-check=true experimental-enable-lease-checkpoint=true");
-        let member = ForeignMember::of(&given, &Version::parse("3.6.16").unwrap()).unwrap();
+        let member = ForeignMember::from_options(&given, &Version::parse("3.6.16").unwrap()).unwrap();
         assert_eq!(member.dropped, ["experimental-initial-corrupt-check"]);
         assert_eq!(member.config, options("feature-gates=LeaseCheckpoint=true"));
     }
 
     #[test]
     fn each_adoption_blocker_is_reported() {
-        let said = |text: &str| of(text).unwrap_err().join("\n");
+        let said = |text: &str| foreign_member_from(text).unwrap_err().join("\n");
         assert!(said("wal-dir=/fast/wal").contains("wal-dir=/fast/wal, which can't be adopted: the write-ahead log"));
         assert!(said("discovery=https://d/1").contains("discovery=https://d/1"));
         assert!(said("proxy=on").contains("proxy=on"));

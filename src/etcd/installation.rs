@@ -47,7 +47,7 @@ pub struct HandOver {
 
 impl HandOver {
     #[must_use]
-    pub fn of(output: &Output) -> Self {
+    pub fn from_output(output: &Output) -> Self {
         let hosts = output.value("hand-over.hosts").unwrap_or_default();
         Self {
             minor: output.value("hand-over.minor").and_then(|minor| minor.parse().ok()),

@@ -256,7 +256,7 @@ impl Layout {
 
     /// Whether this is a certificate of the member's, a key, or the list of certificates that are accepted no more.
     #[must_use]
-    pub fn is_of_trust(&self, path: &str) -> bool {
+    pub fn is_pki_file(&self, path: &str) -> bool {
         path == self.revoked_file().as_str() || path.starts_with(&format!("{}/", self.pki_dir()))
     }
 

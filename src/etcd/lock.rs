@@ -87,7 +87,7 @@ impl Lock {
                 Err(error) => Err(error),
             };
             match by_key {
-                Err(LockError::Api(error)) if error.is_of_an_alarm() => {}
+                Err(LockError::Api(error)) if error.is_caused_by_alarm() => {}
                 taken => return taken,
             }
             match Self::on_servers(apis, servers, key, holder).await {
@@ -104,7 +104,7 @@ impl Lock {
                 Ok(()) => return Ok(self),
                 Err(error) => error,
             };
-            let full = matches!(&last, LockError::Api(error) if error.is_of_an_alarm());
+            let full = matches!(&last, LockError::Api(error) if error.is_caused_by_alarm());
             if full || Instant::now() >= deadline || self.is_lost() {
                 self.release().await;
                 return Err(last);

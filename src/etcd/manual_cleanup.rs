@@ -23,7 +23,7 @@ const UNITS: [&str; 10] = [
 /// The services of links. They end last, since the user may be logged in through one.
 const LINK_UNITS: [&str; 2] = ["etcd-link*@.service", "etcd-reach-*@.service"];
 
-fn of_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
+fn unit_names_for_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
     patterns
         .iter()
         .map(|pattern| pattern.replace('@', &format!("@{cluster}")))
@@ -34,7 +34,7 @@ fn of_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
 pub fn links(name: &str) -> String {
     format!(
         "rm -rf --one-file-system /etc/etcd-links/{name}; {}; rmdir /etc/etcd-links 2>/dev/null && userdel etcd-link",
-        by_hand::remove(&of_cluster(&LINK_UNITS, name))
+        by_hand::remove(&unit_names_for_cluster(&LINK_UNITS, name))
     )
 }
 
@@ -59,7 +59,7 @@ pub fn command(layout: &Layout) -> String {
         "{}; {}; {data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {}; \
          ({}; {}) 2>/dev/null || true",
         by_hand::retire(&[layout.unit_name(), watcher::path_name(cluster)]),
-        by_hand::remove(&of_cluster(&UNITS, cluster.as_str())),
+        by_hand::remove(&unit_names_for_cluster(&UNITS, cluster.as_str())),
         files.join(" "),
         layout.user(),
         reconnect::remove_by_hand(cluster.as_str()),

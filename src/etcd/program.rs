@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skipped_sum_is_computed_later_and_is_never_that_of_another_file() {
+    fn a_skipped_checksum_is_computed_later_and_never_for_another_file() {
         let Some((folder, program)) = program("skipped") else {
             return;
         };

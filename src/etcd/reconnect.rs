@@ -116,7 +116,7 @@ pub struct ObservedReconnect {
 impl ObservedReconnect {
     /// Reads the answers of [`observe`].
     pub fn read(output: &Output) -> Self {
-        let state = ServiceState::of_reconnect(output);
+        let state = ServiceState::reconnect_service(output);
         let sum = output.value("reconnect-sum").and_then(|line| line.split(' ').next());
         Self {
             sum: sum.map(str::to_owned),
@@ -201,8 +201,8 @@ impl Reconnect {
         script
             .include(INSTALL)
             .line("prepare_reconnect \"$reconnect\"")
-            .write_file(&FileSpec::of_root(script_file(&self.name), 0o644, text))
-            .write_file(&FileSpec::of_root(unit_path(&unit_name(&self.name)), 0o644, unit))
+            .write_file(&FileSpec::owned_by_root(script_file(&self.name), 0o644, text))
+            .write_file(&FileSpec::owned_by_root(unit_path(&unit_name(&self.name)), 0o644, unit))
             .line("start_reconnect \"$reconnect\"")
     }
 }

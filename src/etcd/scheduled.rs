@@ -164,7 +164,7 @@ pub(crate) fn sandbox<'a>(writable: &'a [&'a str], tools: Option<&'a str>) -> Sa
         writes: Writes::Folders(writable),
         programs: Some(Programs {
             note: None,
-            of_system: true,
+            allows_system_programs: true,
             own: tools,
             never_from: writable,
         }),

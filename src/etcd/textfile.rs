@@ -25,7 +25,11 @@ pub fn member_file(cluster: &ClusterName) -> String {
 
 /// Its text: when each certificate expires, and the places that are to get snapshots.
 #[must_use]
-pub fn of_member(cluster: &ClusterName, certificates: &[(&str, OffsetDateTime)], places: &[&str]) -> String {
+pub fn render_member_metrics(
+    cluster: &ClusterName,
+    certificates: &[(&str, OffsetDateTime)],
+    places: &[&str],
+) -> String {
     let mut text = String::from(
         "# HELP etcd_certificate_expiry_timestamp_seconds When a certificate of the member expires.\n\
          # TYPE etcd_certificate_expiry_timestamp_seconds gauge\n",

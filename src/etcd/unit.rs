@@ -68,7 +68,7 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
             note: Some(
                 "# The shell becomes etcd, which may need libraries: nothing else is run here, and above all nothing that etcd wrote itself.",
             ),
-            of_system: false,
+            allows_system_programs: false,
             own: Some(binary.as_str()),
             never_from: &[data.as_str(), run.as_str()],
         }),

@@ -9,7 +9,7 @@ use prost::Message;
 /// A POSIX shell function: `has_log DATA`.
 pub const HAS_LOG: Fragment = Fragment::functions(include_str!("wal/has_log.sh"), &[]);
 
-/// A POSIX shell function: `tell_log_head DATA [COMMAND...]`. [`member_id_of_hex`] decodes its answer.
+/// A POSIX shell function: `tell_log_head DATA [COMMAND...]`. [`member_id_from_hex`] decodes its answer.
 pub const REPORT_WAL_HEAD_FUNCTION: Fragment = Fragment::functions(include_str!("wal/tell_head.sh"), &[HAS_LOG]);
 
 /// How much of a segment is enough.
@@ -41,7 +41,7 @@ pub fn member_id(head: &[u8]) -> Option<u64> {
 }
 
 /// The ID of its cluster, from the same bytes in hexadecimal.
-pub fn cluster_id_of_hex(text: &str) -> Option<u64> {
+pub fn cluster_id_from_hex(text: &str) -> Option<u64> {
     metadata(&data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)?.cluster
 }
 
@@ -67,7 +67,7 @@ fn metadata(mut head: &[u8]) -> Option<Metadata> {
 }
 
 /// The same, from those bytes in hexadecimal.
-pub fn member_id_of_hex(text: &str) -> Option<u64> {
+pub fn member_id_from_hex(text: &str) -> Option<u64> {
     member_id(&data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)
 }
 

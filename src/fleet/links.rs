@@ -86,7 +86,7 @@ pub(crate) fn check_plan(connections: &Connections, prior: &Value, planned: &Val
 }
 
 /// The name in the folder and the units. No cluster's name has an underscore.
-fn name_of(topology: &Topology, traffic: Traffic<'_>) -> String {
+fn link_set_name(topology: &Topology, traffic: Traffic<'_>) -> String {
     match traffic {
         Traffic::Peers => topology.cluster().to_string(),
         Traffic::K3s(_) => format!("k3s_{}", topology.cluster()),
@@ -95,7 +95,7 @@ fn name_of(topology: &Topology, traffic: Traffic<'_>) -> String {
 
 /// Has a script answer `link-keys-due`, if this server's keys are to be replaced, and `stopped` for each of `$units` that has a damaged file.
 pub(crate) fn observe_keys(script: Script, topology: &Topology, traffic: Traffic<'_>) -> Script {
-    let script = script.set("links", format!("{FOLDER}/{}", name_of(topology, traffic)));
+    let script = script.set("links", format!("{FOLDER}/{}", link_set_name(topology, traffic)));
     script
         .line(KEYS_DUE)
         .line("if keys_are_due; then tell link-keys-due yes; fi")
@@ -110,12 +110,12 @@ pub(crate) fn drift(server: &str, stopped: &[String], keys_due: bool) -> Vec<Dia
 }
 
 /// The services of the links of a server.
-pub(crate) fn units_of(topology: &Topology, traffic: Traffic<'_>, server: &str) -> Vec<String> {
+pub(crate) fn unit_names_for_server(topology: &Topology, traffic: Traffic<'_>, server: &str) -> Vec<String> {
     let all = links(topology, traffic);
     let Some((name, links)) = all.iter().find(|(name, _)| name.as_str() == server) else {
         return Vec::new();
     };
-    let units = units(&name_of(topology, traffic), links, &topology.servers()[name]);
+    let units = units(&link_set_name(topology, traffic), links, &topology.servers()[name]);
     units.into_iter().map(|unit| unit.name).collect()
 }
 
@@ -192,7 +192,7 @@ impl Linking<'_> {
     }
 
     fn name(&self) -> String {
-        name_of(self.topology, self.traffic)
+        link_set_name(self.topology, self.traffic)
     }
 
     fn servers(&self, wanted: impl Fn(&str) -> bool) -> BTreeMap<String, ServerModel> {
@@ -289,21 +289,21 @@ impl Linking<'_> {
             .set("units", names.join(" "))
             .include(FORGET)
             .line("# shellcheck disable=SC2086\ndrop_links \"$cluster\" $units; again=; settings=")
-            .write_file(&FileSpec::of_root(
+            .write_file(&FileSpec::owned_by_root(
                 at("run"),
                 0o755,
                 format!("#!/bin/sh\n# Managed by Terraform.\n{link}"),
             ))
-            .write_file(&FileSpec::of_root(at("known_hosts"), 0o644, believed))
+            .write_file(&FileSpec::owned_by_root(at("known_hosts"), 0o644, believed))
             .set("keys", at("authorized_keys"))
             .line("former=$(cat \"$keys\" 2>/dev/null || true)")
-            .write_file(&FileSpec::of_root(
+            .write_file(&FileSpec::owned_by_root(
                 at("authorized_keys"),
                 0o644,
                 authorized_keys(links, |name| key(TrustFile::LetIn, name)),
             ))
             .line("changed=0")
-            .write_file(&FileSpec::of_root(
+            .write_file(&FileSpec::owned_by_root(
                 at("sshd_config"),
                 0o644,
                 sshd_config(cluster, self.traffic.port(), links),

@@ -17,7 +17,7 @@ static NOTES: OnceLock<LazyLock<Option<Notes>>> = OnceLock::new();
 /// Has this process share notes with the others of its run.
 pub fn share() {
     // It is called once.
-    let _ = NOTES.set(LazyLock::new(Notes::of_this_run));
+    let _ = NOTES.set(LazyLock::new(Notes::for_current_run));
 }
 
 fn notes() -> Option<&'static Notes> {

@@ -245,8 +245,8 @@ fn authenticate(
         if let (Credential::PrivateKey { key, certificates, .. }, Some(Attempt::Refused(_))) =
             (credential, attempts.last())
         {
-            judged.extend(Identity::of_private(key.expose()));
-            judged.extend(certificates.iter().filter_map(|text| Identity::of_public(text)));
+            judged.extend(Identity::from_private_key(key.expose()));
+            judged.extend(certificates.iter().filter_map(|text| Identity::from_public_key(text)));
         }
         attempts
     };

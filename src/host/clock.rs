@@ -23,7 +23,7 @@ impl ClockOffset {
     /// From what the script printed and when the answer was there by our clock. `None` if there are no dates in it.
     ///
     /// Counts the time outside the script as network delay, half in each direction.
-    pub fn of(output: &Output, received: SystemTime) -> Option<Self> {
+    pub fn from_two_readings(output: &Output, received: SystemTime) -> Option<Self> {
         let (first, _) = output.value("date_first").and_then(milliseconds)?;
         let (last, exact) = output.value("date_last").and_then(milliseconds)?;
         let elapsed = i64::try_from(output.elapsed.as_millis()).unwrap_or(i64::MAX);
@@ -71,11 +71,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_date_is_out_of_bounds(first in "[-+0-9.N%]{0,24}", last in "[-+0-9.N%]{0,24}", elapsed in any::<u64>()) {
+        fn no_reported_time_overflows(first in "[-+0-9.N%]{0,24}", last in "[-+0-9.N%]{0,24}", elapsed in any::<u64>()) {
             let mut output = Output::from_reported_lines(&format!("date_first={first}\ndate_last={last}\n"));
             output.elapsed = Duration::from_millis(elapsed);
             for received in [UNIX_EPOCH, SystemTime::now(), UNIX_EPOCH + Duration::from_secs(1 << 40)] {
-                if let Some(offset) = ClockOffset::of(&output, received) {
+                if let Some(offset) = ClockOffset::from_two_readings(&output, received) {
                     prop_assert!(offset.ms.checked_abs().is_some() && offset.uncertainty_ms > 0);
                 }
             }

@@ -135,7 +135,7 @@ fn addresses(output: &Output, key: &str) -> Vec<IpAddr> {
 /// `received` is when the answer was there, by our clock.
 fn parse(output: &Output, received: SystemTime) -> Facts {
     let text = |key| output.value(key).unwrap_or_default().trim().to_owned();
-    let clock = ClockOffset::of(output, received).unwrap_or(ClockOffset {
+    let clock = ClockOffset::from_two_readings(output, received).unwrap_or(ClockOffset {
         ms: 0,
         uncertainty_ms: i64::MAX,
     });
@@ -145,7 +145,7 @@ fn parse(output: &Output, received: SystemTime) -> Facts {
         os_name: text("os_name"),
         arch: architecture(&text("machine")),
         kernel: text("kernel"),
-        init_system: InitSystem::of(output),
+        init_system: InitSystem::from_output(output),
         sandbox_omits: output
             .value("sandbox_omits")
             .map(|all| all.split_whitespace().take(50).map(remote_text::name).collect()),

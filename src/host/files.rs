@@ -28,7 +28,7 @@ pub struct FileSpec {
 }
 
 impl FileSpec {
-    pub fn of_root(path: impl Into<String>, mode: u32, contents: impl Into<Vec<u8>>) -> Self {
+    pub fn owned_by_root(path: impl Into<String>, mode: u32, contents: impl Into<Vec<u8>>) -> Self {
         Self {
             path: path.into(),
             mode,
@@ -123,7 +123,7 @@ mod tests {
         let (user, group) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
         let files = ["./one", "./two.crt"].map(|path| FileSpec {
             owner: format!("{user}:{group}"),
-            ..FileSpec::of_root(path, 0o600, "text\n")
+            ..FileSpec::owned_by_root(path, 0o600, "text\n")
         });
         let script = format!("{ANSWERS}{FUNCTIONS}sync() {{ shift 2; {sync}; }}\n{}", put(&files));
         let mut command = Command::new(shell[0]);

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_byte_of_a_certificate_can_change() {
+    fn any_changed_byte_invalidates_a_certificate() {
         for kind in ["ed25519", "ecdsa -b 256", "ecdsa -b 384", "ecdsa -b 521", "rsa -b 2048"] {
             let folder = tempfile::tempdir().unwrap();
             let make = format!(

@@ -144,7 +144,7 @@ pub fn write(
         true => look_up::resolve(script, topology)
             .set("copy", copy(cluster))
             .line("write_text \"$copy\" \"$block\""),
-        false => script.write_file(&FileSpec::of_root(copy(cluster), 0o600, block)),
+        false => script.write_file(&FileSpec::owned_by_root(copy(cluster), 0o600, block)),
     };
     let script = script
         .line("edit_hosts /etc/hosts \"$begin_mark\" \"$end_mark\" \"$block\"")

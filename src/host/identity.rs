@@ -13,12 +13,12 @@ pub struct Identity(HostKey);
 
 impl Identity {
     /// From a public key's line, `ssh-ed25519 AAAA… [comment]`. `None` if it isn't one.
-    pub fn of_public(text: &str) -> Option<Self> {
+    pub fn from_public_key(text: &str) -> Option<Self> {
         HostKey::from_line(text.trim()).map(Self)
     }
 
     /// From a private key in OpenSSH's form, which has its public part unencrypted. `None` for any other form.
-    pub fn of_private(text: &str) -> Option<Self> {
+    pub fn from_private_key(text: &str) -> Option<Self> {
         let block = pem::parse(text).ok()?;
         if block.tag() != "OPENSSH PRIVATE KEY" {
             return None;
@@ -52,8 +52,8 @@ impl Identity {
     }
 
     /// Whether a FIDO device holds its private part.
-    pub fn is_of_security_key(&self) -> bool {
-        self.0.is_of_security_key()
+    pub fn is_security_key(&self) -> bool {
+        self.0.is_security_key()
     }
 
     /// Whether it is the key with this wire form.

@@ -62,7 +62,7 @@ pub const TRY_AS_SERVICE: super::Fragment = super::Fragment::functions(include_s
 /// The units filter system calls by the group `@system-service`, which came with this version (systemd's NEWS).
 const OLDEST_SYSTEMD: u32 = 239;
 
-/// Answers for [`InitSystem::of`].
+/// Answers for [`InitSystem::from_output`].
 pub(super) const DETECT: &str = r#"read -r init </proc/1/comm && tell init "$init"
 if [ -d /run/systemd/system ]; then tell systemd "$(systemctl --version 2>/dev/null | { read -r _ version _; echo "$version"; })"
 elif [ -f /run/openrc/softlevel ]; then
@@ -97,7 +97,7 @@ pub enum InitSystem {
 }
 
 impl InitSystem {
-    pub(super) fn of(output: &Output) -> Self {
+    pub(super) fn from_output(output: &Output) -> Self {
         match output.value("systemd") {
             Some(version) => Self::Systemd {
                 version: version.trim().parse().unwrap_or(0),

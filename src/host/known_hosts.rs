@@ -44,7 +44,7 @@ impl HostKey {
     }
 
     /// Whether a FIDO device holds its private part.
-    pub fn is_of_security_key(&self) -> bool {
+    pub fn is_security_key(&self) -> bool {
         self.algorithm.starts_with("sk-")
     }
 

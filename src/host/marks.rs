@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_of_what_comes_before_holds_to_the_byte() {
+    fn the_limit_before_the_start_mark_is_exact() {
         let mark = b"ab<\n";
         for (before, fits) in [(MOST_BEFORE, true), (MOST_BEFORE + 1, false)] {
             let stream = [&vec![b'x'; before][..], mark].concat();

@@ -123,7 +123,7 @@ impl Offer {
             };
             match packet[1..] {
                 [KEXINIT, ref lists @ ..] => {
-                    return Self::of_lists(lists).map_or(Reading::Nonsense, Reading::Complete);
+                    return Self::parse_name_lists(lists).map_or(Reading::Nonsense, Reading::Complete);
                 }
                 [message, ..] if PASSED_OVER.contains(&message) => rest = next,
                 _ => return Reading::Nonsense,
@@ -131,7 +131,7 @@ impl Offer {
         }
     }
 
-    fn of_lists(bytes: &[u8]) -> Option<Self> {
+    fn parse_name_lists(bytes: &[u8]) -> Option<Self> {
         // Sixteen random bytes come first.
         let mut rest = bytes.get(16..)?;
         let mut list = || {

@@ -125,7 +125,7 @@ async fn serve(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken, mut queu
             let packed = if packs { frame.pack(&text) } else { None };
             let is_packed = packed.is_some();
             let bytes = packed.unwrap_or_else(|| frame.encode(&text, Input::Nothing));
-            let mut answer = PartialOutput::of(&frame);
+            let mut answer = PartialOutput::for_frame(&frame);
             let result = match timeout(job.script.allowed_time(), shell.converse(&mut answer, &bytes)).await {
                 Ok(result) => result.map_err(|ended| shell.explain(ended, &answer, &ssh)),
                 Err(_) => Err(ShellError::TimedOut {
@@ -179,7 +179,7 @@ pub(super) struct PartialOutput {
 }
 
 impl PartialOutput {
-    pub(super) fn of(frame: &Frame) -> Self {
+    pub(super) fn for_frame(frame: &Frame) -> Self {
         Self {
             mark: frame.mark().to_owned(),
             stdout: frame.stream(MOST_OUTPUT),
@@ -318,7 +318,7 @@ impl Open {
 
     /// The output of the script that [`Self::feed`] sent, once its input was shut down.
     pub(super) async fn finish(mut self, frame: &Frame, ssh: &Ssh) -> Result<Output, ShellError> {
-        let mut answer = PartialOutput::of(frame);
+        let mut answer = PartialOutput::for_frame(frame);
         let result = self.converse(&mut answer, &[]).await;
         result.map_err(|ended| self.explain(ended, &answer, ssh))
     }

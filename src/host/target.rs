@@ -35,7 +35,7 @@ pub struct Target {
 /// Where the user changes a machine's host key. Only messages depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyOrigin {
-    pub is_of_bastion: bool,
+    pub is_bastion_key: bool,
     /// Whether an earlier run has pinned the key, and not the configuration.
     pub is_in_state: bool,
     /// Whether the user has named the known_hosts file, so that it should exist.

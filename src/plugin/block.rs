@@ -149,7 +149,7 @@ pub trait Resource: Send + Sync {
     }
 
     /// The identity of a state. By default the attributes of the same names.
-    fn identity_of(&self, state: &Value) -> Value {
+    fn identity_from_state(&self, state: &Value) -> Value {
         Value::Map(
             self.identity()
                 .iter()
@@ -305,7 +305,7 @@ pub trait Provider: Send + Sync {
     fn refreshes(&self) {}
 
     /// The findings of a resource's plan that Terraform is to get. `deletes`: it is the plan of a delete.
-    fn findings_of_plan(&self, findings: Diagnostics, _deletes: bool) -> Diagnostics {
+    fn filter_plan_diagnostics(&self, findings: Diagnostics, _deletes: bool) -> Diagnostics {
         findings
     }
 

@@ -203,7 +203,7 @@ impl Value {
     }
 
     /// An object of fields that code selects. `object!` is for fixed ones.
-    pub fn of_fields<T>(fields: impl IntoIterator<Item = (Field<T>, Value)>) -> Value {
+    pub fn from_fields<T>(fields: impl IntoIterator<Item = (Field<T>, Value)>) -> Value {
         let named = fields
             .into_iter()
             .map(|(field, value)| (field.as_str().to_owned(), value));

@@ -19,7 +19,7 @@ impl Path {
         Self::default()
     }
 
-    pub fn of(attribute: &str) -> Self {
+    pub fn from_attribute(attribute: &str) -> Self {
         Self::root().attribute(attribute)
     }
 
@@ -91,12 +91,27 @@ mod tests {
     #[test]
     fn every_terraform_finds_the_shown_path() {
         let shown = |path: Path| path.shown().to_string();
-        assert_eq!(shown(Path::of("servers").key("b").attribute("name")), "servers[\"b\"]");
-        assert_eq!(shown(Path::of("ssh").attribute("bastion").attribute("port")), "ssh");
-        assert_eq!(shown(Path::of("list").index(1)), "list[1]");
-        assert_eq!(shown(Path::of("name")), "name");
+        assert_eq!(
+            shown(Path::from_attribute("servers").key("b").attribute("name")),
+            "servers[\"b\"]"
+        );
+        assert_eq!(
+            shown(Path::from_attribute("ssh").attribute("bastion").attribute("port")),
+            "ssh"
+        );
+        assert_eq!(shown(Path::from_attribute("list").index(1)), "list[1]");
+        assert_eq!(shown(Path::from_attribute("name")), "name");
         assert_eq!(shown(Path::root()), "");
-        assert!(Path::of("ssh").attribute("port").is_named_in("the port is 0"));
-        assert!(!Path::of("servers").key("port").index(2).is_named_in("the port is 0"));
+        assert!(
+            Path::from_attribute("ssh")
+                .attribute("port")
+                .is_named_in("the port is 0")
+        );
+        assert!(
+            !Path::from_attribute("servers")
+                .key("port")
+                .index(2)
+                .is_named_in("the port is 0")
+        );
     }
 }

@@ -252,7 +252,7 @@ pub fn null_write_only(attributes: &[Attribute], value: &mut Value) {
 
 /// A configuration that a state could come from: nothing that is computed only, nothing that a default says.
 #[must_use]
-pub fn configuration_of(schema: &Schema, state: &Value) -> Value {
+pub fn config_from_state(schema: &Schema, state: &Value) -> Value {
     let mut config = state.clone();
     null_where(&schema.attributes, &mut config, &|one, value| {
         one.write_only

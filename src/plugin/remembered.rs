@@ -43,7 +43,7 @@ fn all(schema: &Schema) -> impl Iterator<Item = (&Attribute, Remembered)> {
     schema.attributes.iter().filter_map(|one| Some((one, one.remembered?)))
 }
 
-fn type_of(one: &Attribute) -> Type {
+fn attribute_type(one: &Attribute) -> Type {
     match attributes_type(std::slice::from_ref(one)) {
         Type::Object(mut types) => types.remove(one.name).unwrap_or(Type::Dynamic),
         other => other,
@@ -69,7 +69,7 @@ pub fn recall(schema: &Schema, mut state: Value, private: &[u8]) -> Recalled {
     let mut missing = None;
     if !state.is_null() {
         for (one, next) in all(schema) {
-            let r#type = type_of(one);
+            let r#type = attribute_type(one);
             if state.entry(one.name).is_null() {
                 let carried = state.entry(next.carried).as_str();
                 let carried = carried.and_then(|text| serde_json::from_str(text).ok());
@@ -300,7 +300,7 @@ fn open(private: &[u8]) -> (Saved, Vec<u8>) {
 
 /// All texts that represent the values of a state; none where it has none.
 #[must_use]
-pub fn revision_of(schema: &Schema, state: &Value) -> Option<String> {
+pub fn joined_revisions(schema: &Schema, state: &Value) -> Option<String> {
     let texts: Vec<&str> = all(schema)
         .filter_map(|(_, next)| state.entry(next.revision).as_str())
         .collect();
@@ -332,7 +332,7 @@ pub fn visible(schema: &Schema, path: Path) -> Path {
         return path;
     };
     match all(schema).find(|(one, _)| one.name == first) {
-        Some((_, next)) => Path::of(next.revision),
+        Some((_, next)) => Path::from_attribute(next.revision),
         None => path,
     }
 }

@@ -227,7 +227,7 @@ impl Attribute {
 
     /// The same, with another type than its Rust type gives.
     #[must_use]
-    pub fn of_type(mut self, r#type: Type) -> Self {
+    pub fn with_type(mut self, r#type: Type) -> Self {
         self.kind = Kind::Plain(r#type);
         self
     }

@@ -216,7 +216,7 @@ mod tests {
             let given: Diagnostics = all.into_iter()
                 .map(|(error, summary, detail, key)| {
                     let one = if error { Diagnostic::error(summary, detail) } else { Diagnostic::warning("any", summary, detail) };
-                    one.at(Path::of("servers").key(&key).attribute("port"))
+                    one.at(Path::from_attribute("servers").key(&key).attribute("port"))
                 })
                 .collect();
             let failed = given.has_errors();

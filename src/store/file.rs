@@ -22,7 +22,7 @@ impl Draft {
             Place::File(path) => {
                 let path = Path::new(path);
                 let name = path.file_name().ok_or(io::Error::from(ErrorKind::InvalidFilename))?;
-                (folder_of(path), name.to_string_lossy().into_owned())
+                (parent_dir(path), name.to_string_lossy().into_owned())
             }
             Place::Folder(folder) => (folder.into(), cluster.to_owned()),
         };
@@ -53,7 +53,7 @@ impl Draft {
     }
 
     /// A temporary file that `convert` makes of another file, on a thread that may block.
-    pub async fn made_of<E: From<io::Error> + Send + 'static>(
+    pub async fn converted_from<E: From<io::Error> + Send + 'static>(
         from: &Path,
         convert: impl FnOnce(&Path, File) -> Result<(), E> + Send + 'static,
     ) -> Result<Self, E> {
@@ -79,7 +79,7 @@ impl Draft {
         self.file.sync_all()?;
         fs::rename(&self.path, place)?;
         self.persisted = true;
-        sync_folder(&folder_of(place))
+        sync_folder(&parent_dir(place))
     }
 }
 
@@ -91,7 +91,7 @@ impl Drop for Draft {
     }
 }
 
-fn folder_of(path: &Path) -> PathBuf {
+fn parent_dir(path: &Path) -> PathBuf {
     match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder.to_owned(),
         _ => PathBuf::from("."),

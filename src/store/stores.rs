@@ -52,13 +52,13 @@ impl Stores {
 
     /// Whether the provider's configuration is known as far as reading this file needs it.
     pub fn can_fetch(&self, file: &str) -> bool {
-        let store = self.of(file);
+        let store = self.for_path(file);
         let may_be_encrypted = !store.is_local() || is_encrypted(file.as_ref());
         store.is_configured() && (self.knows_identity || !may_be_encrypted)
     }
 
     /// The store of a file or folder.
-    pub fn of(&self, path: &str) -> Box<dyn Store> {
+    pub fn for_path(&self, path: &str) -> Box<dyn Store> {
         match Location::is_meant(path) {
             true => Box::new(Bucket {
                 settings: self.s3.clone(),
@@ -77,11 +77,11 @@ impl Stores {
             path: file.to_owned(),
             source,
         };
-        let mut temporary = self.of(file).fetch(file).await.map_err(unreadable)?;
+        let mut temporary = self.for_path(file).fetch(file).await.map_err(unreadable)?;
         let mut local = temporary.as_ref().map_or(file.as_ref(), Draft::path).to_owned();
         if is_encrypted(&local) {
             let identity = self.age_identity.clone();
-            let plain = Draft::made_of(&local, move |from, into| decrypt(from, into, identity.as_ref())).await;
+            let plain = Draft::converted_from(&local, move |from, into| decrypt(from, into, identity.as_ref())).await;
             let plain = plain.map_err(|error| unreadable(std::io::Error::other(error)))?;
             local = temporary.insert(plain).path().to_owned();
         }

@@ -142,7 +142,7 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path();
     let cluster = ClusterName::parse("main").unwrap();
-    let domain = Domain::of_cluster(&cluster);
+    let domain = Domain::default_for_cluster(&cluster);
     // Documentation addresses: the topology takes no loopback address, and the real listeners are set below.
     let server = Server {
         name: ServerName::parse("no").unwrap(),

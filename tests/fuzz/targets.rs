@@ -85,7 +85,7 @@ pub(crate) fn known_hosts(data: &[u8]) {
             let _ = names.iter().any(|name| entry.is_about(name));
         }
     }
-    let _ = (Identity::of_public(&text), Identity::of_private(&text));
+    let _ = (Identity::from_public_key(&text), Identity::from_private_key(&text));
 }
 
 /// A member's metrics.

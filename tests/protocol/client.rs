@@ -20,10 +20,10 @@ use crate::fake_provider::{FakeProvider, schema};
 pub(crate) type Client = ProviderClient<Channel>;
 
 pub(crate) async fn client() -> Client {
-    client_of(FakeProvider::new()).await
+    client_for(FakeProvider::new()).await
 }
 
-pub(crate) async fn client_of(provider: impl Provider + 'static) -> Client {
+pub(crate) async fn client_for(provider: impl Provider + 'static) -> Client {
     let (ours, theirs) = tokio::io::duplex(1 << 16);
     let service = Service::new(Arc::new(provider));
     // The listener goes on listening: a stream of connections that ends would end the server.

@@ -13,7 +13,7 @@ use terraform_provider_etcd::plugin::schema::{Attribute, Kind, Presence, Schema,
 use terraform_provider_etcd::plugin::value::{Number, Value};
 use terraform_provider_etcd::provider::provider;
 
-use crate::client::{Client, client_of, path_text};
+use crate::client::{Client, client_for, path_text};
 
 /// The kind of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,7 +234,7 @@ pub(crate) async fn planned(client: &mut Client, block: &Block, config: &Value) 
 
 #[tokio::test]
 async fn every_duration_has_bounds() {
-    let mut client = client_of(provider()).await;
+    let mut client = client_for(provider()).await;
     let mut durations = Vec::new();
     for block in blocks() {
         for way in texts(&block.schema.attributes) {
@@ -268,7 +268,7 @@ async fn every_duration_has_bounds() {
 
 #[tokio::test]
 async fn half_a_second_is_no_keep_alive() {
-    let mut client = client_of(provider()).await;
+    let mut client = client_for(provider()).await;
     let block = blocks().remove(0);
     for (text, right) in [
         ("500ms", false),
@@ -297,7 +297,7 @@ fn no_text_makes_a_block_fail_inside_itself() {
         failure_persistence: None,
         ..Config::default()
     };
-    let mut client = runtime.block_on(client_of(provider()));
+    let mut client = runtime.block_on(client_for(provider()));
     let blocks = blocks();
     let mut runner = TestRunner::new(config);
     let outcome = runner.run(&texts_to_try, |text| {
@@ -324,7 +324,7 @@ fn no_text_makes_a_block_fail_inside_itself() {
 
 #[tokio::test]
 async fn no_number_makes_a_block_fail_inside_itself() {
-    let mut client = client_of(provider()).await;
+    let mut client = client_for(provider()).await;
     let decimal = |digits: &str| Value::Number(Number::Decimal(digits.to_owned()));
     let mut numbers: Vec<Value> = [0, 1, -1, 5, i64::MAX, i64::MIN, 1 << 40].map(Value::from).into();
     numbers.extend([

@@ -49,7 +49,7 @@ impl Provider for FakeProvider {
     async fn validate(&self, config: &Value) -> Diagnostics {
         match config.entry("endpoint").as_str() {
             Some("") => Diagnostic::error("Empty endpoint", "Give one.")
-                .at(Path::of("endpoint"))
+                .at(Path::from_attribute("endpoint"))
                 .into(),
             _ => Diagnostics::new(),
         }
@@ -158,7 +158,7 @@ impl Resource for FakeResource {
     async fn validate(&self, config: &Value) -> Diagnostics {
         match config.at(&["settings", "level"]).as_str() {
             Some("wrong") => {
-                let path = Path::of("settings").attribute("level");
+                let path = Path::from_attribute("settings").attribute("level");
                 Diagnostic::error("Wrong level", "There is no such level.")
                     .at(path)
                     .into()
@@ -190,7 +190,11 @@ impl Resource for FakeResource {
         private.push(b'p');
         PlanResponse {
             planned: request.planned,
-            requires_replace: if replace { vec![Path::of("note")] } else { Vec::new() },
+            requires_replace: if replace {
+                vec![Path::from_attribute("note")]
+            } else {
+                Vec::new()
+            },
             private,
             diagnostics: Diagnostics::new(),
         }
@@ -218,7 +222,7 @@ impl Resource for FakeResource {
                 let mut state = request.planned;
                 state.set_entry("id", "half-made");
                 let diagnostics = Diagnostic::error("Only half made", "Apply again.")
-                    .at(Path::of("name"))
+                    .at(Path::from_attribute("name"))
                     .into();
                 return ApplyResponse {
                     state,
@@ -353,7 +357,9 @@ impl DataSource for Count {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         match config.entry("of").as_str() {
-            Some("") => Diagnostic::error("Count of what?", "Say it.").at(Path::of("of")).into(),
+            Some("") => Diagnostic::error("Count of what?", "Say it.")
+                .at(Path::from_attribute("of"))
+                .into(),
             _ => Diagnostics::new(),
         }
     }

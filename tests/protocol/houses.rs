@@ -93,7 +93,7 @@ impl Resource for Tenant {
     fn identity(&self) -> Vec<Attribute> {
         vec![Attribute::string("name").required()]
     }
-    fn identity_of(&self, state: &Value) -> Value {
+    fn identity_from_state(&self, state: &Value) -> Value {
         Value::object([("name", state.at(&["place", "name"]).clone())])
     }
     async fn read(&self, _: &Context, request: ReadRequest) -> ReadResponse {
@@ -114,7 +114,7 @@ impl Resource for Tenant {
         let moved = request.config.entry("note").as_str() == Some("move");
         PlanResponse {
             planned: request.planned,
-            requires_replace: moved.then(|| Path::of("place")).into_iter().collect(),
+            requires_replace: moved.then(|| Path::from_attribute("place")).into_iter().collect(),
             private: request.private,
             diagnostics: Diagnostics::new(),
         }

@@ -39,7 +39,9 @@ impl Action for Shake {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         match config.entry("thing").as_str() {
-            Some("") => Diagnostic::error("Shake what?", "Say it.").at(Path::of("thing")).into(),
+            Some("") => Diagnostic::error("Shake what?", "Say it.")
+                .at(Path::from_attribute("thing"))
+                .into(),
             _ => Diagnostics::new(),
         }
     }
@@ -54,7 +56,7 @@ impl Action for Shake {
     async fn plan(&self, _: &Context, config: Value) -> Diagnostics {
         match config.entry("thing").as_str() {
             Some("glass") => Diagnostic::error("Glass breaks", "Leave it.")
-                .at(Path::of("thing"))
+                .at(Path::from_attribute("thing"))
                 .into(),
             _ => Diagnostics::new(),
         }
@@ -74,7 +76,9 @@ impl Action for Shake {
                 context.stop.cancelled().await;
                 Diagnostic::error("Stopped", "It may be shaken again.").into()
             }
-            "vase" => Diagnostic::error("It broke", "Glue it.").at(Path::of("thing")).into(),
+            "vase" => Diagnostic::error("It broke", "Glue it.")
+                .at(Path::from_attribute("thing"))
+                .into(),
             _ => Diagnostics::new(),
         }
     }
@@ -108,7 +112,7 @@ impl Ephemeral for Pass {
     async fn validate(&self, config: &Value) -> Diagnostics {
         match config.entry("holder").as_str() {
             Some("") => Diagnostic::error("A pass for whom?", "Say it.")
-                .at(Path::of("holder"))
+                .at(Path::from_attribute("holder"))
                 .into(),
             _ => Diagnostics::new(),
         }
@@ -171,7 +175,7 @@ impl List for Shelf {
     async fn validate(&self, config: &Value) -> Diagnostics {
         match config.entry("shelf").as_str() {
             Some("") => Diagnostic::error("Which shelf?", "Say it.")
-                .at(Path::of("shelf"))
+                .at(Path::from_attribute("shelf"))
                 .into(),
             _ => Diagnostics::new(),
         }

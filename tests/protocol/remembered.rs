@@ -7,7 +7,7 @@ use terraform_provider_etcd::plugin::proto::tfplugin6::{
 };
 use terraform_provider_etcd::plugin::value::Value;
 
-use crate::client::{Client, client_of, path_text, summaries};
+use crate::client::{Client, client_for, path_text, summaries};
 use crate::houses::{Houses, TENANT, Tenant, schema};
 
 /// Terraform: whether it leaves write-only values out, and what it would have in its state file.
@@ -37,7 +37,7 @@ fn config(place: &str, rooms: &[&str], note: &str) -> Value {
 impl Terraform {
     async fn new(knows: bool) -> Self {
         let mut all = Self {
-            client: client_of(Houses(vec![Box::new(Tenant)])).await,
+            client: client_for(Houses(vec![Box::new(Tenant)])).await,
             knows,
             state: Value::Null,
             private: bytes::Bytes::new(),

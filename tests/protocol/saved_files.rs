@@ -3,12 +3,12 @@
 use terraform_provider_etcd::plugin::schema::Type;
 use terraform_provider_etcd::provider::provider;
 
-use crate::client::client_of;
+use crate::client::client_for;
 use crate::durations::{blocks, leaves, planned, texts, validated, with};
 
 #[tokio::test]
 async fn no_attribute_repeats_a_private_key_and_every_path_refuses_one() {
-    let mut client = client_of(provider()).await;
+    let mut client = client_for(provider()).await;
     let key = "-----BEGIN EC PRIVATE KEY-----\nSECRET\n-----END EC PRIVATE KEY-----\n";
     let mut paths = 0;
     for block in blocks() {
@@ -39,7 +39,7 @@ async fn no_attribute_repeats_a_private_key_and_every_path_refuses_one() {
 
 #[tokio::test]
 async fn no_port_is_above_65535() {
-    let mut client = client_of(provider()).await;
+    let mut client = client_for(provider()).await;
     let mut ports = 0;
     for block in blocks() {
         let numbers = leaves(&block.schema.attributes, &Type::Number);

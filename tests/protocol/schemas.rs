@@ -82,13 +82,15 @@ fn each_kind_of_break_is_found() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_schema_has_all_that_a_release_had() {
-    let Some(workspace) = Workspace::of("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
+    let Some(workspace) = Workspace::with_provider("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
         return;
     };
     let source = "terraform {\n required_providers { etcd = { source = \"crossnet/etcd\" } }\n}\n";
     std::fs::write(workspace.folder.path().join("main.tf"), source).unwrap();
     // Terraform lists actions and list resources from 1.14 on.
-    let printed = workspace.of_version("1.15", &["providers", "schema", "-json"]).await;
+    let printed = workspace
+        .run_terraform_version("1.15", &["providers", "schema", "-json"])
+        .await;
     let now: Json = serde_json::from_slice(&printed.stdout).unwrap_or_else(|_| panic!("{}", text(&printed)));
     for release in [
         "schema-0",

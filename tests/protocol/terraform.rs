@@ -36,11 +36,11 @@ pub(crate) struct Workspace {
 impl Workspace {
     /// `None` where there is no Terraform.
     async fn new() -> Option<Self> {
-        Self::of(SOURCE, Service::new(Arc::new(FakeProvider::new()))).await
+        Self::with_provider(SOURCE, Service::new(Arc::new(FakeProvider::new()))).await
     }
 
     /// The same with another provider.
-    pub(crate) async fn of(source: &str, service: Service) -> Option<Self> {
+    pub(crate) async fn with_provider(source: &str, service: Service) -> Option<Self> {
         let there = Command::new(program("1.11")).arg("-help").output().await.is_ok();
         if !etcd_lab::needs::has("terraform", there) {
             return None;
@@ -67,10 +67,10 @@ impl Workspace {
     }
 
     pub(crate) async fn terraform(&self, arguments: &[&str]) -> Output {
-        self.of_version("1.11", arguments).await
+        self.run_terraform_version("1.11", arguments).await
     }
 
-    pub(crate) async fn of_version(&self, minor: &str, arguments: &[&str]) -> Output {
+    pub(crate) async fn run_terraform_version(&self, minor: &str, arguments: &[&str]) -> Output {
         Command::new(program(minor))
             .args(arguments)
             .current_dir(self.folder.path())
@@ -179,7 +179,7 @@ async fn terraform_shows_errors_where_they_belong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_messages_of_servers_are_text_on_a_terminal() {
+async fn server_messages_cannot_control_the_terminal() {
     let Some(workspace) = Workspace::new().await else {
         return;
     };
@@ -215,7 +215,7 @@ async fn terraform_imports() {
 /// The lines of a plan that forms a cluster of so many servers: of its members, and of all.
 async fn lines(servers: usize) -> Option<(usize, usize)> {
     let source = "example/etcd";
-    let workspace = Workspace::of(source, Service::new(Arc::new(provider()))).await?;
+    let workspace = Workspace::with_provider(source, Service::new(Arc::new(provider()))).await?;
     let text = format!(
         r#"
         terraform {{
@@ -243,7 +243,7 @@ async fn lines(servers: usize) -> Option<(usize, usize)> {
         "#
     );
     std::fs::write(workspace.folder.path().join("main.tf"), text).unwrap();
-    let plan = text_of_plan(&workspace.terraform(&["plan", "-no-color", "-input=false"]).await);
+    let plan = successful_plan_output(&workspace.terraform(&["plan", "-no-color", "-input=false"]).await);
     let members = plan.split("\n  # ").filter(|block| block.starts_with("etcd_member."));
     let members: Vec<usize> = members
         .map(|block| block.split("\n    }\n").next().unwrap_or_default().lines().count())
@@ -256,7 +256,7 @@ async fn lines(servers: usize) -> Option<(usize, usize)> {
     Some((members.iter().sum(), plan.lines().count() - cluster))
 }
 
-fn text_of_plan(output: &Output) -> String {
+fn successful_plan_output(output: &Output) -> String {
     assert!(output.status.success(), "{}", text(output));
     text(output)
 }

@@ -15,7 +15,7 @@ use terraform_provider_etcd::plugin::service::Service;
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 use terraform_provider_etcd::provider::provider;
 
-use crate::client::{client_of, summaries};
+use crate::client::{client_for, summaries};
 use crate::terraform::{Workspace, text};
 
 fn states() -> Vec<PathBuf> {
@@ -44,7 +44,7 @@ fn lost(at: &str, before: &Json, after: &Json) -> Vec<String> {
 #[tokio::test]
 async fn nothing_of_an_older_state_is_lost() {
     let provider = provider();
-    let mut client = client_of(self::provider()).await;
+    let mut client = client_for(self::provider()).await;
     for folder in states() {
         let state = std::fs::read_to_string(folder.join("terraform.tfstate")).unwrap();
         let state: Json = serde_json::from_str(&state).unwrap();
@@ -104,7 +104,8 @@ async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_no_member() {
             .contains("machine_revision")
     };
     for folder in states().into_iter().filter(|folder| !needs_servers(folder)) {
-        let Some(workspace) = Workspace::of("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
+        let Some(workspace) = Workspace::with_provider("crossnet/etcd", Service::new(Arc::new(provider()))).await
+        else {
             return;
         };
         for file in ["main.tf", "terraform.tfstate"] {
@@ -139,12 +140,12 @@ fn members(state: &mut Json) -> &mut Json {
 }
 
 #[tokio::test]
-async fn a_sentence_of_an_older_state_refuses_the_delete() {
+async fn a_legacy_drift_sentence_about_adoption_refuses_the_delete() {
     let provider = provider();
     let blocks = Provider::resources(&provider);
     let schema = blocks.iter().find(|block| block.name() == MEMBER).unwrap().schema();
     let r#type = attributes_type(&schema.attributes);
-    let mut client = client_of(self::provider()).await;
+    let mut client = client_for(self::provider()).await;
     let mut member = members(&mut first_state())[0].take();
     for (sentence, code) in [
         ("runs the member; it was not taken over yet", "not-adopted"),
@@ -183,8 +184,8 @@ async fn a_sentence_of_an_older_state_refuses_the_delete() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sentence_of_an_older_state_lets_a_member_join_again() {
-    let Some(workspace) = Workspace::of("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
+async fn a_legacy_drift_sentence_lets_a_member_join_again() {
+    let Some(workspace) = Workspace::with_provider("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
         return;
     };
     let mut state = first_state();

@@ -10,7 +10,7 @@ use terraform_provider_etcd::plugin::schema::Schema;
 use terraform_provider_etcd::plugin::value::Value;
 use terraform_provider_etcd::provider::provider;
 
-use crate::client::{Client, client_of, summaries};
+use crate::client::{Client, client_for, summaries};
 
 const WAITS: Option<pb::ClientCapabilities> = Some(pb::ClientCapabilities {
     deferral_allowed: true,
@@ -53,7 +53,7 @@ fn cluster() -> Value {
 
 /// A client whose provider was given this private key.
 async fn configured(private_key: Value) -> Client {
-    let mut client = client_of(provider()).await;
+    let mut client = client_for(provider()).await;
     let ssh = Value::object([("user", "admin".into()), ("private_key", private_key)]);
     let request = configure_provider::Request {
         config: encoded(&provider().schema(), [("ssh", ssh)]),

@@ -131,7 +131,7 @@ async fn the_first_key_of_a_bastion_is_pinned() {
     )
     .await
     .expect("accept_new");
-    let pin = ShownKeys::of(&host).bastion.expect("it showed one");
+    let pin = ShownKeys::from_host(&host).bastion.expect("it showed one");
     assert_eq!(
         pin,
         format!("[127.0.0.1]:{} {}", bastion.port, bastion.host_key_line("ed25519"))

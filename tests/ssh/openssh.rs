@@ -83,7 +83,7 @@ async fn a_name_leads_over_two_machines_with_a_key_for_each() {
 
 /// Only the machine before the server is pinned. So the first key of one behind it is not believed, run after run.
 #[test]
-fn only_the_first_key_of_a_bastion_itself_is_believed() {
+fn accept_new_applies_only_to_the_bastion_next_to_the_server() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("config");
     std::fs::write(&file, "Host jump\n  ProxyJump outer\n").expect("written");

@@ -215,11 +215,11 @@ async fn only_the_named_key_of_an_agent_is_offered() {
         first: Vec::new(),
         socket: Some(agent.socket.clone()),
         only: Some(vec![
-            Identity::of_public(&server.read(&format!("{name}.pub"))).expect("a key"),
+            Identity::from_public_key(&server.read(&format!("{name}.pub"))).expect("a key"),
         ]),
     };
     let fingerprint = |name: &str| {
-        Identity::of_public(&server.read(&format!("{name}.pub")))
+        Identity::from_public_key(&server.read(&format!("{name}.pub")))
             .expect("a key")
             .fingerprint()
     };
@@ -250,9 +250,9 @@ async fn only_the_named_key_of_an_agent_is_offered() {
         for passphrase in ["", "open sesame"] {
             let name = format!("{kind}{}", passphrase.len());
             make_key(&server.path(&name), kind, passphrase);
-            let private = Identity::of_private(&server.read(&name));
+            let private = Identity::from_private_key(&server.read(&name));
             assert!(
-                private.is_some() && private == Identity::of_public(&server.read(&format!("{name}.pub"))),
+                private.is_some() && private == Identity::from_public_key(&server.read(&format!("{name}.pub"))),
                 "{name}"
             );
         }

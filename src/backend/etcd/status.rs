@@ -24,7 +24,7 @@ use crate::etcd::scheduled;
 use crate::fleet::members::agreement::{VoterResponse, agreed, has_voice};
 use crate::fleet::members::certificates;
 use crate::fleet::members::comparison;
-use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError, Lent, names_of};
+use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError, Lent, servers_by_member_id};
 use crate::fleet::members::write_probe::{Failure, probe};
 use crate::fleet::scripts::LEND;
 use crate::fleet::servers::connections::Connections;
@@ -88,7 +88,7 @@ pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, Stat
         Some((name.to_string(), look.api.as_ref()?.0.clone(), look.status.clone()?))
     };
     let answers: Vec<comparison::RespondingMember> = looks.iter().filter_map(asked).collect();
-    let found = comparison::of_statuses(&answers, cluster, Distribution::Etcd, looks.len()).await;
+    let found = comparison::compare_revisions_only(&answers, cluster, Distribution::Etcd, looks.len()).await;
     if let Some(look) = looks.values_mut().next() {
         look.differs = found.map(|found| found.finding());
     }
@@ -116,7 +116,12 @@ pub(crate) fn agreement<'a>(
     let answers = voters.iter().enumerate().filter_map(|(at, (name, look))| {
         let status = look.status.as_ref().filter(|_| look.confirmed)?;
         let (leader, members) = (status.leader, look.members.clone()?);
-        let copy = copied(name.as_str(), status.member_id, &names_of(topology, &members)).is_some();
+        let copy = copied(
+            name.as_str(),
+            status.member_id,
+            &servers_by_member_id(topology, &members),
+        )
+        .is_some();
         Some((at, VoterResponse { leader, members, copy }))
     });
     let answers: BTreeMap<usize, VoterResponse> = answers.collect();
@@ -354,10 +359,10 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
         })
     });
     ServerStatus {
-        service: ServiceState::of(output).name().unwrap_or_default().to_owned(),
+        service: ServiceState::main_unit(output).name().unwrap_or_default().to_owned(),
         certificates: certificates::read(output),
-        lent: Lent::of(output),
-        clock: ClockOffset::of(output, received),
+        lent: Lent::from_output(output),
+        clock: ClockOffset::from_two_readings(output, received),
         addresses: addresses.collect(),
         names: changing.collect(),
         outgoing: sockets("out"),
@@ -372,7 +377,7 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
         election_timeout_ms: output.value("election-timeout").and_then(|ms| ms.parse().ok()),
         ports_taken: ports::read(output),
         rejected: rejected.collect(),
-        snapshots: ScheduledSnapshotsStatus::of(output, topology.cluster()),
+        snapshots: ScheduledSnapshotsStatus::from_output(output, topology.cluster()),
     }
 }
 
@@ -394,7 +399,7 @@ mod tests {
             client_port: 2379,
         };
         let cluster = ClusterName::parse("main").unwrap();
-        let domain = Domain::of_cluster(&cluster);
+        let domain = Domain::default_for_cluster(&cluster);
         let servers = vec![server("a1", "a", "203.0.113.11"), server("b1", "b", "203.0.113.21")];
         Topology::new(cluster, domain, Scheme::Https, servers).unwrap()
     }

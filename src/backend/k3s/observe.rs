@@ -98,7 +98,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
                 || output.value("founded-damaged").is_some(),
             unmounted: missing_mount::read(output).filter(|_| cluster.datastore.is_none()),
             data,
-            runs: !ServiceState::of(output).is_stopped(),
+            runs: !ServiceState::main_unit(output).is_stopped(),
             foreign: output.value("foreign").map(str::to_owned),
             lacks: output
                 .values("lacks")

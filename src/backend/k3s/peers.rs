@@ -29,9 +29,9 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
     );
     let peer = |output: Output| Peer {
         version: output.value("version").map(remote_text::one_line),
-        given: output.text("given").map(Fingerprint::of),
-        previous: output.text("former").map(Fingerprint::of),
-        stored: output.text("stored").map(Fingerprint::of),
+        given: output.text("given").map(Fingerprint::from_token),
+        previous: output.text("former").map(Fingerprint::from_token),
+        stored: output.text("stored").map(Fingerprint::from_token),
         stored_later: output.value("stored-later").is_some(),
         has_encryption_file: output.value("encryption-file").is_some(),
     };

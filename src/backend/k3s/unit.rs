@@ -20,7 +20,7 @@ pub fn instance(cluster: &str) -> String {
     format!("k3s_{cluster}")
 }
 
-fn of_cluster(text: &str, cluster: &ClusterName, table: &str) -> String {
+fn fill_placeholders(text: &str, cluster: &ClusterName, table: &str) -> String {
     text.replace("@CLUSTER@", cluster.as_str()).replace("@TABLE@", table)
 }
 
@@ -68,16 +68,16 @@ pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation
         .map_or_else(String::new, |address| format!("{address}\n"));
     let [service, check, timer] = translation_units(cluster.as_str(), service);
     vec![
-        FileSpec::of_root(format!("{etc}/rules.nft"), 0o644, all.nft(server)),
-        FileSpec::of_root(format!("{etc}/address"), 0o644, address),
-        FileSpec::of_root(
+        FileSpec::owned_by_root(format!("{etc}/rules.nft"), 0o644, all.nft(server)),
+        FileSpec::owned_by_root(format!("{etc}/address"), 0o644, address),
+        FileSpec::owned_by_root(
             format!("{etc}/translation"),
             0o755,
-            of_cluster(include_str!("translation.sh"), cluster, &all.table()),
+            fill_placeholders(include_str!("translation.sh"), cluster, &all.table()),
         ),
-        FileSpec::of_root(unit_path(&format!("{unit}.service")), 0o644, service),
-        FileSpec::of_root(unit_path(&format!("{unit}-check.service")), 0o644, check),
-        FileSpec::of_root(unit_path(&format!("{unit}-check.timer")), 0o644, timer),
+        FileSpec::owned_by_root(unit_path(&format!("{unit}.service")), 0o644, service),
+        FileSpec::owned_by_root(unit_path(&format!("{unit}-check.service")), 0o644, check),
+        FileSpec::owned_by_root(unit_path(&format!("{unit}-check.timer")), 0o644, timer),
     ]
 }
 

@@ -3,7 +3,7 @@
 use super::{failure, name_not_text};
 use crate::blocks::import::{find, given};
 use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::schema::access::{AUTH, name_of};
+use crate::config::schema::access::{AUTH, name_or_key};
 use crate::config::schema::identity::IDENTITY;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ImportRequest, ImportResponse};
@@ -25,13 +25,13 @@ pub fn identity(name: Option<&'static str>) -> Vec<Attribute> {
 }
 
 /// The identity of a state. The servers are for the import only: they come and go.
-pub fn identity_of(state: &Value, named: bool) -> Value {
+pub fn identity_from_state(state: &Value, named: bool) -> Value {
     let mut identity = object!(IDENTITY {
         cluster: state.get(AUTH.cluster().name()).clone(),
         servers: Value::Null
     });
     if named {
-        identity.set(IDENTITY.name(), name_of(state).clone());
+        identity.set(IDENTITY.name(), name_or_key(state).clone());
     }
     identity
 }

@@ -94,7 +94,7 @@ impl<'a> Cluster<'a> {
     ///
     /// # Errors
     /// If it is none.
-    pub fn of(connections: &'a Connections, block: &Value) -> Result<Self, AccessError> {
+    pub fn from_block(connections: &'a Connections, block: &Value) -> Result<Self, AccessError> {
         let mut diagnostics = Diagnostics::new();
         let cluster = block.get(AUTH.cluster());
         let topology = model::topology(cluster, &AUTH.cluster().to_path(), &mut diagnostics);
@@ -222,7 +222,7 @@ mod tests {
         let connections = Connections::default();
         let ssh = from_value(&Value::object([])).unwrap();
         connections.configure(ssh, Some(BTreeMap::new()), true, CancellationToken::new());
-        let cluster = Cluster::of(&connections, &unreachable_role()).unwrap();
+        let cluster = Cluster::from_block(&connections, &unreachable_role()).unwrap();
         assert!(matches!(
             cluster.enter_to_refresh().await,
             Err(AccessError::NoQuorum(_))

@@ -17,7 +17,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 use super::QUERY_TIMEOUT;
-use crate::config::schema::access::{AUTH, USER, name_of};
+use crate::config::schema::access::{AUTH, USER, name_or_key};
 use crate::plugin::field::Field;
 
 /// A user, a role or access control of a cluster.
@@ -44,9 +44,9 @@ impl fmt::Display for AccessEntity {
 
 impl AccessEntity {
     /// Of this kind, as a plan or state has it.
-    pub fn of(kind: &str, block: &Value) -> Self {
+    pub fn from_block(kind: &str, block: &Value) -> Self {
         let text = |field: Field<String>| block.known(field).unwrap_or_default().to_owned();
-        let name = name_of(block).as_str().unwrap_or_default().to_owned();
+        let name = name_or_key(block).as_str().unwrap_or_default().to_owned();
         let key = format!(
             "terraform-provider-etcd/{}/objects/{kind}/{name}",
             text(AUTH.cluster().name())
@@ -79,8 +79,8 @@ impl AccessEntity {
     }
 
     /// The private state for the create of its next object, where Terraform brought this.
-    pub fn of_create(&self, private: &[u8]) -> PrivateState {
-        let mut private_state = PrivateState::of_create(private);
+    pub fn private_state_for_create(&self, private: &[u8]) -> PrivateState {
+        let mut private_state = PrivateState::for_planned_create(private);
         private_state.planned_access_resource = Some(self.form.clone());
         private_state
     }
@@ -152,7 +152,7 @@ impl AccessEntity {
             before.object
         };
         let other = is_from_snapshot || is_superseded(own.as_ref(), now.as_ref());
-        let private = PrivateState::of(own).with_if(other, Note::OtherObject);
+        let private = PrivateState::for_object(own).with_if(other, Note::OtherObject);
         Ok(private.with_if(from_import, Note::FromImport).write())
     }
 
@@ -351,7 +351,7 @@ impl<'a> Claim<'a> {
     /// The private state to keep. Where a create failed Terraform keeps the object before it, and the thing is that one's again.
     async fn end(self, api: Option<&Api>, outcome: &Result<(), AccessError>) -> Vec<u8> {
         let Some(creating) = self.creating else {
-            return PrivateState::of(Some(self.object).filter(|_| self.known)).write();
+            return PrivateState::for_object(Some(self.object).filter(|_| self.known)).write();
         };
         if outcome.is_ok() {
             creating.keep();
@@ -367,6 +367,6 @@ impl<'a> Claim<'a> {
                 tracing::debug!(%error, "{} was not given back", self.entity.key);
             }
         }
-        PrivateState::of(Some(self.object)).write()
+        PrivateState::for_object(Some(self.object)).write()
     }
 }

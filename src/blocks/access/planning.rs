@@ -6,7 +6,7 @@ use super::warnings::Warning;
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::refusals::SharedRefusal;
-use crate::config::schema::access::{AUTH, KEY, name_of};
+use crate::config::schema::access::{AUTH, KEY, name_or_key};
 use crate::config::schema::server::SERVER;
 use crate::core::access::AccessRefusal;
 use crate::core::membership::incarnation::Incarnation;
@@ -21,13 +21,13 @@ use crate::plugin::value::Value;
 /// The state of one that is created or changed, everything known.
 pub fn known(planned: &Value) -> Value {
     let mut state = planned.unknown_as_null();
-    let id = id_of(&state);
+    let id = resource_id(&state);
     state.set(AUTH.id(), id);
     state
 }
 
-fn id_of(block: &Value) -> Value {
-    match (block.known(AUTH.cluster().name()), name_of(block)) {
+fn resource_id(block: &Value) -> Value {
+    match (block.known(AUTH.cluster().name()), name_or_key(block)) {
         (None, _) | (_, Value::Unknown) => Value::Unknown,
         (Some(cluster), Value::String(name)) => text::id(&format!("{cluster}/{name}")).into(),
         (Some(cluster), _) => cluster.into(),
@@ -38,15 +38,18 @@ fn id_of(block: &Value) -> Value {
 /// they are observed there, and not deleted from the dead cluster.
 pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
     let (prior, mut planned) = (request.prior, request.planned);
-    let (before, now) = (AccessEntity::of(kind, &prior), AccessEntity::of(kind, &planned));
+    let (before, now) = (
+        AccessEntity::from_block(kind, &prior),
+        AccessEntity::from_block(kind, &planned),
+    );
     let mut private = PrivateState::read(&request.private);
-    let goes = !prior.is_null() && !name_of(&planned).is_unknown() && before.key() != now.key();
+    let goes = !prior.is_null() && !name_or_key(&planned).is_unknown() && before.key() != now.key();
     let stays = !prior.is_null() && !goes;
     let belongs_to_another = stays && before.stays(connections, &request.private);
     let id = if belongs_to_another {
         Value::Unknown
     } else {
-        id_of(&planned)
+        resource_id(&planned)
     };
     planned.set(AUTH.id(), id);
     let mut diagnostics = Diagnostics::new();
@@ -54,7 +57,7 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     if stays || (prior.is_null() && !private.has(Note::Planned)) {
         diagnostics.extend(declare(connections, (kind, &now), &planned));
     }
-    if stays && name_of(&planned).is_unknown() {
+    if stays && name_or_key(&planned).is_unknown() {
         let entity = before.to_string();
         diagnostics.push(Warning::NameUnknown { entity }.into());
     }
@@ -74,9 +77,9 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
         private = private.without(Note::Planned);
     } else {
         if planned.get(AUTH.id()).is_unknown() {
-            private = PrivateState::of_create(&request.private);
+            private = PrivateState::for_planned_create(&request.private);
         } else {
-            private = now.of_create(&request.private);
+            private = now.private_state_for_create(&request.private);
             diagnostics.append(refuse_moved(connections, (kind, &now), false, private.object.as_ref()));
         }
         private = cluster_destroy_notes::remember(connections, planned.get(AUTH.cluster()), private);
@@ -92,10 +95,14 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
 
 /// Objects to a second block for the same thing. If the plan can't tell, the create of a key does.
 fn declare(connections: &Connections, (kind, entity): (&str, &AccessEntity), planned: &Value) -> Option<Diagnostic> {
-    if name_of(planned).is_unknown() || !command::plans_once() {
+    if name_or_key(planned).is_unknown() || !command::plans_once() {
         return None;
     }
-    if connections.session(&cluster_of(planned)?).plans.declare(entity.key()) {
+    if connections
+        .session(&cluster_identifier(planned)?)
+        .plans
+        .declare(entity.key())
+    {
         return None;
     }
     let Some(key) = planned.known(KEY.key()) else {
@@ -107,7 +114,7 @@ fn declare(connections: &Connections, (kind, entity): (&str, &AccessEntity), pla
 }
 
 /// What sets the block's cluster apart. A new one has no token yet, and two clusters may have one name.
-fn cluster_of(block: &Value) -> Option<String> {
+fn cluster_identifier(block: &Value) -> Option<String> {
     if let Some(token) = block.known(AUTH.cluster().token()) {
         return Some(token.to_owned());
     }
@@ -156,7 +163,7 @@ pub async fn plan_destroy(
     let own = lasting(PrivateState::read(private));
     let own = cluster_destroy_notes::remember(connections, prior.get(AUTH.cluster()), own);
     note_object(own.object.as_ref(), Event::Goes);
-    let thing = AccessEntity::of(kind, prior);
+    let thing = AccessEntity::from_block(kind, prior);
     let mut refused = refuse_moved(connections, (kind, &thing), true, own.object.as_ref());
     refused.append(thing.refuse_twice(connections, private, true));
     (own.write(), refused)

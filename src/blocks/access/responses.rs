@@ -5,7 +5,7 @@ use super::{AccessError, QUERY_TIMEOUT, by_hand};
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::schema::access::{AUTH, name_of};
+use crate::config::schema::access::{AUTH, name_or_key};
 use crate::config::warnings;
 use crate::core::membership::leaving::ClusterPlan;
 use crate::etcd::api::ApiError;
@@ -113,7 +113,7 @@ pub async fn deleted(
     if let Err(error) = outcome {
         let cluster = request.prior.get(AUTH.cluster());
         let unreached = blind::refuse_delete(connections, cluster, allowed).await;
-        let fate = (cluster_destroy_notes::of(cluster, &private), allowed);
+        let fate = (cluster_destroy_notes::planned_outcome(cluster, &private), allowed);
         said.push(
             unreached
                 .unwrap_or_else(|| not_deleted(thing, &request.prior, fate, &error))
@@ -128,7 +128,7 @@ pub(super) fn lasting(private: PrivateState) -> PrivateState {
     let notes = [Note::ExactValue, Note::Base64]
         .into_iter()
         .filter(|note| private.has(*note));
-    notes.fold(PrivateState::of(private.object.clone()), PrivateState::with)
+    notes.fold(PrivateState::for_object(private.object.clone()), PrivateState::with)
 }
 
 fn not_deleted(
@@ -138,7 +138,7 @@ fn not_deleted(
     error: &AccessError,
 ) -> Diagnostic {
     let (cluster, why) = (prior.known(AUTH.cluster().name()).unwrap_or_default(), sentence(error));
-    let command = by_hand::remove(cluster, kind, name_of(prior).as_str().unwrap_or_default());
+    let command = by_hand::remove(cluster, kind, name_or_key(prior).as_str().unwrap_or_default());
     let mut failed = failure(&format!("{what} could not be removed"), error);
     let repair = match (error, plan) {
         (AccessError::OtherCluster(servers), ClusterPlan::Goes) => {

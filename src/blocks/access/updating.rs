@@ -30,7 +30,7 @@ pub enum Cause {
 
 impl Cause {
     /// In a plan, an unknown value counts as a change.
-    pub fn of(prior: &Value, planned: &Value, private: &[u8]) -> Self {
+    pub fn from_plan(prior: &Value, planned: &Value, private: &[u8]) -> Self {
         let others = [AUTH.cluster().as_str(), AUTH.id().as_str(), KEY.revision().as_str()];
         let attributes = planned.as_map().into_iter().flatten();
         let mut arguments = attributes.filter(|(name, _)| !others.contains(&name.as_str()) && !accompanies(name));
@@ -81,21 +81,21 @@ pub async fn apply<'a>(
     work: impl AsyncFnOnce(&Cluster<'a>, &Api, &mut Claim<'a>) -> Result<(), AccessError>,
 ) -> ApplyResponse {
     let state = known(&request.planned);
-    let cause = Cause::of(&request.prior, &state, &request.private);
+    let cause = Cause::from_plan(&request.prior, &state, &request.private);
     if cause == Cause::Cluster {
-        let private = PrivateState::of(PrivateState::read(&request.private).object);
+        let private = PrivateState::for_object(PrivateState::read(&request.private).object);
         return changed((what, cause == Cause::Create), state, private.write(), Ok(()));
     }
     let claim = match Claim::new(
         connections,
-        AccessEntity::of(kind, &state),
+        AccessEntity::from_block(kind, &state),
         cause == Cause::Create,
         &request.private,
     ) {
         Ok(claim) => claim,
         Err(error) => return ApplyResponse::refused(request.prior.clone(), request.private.clone(), error.into()),
     };
-    let cluster = Cluster::of(connections, &state);
+    let cluster = Cluster::from_block(connections, &state);
     let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
     // After a failure the next apply completes a partial change.
     let state = if outcome.is_ok() { state } else { request.prior.clone() };
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn each_change_has_its_cause() {
         let prior = user(&["a", "b"], "t", Some("monday"), None);
-        let cause = |planned: &Value| Cause::of(&prior, planned, &[]);
+        let cause = |planned: &Value| Cause::from_plan(&prior, planned, &[]);
         let mut grown = user(&["b", "a"], "t", Some("monday"), None);
         grown.set("cluster_revision", "main, 4 servers");
         assert_eq!(cause(&grown), Cause::Cluster);
@@ -132,13 +132,13 @@ mod tests {
         assert_eq!(cause(&user(&["a", "b"], "u", Some("monday"), None)), Cause::OtherData);
         assert_eq!(cause(&user(&["a", "b"], "t", None, Some("0a"))), Cause::OtherData);
         let taken = PrivateState::default().with(Note::OtherObject).write();
-        assert_eq!(Cause::of(&prior, &grown, &taken), Cause::Claim);
-        assert_eq!(Cause::of(&Value::Null, &grown, &[]), Cause::Create);
+        assert_eq!(Cause::from_plan(&prior, &grown, &taken), Cause::Claim);
+        assert_eq!(Cause::from_plan(&Value::Null, &grown, &[]), Cause::Create);
     }
 
     #[test]
     fn a_state_that_lacks_the_snapshot_has_the_same_data() {
         let (prior, planned) = (user(&[], "t", None, None), user(&[], "t", None, Some("0a")));
-        assert_eq!(Cause::of(&prior, &planned, &[]), Cause::Cluster);
+        assert_eq!(Cause::from_plan(&prior, &planned, &[]), Cause::Cluster);
     }
 }

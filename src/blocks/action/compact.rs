@@ -40,8 +40,8 @@ impl Compact {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let invocation = Invocation::of(&self.connections, config)?;
-        let history = history_of(config)?;
+        let invocation = Invocation::from_config(&self.connections, config)?;
+        let history = parse_history_to_keep(config)?;
         let physical = config.known(COMPACT.physical()) == Some(true);
         let backend = invocation.members(progress).await?;
         let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
@@ -87,7 +87,7 @@ fn attribute(history: History) -> Field<i64> {
     }
 }
 
-fn history_of(config: &Value) -> Result<History, Diagnostic> {
+fn parse_history_to_keep(config: &Value) -> Result<History, Diagnostic> {
     match (config.known(COMPACT.revision()), config.known(COMPACT.keep())) {
         (Some(revision), None) if revision > 0 => Ok(History::From(revision)),
         (None, Some(keep)) if keep >= 0 => Ok(History::Keep(keep)),
@@ -117,7 +117,7 @@ impl Action for Compact {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = invocation::validate(config);
         if !config.get(COMPACT.revision()).is_unknown() && !config.get(COMPACT.keep()).is_unknown() {
-            diagnostics.extend(history_of(config).err());
+            diagnostics.extend(parse_history_to_keep(config).err());
         }
         diagnostics
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::invocation::{self, COMMON, Invocation, Members, members, name_of, size};
+use super::invocation::{self, COMMON, Invocation, Members, members, server_name_or_id, size};
 use crate::core::membership::leadership::Preference;
 use crate::core::membership::maintenance::{Member, free_bytes_to_defragment};
 use crate::core::reconcile::maintenance::defragment::{Backend, defragment};
@@ -29,7 +29,7 @@ impl Defragment {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let invocation = Invocation::of(&self.connections, config)?;
+        let invocation = Invocation::from_config(&self.connections, config)?;
         let backend = invocation.members(progress).await?;
         let freed = defragment(
             &backend,
@@ -59,13 +59,13 @@ impl Backend for Members<'_> {
         match self.transfer_leadership(survey, id).await {
             Ok(()) => self
                 .progress
-                .report(format!("{} is now the leader", name_of(survey, id))),
+                .report(format!("{} is now the leader", server_name_or_id(survey, id))),
             Err(error) => tracing::debug!(error = error.detail, "the leader could not be moved"),
         }
     }
 
     async fn space(&self, survey: &Survey, id: u64) -> Option<(String, u64, u64)> {
-        let name = name_of(survey, id);
+        let name = server_name_or_id(survey, id);
         let host = self.etcd_client.host(&name, QUERY_TIMEOUT).await.ok()?;
         let free = free_space::free(&host, &survey.servers.cluster).await?;
         let mut in_use = survey.healthy.get(&id)?.db_size_in_use?;
@@ -77,7 +77,7 @@ impl Backend for Members<'_> {
 
     async fn defragment(&self, seen: &Survey, id: u64) -> Result<u64, Diagnostic> {
         let (invocation, etcd_client, progress) = (self.invocation, &self.etcd_client, self.progress);
-        let name = name_of(seen, id);
+        let name = server_name_or_id(seen, id);
         let failed = |why: String| match invocation.remaining().is_zero() {
             true => invocation.timed_out(&format!("The member on {name} was being defragmented: {why}")),
             false => invocation.trouble("was not defragmented", format!("The member on {name}: {why}.")),

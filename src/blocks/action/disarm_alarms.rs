@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::invocation::{self, COMMON, Invocation, Members, name_of};
+use super::invocation::{self, COMMON, Invocation, Members, server_name_or_id};
 use crate::config::refusals::Code;
 use crate::core::membership::maintenance::{UNKNOWN_MEMBER, check_db_is_below_quota};
 use crate::core::reconcile::maintenance::take_turn;
@@ -38,7 +38,7 @@ impl DisarmAlarms {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let invocation = Invocation::of(&self.connections, config)?;
+        let invocation = Invocation::from_config(&self.connections, config)?;
         let corrupt = config.known(DISARM.corrupt()) == Some(true);
         let backend = invocation.members(progress).await?;
         let seen = invocation.survey(&backend.etcd_client).await?;
@@ -77,7 +77,11 @@ async fn disarm(
     let mut refused = Diagnostics::new();
     for (id, alarm) in alarms {
         let listed = seen.members.iter().any(|one| one.id == *id);
-        let name = if listed { name_of(seen, *id) } else { whose(*id) };
+        let name = if listed {
+            server_name_or_id(seen, *id)
+        } else {
+            whose(*id)
+        };
         let fit = match alarm {
                 // Its database left with it.
                 Alarm::NoSpace if !listed => Ok(()),

@@ -23,7 +23,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
 pub(super) use attributes::{COMMON, attributes_with, validate};
-pub(super) use members::{Members, members, name_of};
+pub(super) use members::{Members, members, server_name_or_id};
 pub(super) use size::size;
 
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -41,7 +41,7 @@ impl<'a> Invocation<'a> {
     ///
     /// # Errors
     /// If the configuration is invalid.
-    pub(super) fn of(connections: &'a Connections, config: &Value) -> Result<Self, Diagnostics> {
+    pub(super) fn from_config(connections: &'a Connections, config: &Value) -> Result<Self, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology_in(config, COMMON.cluster(), &mut diagnostics);
         let unread = |text: String| Diagnostic::error("The cluster can't be read", text).at(COMMON.cluster());

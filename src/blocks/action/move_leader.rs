@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::invocation::{self, COMMON, Invocation, Members, members, name_of};
+use super::invocation::{self, COMMON, Invocation, Members, members, server_name_or_id};
 use crate::config::refusals::Code;
 use crate::core::membership::maintenance::{avoid_lost, successor};
 use crate::core::reconcile::maintenance::take_turn;
@@ -37,7 +37,7 @@ impl MoveLeader {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let invocation = Invocation::of(&self.connections, config)?;
+        let invocation = Invocation::from_config(&self.connections, config)?;
         let backend = invocation.members(progress).await?;
         let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
         let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
@@ -64,7 +64,7 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
     if wanted.is_none() {
         // A follower can keep up through the leader's connections, while others can't connect to it.
         let names: Vec<String> = seen.list.healthy_servers().into_iter().collect();
-        let metrics = backend.etcd_client.metrics_of(&names, QUERY_TIMEOUT).await;
+        let metrics = backend.etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
         avoid_lost(
             &mut members,
             seen.leader,
@@ -72,7 +72,10 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
         );
     }
     let chosen = successor(&members, seen.leader, wanted, &preference).map_err(refused)?;
-    let (from, leader) = (name_of(seen, seen.leader), name_of(seen, chosen.unwrap_or(seen.leader)));
+    let (from, leader) = (
+        server_name_or_id(seen, seen.leader),
+        server_name_or_id(seen, chosen.unwrap_or(seen.leader)),
+    );
     match chosen {
         Some(id) => {
             backend.transfer_leadership(seen, id).await?;

@@ -60,7 +60,7 @@ impl Restart {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let mut invocation = Invocation::of(&self.connections, config)?;
+        let mut invocation = Invocation::from_config(&self.connections, config)?;
         let is_set = |option| config.known(option) == Some(true);
         if is_set(RESTART.reboot()) && config.get(COMMON.timeout()).is_null() {
             invocation.deadline = tokio::time::Instant::now() + WITH_REBOOTS;
@@ -129,7 +129,7 @@ impl Admin for Restarting<'_> {
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
-        comparison::of_survey(survey, Distribution::Etcd).await
+        comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
     }
 
     async fn move_leader(&self, survey: &Survey) {
@@ -211,11 +211,11 @@ impl Backend for Restarting<'_> {
                 .map_err(|error| error.to_string())?;
         }
         let members = api.members(QUERY_TIMEOUT).await.map_err(|error| error.to_string())?;
-        let names = etcd_client.names_of(&members);
+        let names = etcd_client.servers_by_member_id(&members);
         let others = before.list.healthy_servers().into_iter().filter(|other| other != name);
         let all: Vec<String> = others.chain([name.to_owned()]).collect();
         let reached = pairs::by_name(
-            &active_peers(&etcd_client.metrics_of(&all, QUERY_TIMEOUT).await),
+            &active_peers(&etcd_client.metrics_by_server(&all, QUERY_TIMEOUT).await),
             &names,
         );
         if let Some((from, to)) = pairs::missing(&all, &reached).first() {

@@ -35,7 +35,7 @@ impl Snapshot {
         config: &Value,
         progress: &Progress,
     ) -> Result<Diagnostics, Diagnostics> {
-        let invocation = Invocation::of(&self.connections, config)?;
+        let invocation = Invocation::from_config(&self.connections, config)?;
         let unread = |text: String| Diagnostic::error("The snapshot's configuration can't be read", text);
         let wanted = from_value::<SnapshotModel>(config).map_err(|error| unread(error.to_string()))?;
         let place = wanted
@@ -75,7 +75,7 @@ impl Snapshot {
             taken.snapshot_info.revision,
             taken.snapshot_info.sha256
         ));
-        let store = self.connections.stores().of(&taken.file);
+        let store = self.connections.stores().for_path(&taken.file);
         let pruned = store
             .prune(
                 &place,

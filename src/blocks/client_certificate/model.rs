@@ -11,7 +11,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// How long an ephemeral one is good for: longer than any run.
-const OF_A_RUN: Duration = Duration::hours(24);
+const DEFAULT_EPHEMERAL_LIFETIME: Duration = Duration::hours(24);
 
 /// Checks what is known of a configuration.
 pub fn validate(config: &Value) -> Diagnostics {
@@ -70,7 +70,11 @@ pub fn lifetime(config: &Value) -> Result<Duration, Diagnostic> {
     let stored = config
         .as_map()
         .is_some_and(|all| all.contains_key(CERTIFICATE.renew_before().as_str()));
-    let default = if stored { LEAF_LIFETIME } else { OF_A_RUN };
+    let default = if stored {
+        LEAF_LIFETIME
+    } else {
+        DEFAULT_EPHEMERAL_LIFETIME
+    };
     Ok(duration(config, CERTIFICATE.lifetime())?.unwrap_or(default))
 }
 

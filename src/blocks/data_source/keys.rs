@@ -50,7 +50,7 @@ impl Keys {
     }
 
     async fn list(&self, config: &Value, range: &KeyRange) -> Result<(Value, Diagnostics), AccessError> {
-        let api = Cluster::of(&self.connections, config)?
+        let api = Cluster::from_block(&self.connections, config)?
             .enter(Instant::now() + READ)
             .await?;
         let Listing::Complete { keys, revision } = api.list(range.key(), range.end(), READ).await? else {

@@ -108,7 +108,7 @@ impl DataSource for Snapshots {
     async fn read(&self, _context: &Context, config: Value) -> DataResponse {
         let [folder, cluster] =
             [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|name| config.known(name).unwrap_or_default());
-        let store = self.connections.stores().of(folder);
+        let store = self.connections.stores().for_path(folder);
         let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
         match store.list(folder, cluster, clock::now()).await {
             Ok(listed) => {

@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::{servers_parameter, topology, wrong};
-use crate::config::model::flows::{ACCESS, Flow, LINK, PEER, between, flows_type, is_outbound_only, of_k3s};
+use crate::config::model::flows::{
+    ACCESS, Flow, LINK, PEER, between, flows_between_k3s_nodes, flows_type, is_outbound_only,
+};
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::plugin::block::{Function, FunctionError, Parameter};
@@ -41,7 +43,7 @@ impl Function for PeerFlows {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        of_servers(arguments, |servers| between(servers, &[PEER, LINK]))
+        call_with_validated_servers(arguments, |servers| between(servers, &[PEER, LINK]))
     }
 }
 
@@ -76,7 +78,7 @@ impl Function for K3sFlows {
             return Ok(Value::Unknown);
         }
         let remote_agents = (!remote_agents.is_null()).then(|| *remote_agents == Value::from(true));
-        of_servers(servers, |nodes| of_k3s(nodes, remote_agents))
+        call_with_validated_servers(servers, |nodes| flows_between_k3s_nodes(nodes, remote_agents))
     }
 
     fn optional_parameter(&self) -> Option<Parameter> {
@@ -176,7 +178,7 @@ fn planned_servers() -> Parameter {
     }
 }
 
-fn of_servers(
+fn call_with_validated_servers(
     arguments: &[Value],
     flows: impl Fn(&BTreeMap<String, Value>) -> Result<Value, String>,
 ) -> Result<Value, FunctionError> {

@@ -128,7 +128,7 @@ impl Function for TopologyDiagram {
         let Some(topology) = topology(servers)? else {
             return Ok(Value::Unknown);
         };
-        let diagram = Diagram::of(&topology, "Who dials whom");
+        let diagram = Diagram::from_topology(&topology, "Who dials whom");
         Ok(object!(PICTURES {
             mermaid: diagram.mermaid(),
             svg: diagram.svg()
@@ -194,7 +194,7 @@ fn topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
     let mut parsed = Vec::new();
     let mut diagnostics = Diagnostics::new();
     for (key, entry) in entries {
-        let mut entry = mocked::of_server(entry);
+        let mut entry = mocked::server_without_mocked_ports(entry);
         match entry.get(SERVER.name()) {
             Value::Null => entry.set(SERVER.name(), key.as_str()),
             Value::String(name) if name != key => {
@@ -222,7 +222,7 @@ fn topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
     }
     // Neither name nor domain is part of what is asked for.
     let cluster = ClusterName::parse("etcd").map_err(|error| wrong(0, error.to_string()))?;
-    let domain = Domain::of_cluster(&cluster);
+    let domain = Domain::default_for_cluster(&cluster);
     let checked = Topology::new(cluster, domain, Scheme::Https, parsed);
     checked.map(Some).map_err(|errors| {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();

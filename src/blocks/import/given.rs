@@ -35,7 +35,7 @@ pub(crate) fn on_server_identity() -> Vec<Attribute> {
 }
 
 /// The same of a state. The servers are for the import only: they come and go.
-pub(crate) fn on_server_identity_of(state: &Value) -> Value {
+pub(crate) fn member_identity_from_state(state: &Value) -> Value {
     object!(IDENTITY {
         cluster: state.get(MEMBER.cluster().name()).clone(),
         server: state.get(MEMBER.server()).clone(),
@@ -149,7 +149,7 @@ fn id_or_identity(
         return Ok(given);
     };
     let mut attributes: Vec<Attribute> = texts.iter().map(|field| field.attribute()).collect();
-    attributes.push(IDENTITY.servers().attribute().of_type(of_servers));
+    attributes.push(IDENTITY.servers().attribute().with_type(of_servers));
     attributes.push(IDENTITY.adopted_from().attribute());
     decode(id, &attributes_type(&attributes), what, example)
 }
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_faults_of_an_id_are_reported() {
+    fn an_invalid_import_id_is_refused_with_its_problem() {
         let said = |id: &str| {
             member(&by_id(id), "etcd_member")
                 .unwrap_err()

@@ -50,7 +50,7 @@ impl ImportedCluster {
             .iter()
             .filter_map(|(server, member)| Some((server.as_str(), member.client_url.as_deref()?)));
         let topology = crate::config::model::cluster::topology(&cluster, &Path::root(), &mut Diagnostics::new());
-        let found = topology.and_then(|topology| Advertised::of(&topology, &urls.collect()));
+        let found = topology.and_then(|topology| Advertised::infer_from_urls(&topology, &urls.collect()));
         let kind = found.unwrap_or(Advertised::PrivateAddresses);
         // A cluster of the provider's own has no value for the default.
         let is_default = kind == Advertised::Names && cluster.get(CLUSTER.adopted_from()).is_null();
@@ -162,7 +162,7 @@ pub(crate) fn response(found: Result<(Value, Option<Incarnation>), Diagnostics>)
     let object = found
         .as_ref()
         .ok()
-        .map(|(_, object)| PrivateState::of(object.clone()).with(Note::FromImport).write());
+        .map(|(_, object)| PrivateState::for_object(object.clone()).with(Note::FromImport).write());
     ImportResponse {
         private: object.unwrap_or_default(),
         ..found.map(|(state, _)| (state, Diagnostics::new())).into()
@@ -204,7 +204,7 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
                 .and_then(|text| Some(options(&text).get("advertise-client-urls")?.as_str()?.to_owned())),
             bootstrap_configuration: decoded("founding"),
             bootstrapped_empty_at: text("founded-empty")
-                .filter(|time| crate::config::model::cluster::time_of(time).is_some()),
+                .filter(|time| crate::config::model::cluster::parse_rfc3339(time).is_some()),
             ca_pems: ["peer-ca", "client-ca"].into_iter().filter_map(authority).collect(),
             leader_networks: text("leader-networks").and_then(|json| serde_json::from_str(&json).ok()),
             executable: text("binary"),

@@ -43,7 +43,7 @@ pub fn remember(connections: &Connections, cluster: &Value, mut private: Private
 }
 
 /// The fate of the cluster in the plan that made this private state.
-pub fn of(cluster: &Value, private: &PrivateState) -> ClusterPlan {
+pub fn planned_outcome(cluster: &Value, private: &PrivateState) -> ClusterPlan {
     let noted = |subject: &Subject| last(private.run.as_deref()?, subject);
     if noted(&by_token(cluster)) == Some(Event::Goes) {
         ClusterPlan::Goes

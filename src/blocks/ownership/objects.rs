@@ -26,8 +26,8 @@ impl Members {
     /// The private state and the refusals of a plan that creates or keeps a member.
     pub fn comes_or_stays(&self, connections: &Connections, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         if prior.is_null() {
-            let private =
-                PrivateState::of_create(&private).with_if(connections.allows_unreachable(), Note::AllowsUnreachable);
+            let private = PrivateState::for_planned_create(&private)
+                .with_if(connections.allows_unreachable(), Note::AllowsUnreachable);
             return (private.write(), Diagnostics::new());
         }
         let twice = self.refuse_twice(connections, prior, &private, false);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use crate::config::distribution::Distribution;
-use crate::config::model::server::{ServerModel, place_of};
+use crate::config::model::server::{ServerModel, describe_addresses};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::preflight::{Severity, Verdict, table};
 use crate::core::reconcile::cluster::ReconcileClusterError;
@@ -102,7 +102,7 @@ fn old_machines(old: &BTreeSet<String>, before: &Servers) -> String {
         listed(old)
     );
     for (name, server) in before.iter().filter(|(name, _)| old.contains(*name)) {
-        let _ = writeln!(text, "  {name}: {}", place_of(server));
+        let _ = writeln!(text, "  {name}: {}", describe_addresses(server));
     }
     text.push_str(match before.len() {
         ..3 => "\nThen add the new machines under new names in one apply, and remove the old servers in the next.",

@@ -18,7 +18,7 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
     };
     let detail = match place {
         // The store may have taken the upload, and then failed to say so.
-        Place::File(file) if !Stores::default().of(file).is_local() => format!("{error}. Nothing was deleted."),
+        Place::File(file) if !Stores::default().for_path(file).is_local() => format!("{error}. Nothing was deleted."),
         _ => format!("{error}. This step changed nothing: earlier snapshots are as they were."),
     };
     let code: Option<&'static str> = match error {

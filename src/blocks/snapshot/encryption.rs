@@ -21,7 +21,7 @@ pub fn warning(place: &str, prior: &Value, planned: &Value) -> Option<Diagnostic
 pub fn snapshot_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     fn bucket(block: &Value) -> Option<&str> {
         let place = block.known(SNAPSHOT.path()).or(block.known(SNAPSHOT.directory()));
-        place.filter(|place| !Stores::default().of(place).is_local())
+        place.filter(|place| !Stores::default().for_path(place).is_local())
     }
     let place = bucket(planned)?;
     let prior = if bucket(prior) == Some(place) {

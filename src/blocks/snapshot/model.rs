@@ -78,7 +78,7 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     let is_local = path
         .as_str()
         .or(directory.as_str())
-        .is_some_and(|path| Stores::default().of(path).is_local());
+        .is_some_and(|path| Stores::default().for_path(path).is_local());
     if is_local && config.known(SNAPSHOT.age_recipients()).is_some() {
         wrong(
             SNAPSHOT.age_recipients().any(),
@@ -87,7 +87,7 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     }
     if path
         .as_str()
-        .is_some_and(|path| Stores::default().of(path).is_folder(path))
+        .is_some_and(|path| Stores::default().for_path(path).is_folder(path))
     {
         wrong(
             SNAPSHOT.path().any(),

@@ -21,6 +21,6 @@ pub fn note_restore(connections: &Connections, cluster: &Value, restore: Option<
     }
 }
 
-pub fn restore_of(connections: &Connections, cluster: &Value) -> Option<Restore> {
+pub fn planned_restore(connections: &Connections, cluster: &Value) -> Option<Restore> {
     connections.session(&key(cluster)?).plans.restore()
 }

@@ -118,12 +118,12 @@ impl Taking<'_> {
     /// [`TakeError`].
     pub async fn take(&self) -> Result<Taken, TakeError> {
         tokio::select! {
-            taken = self.of_the_best() => taken,
+            taken = self.take_from_best_member() => taken,
             () = self.stop.cancelled() => Err(TakeError::Stopped),
         }
     }
 
-    async fn of_the_best(&self) -> Result<Taken, TakeError> {
+    async fn take_from_best_member(&self) -> Result<Taken, TakeError> {
         let etcd_client = borrow(self.connections, self.cluster, self.topology, QUERY_TIMEOUT).await;
         let etcd_client = etcd_client.map_err(TakeError::Unreached)?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
@@ -161,7 +161,7 @@ impl Taking<'_> {
             source,
         };
         let goal = self.place.path();
-        let store = self.connections.stores().of(goal);
+        let store = self.connections.stores().for_path(goal);
         let mut draft = store
             .draft(self.place, &self.cluster.name)
             .map_err(|source| unwritable(goal, source))?;
@@ -182,7 +182,8 @@ impl Taking<'_> {
             Place::Folder(folder) => join(folder, &name.to_string()),
         };
         if let Some(recipients) = self.recipients.clone() {
-            let encrypted = Draft::made_of(draft.path(), move |from, into| encrypt(from, into, &recipients)).await;
+            let encrypted =
+                Draft::converted_from(draft.path(), move |from, into| encrypt(from, into, &recipients)).await;
             draft = encrypted.map_err(|source| unwritable(&file, source))?;
         }
         let written = store

@@ -33,7 +33,7 @@ impl std::fmt::Debug for CaModel {
 }
 
 /// Reads a time in RFC 3339.
-pub fn time_of(text: &str) -> Option<time::OffsetDateTime> {
+pub fn parse_rfc3339(text: &str) -> Option<time::OffsetDateTime> {
     time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()
 }
 
@@ -45,7 +45,7 @@ pub fn certificate_lifetime(text: &str) -> Option<time::Duration> {
 impl ClusterModel {
     /// The name in its snapshots, and the time before which snapshots with that name are another cluster's.
     pub fn own_snapshots(&self) -> (&str, Option<time::OffsetDateTime>) {
-        (&self.name, self.founded_empty_at.as_deref().and_then(time_of))
+        (&self.name, self.founded_empty_at.as_deref().and_then(parse_rfc3339))
     }
 
     /// `None` if the members' certificates last as long as their authority.
@@ -152,7 +152,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
     let domain = match block.get(CLUSTER.domain()) {
         Value::String(_) => parse(block, CLUSTER.domain(), at, diagnostics, Domain::parse)?,
         // Only a plan has it unknown, and only where the configuration leaves it to the default.
-        _ => Domain::of_cluster(name.as_ref()?),
+        _ => Domain::default_for_cluster(name.as_ref()?),
     };
     if !complete {
         return None;

@@ -34,14 +34,14 @@ enum Port {
     /// The same port on every server.
     Fixed(i64),
     /// An attribute of the server, with its default.
-    Of(Field<i64>, i64),
+    FromAttribute(Field<i64>, i64),
 }
 
 impl Port {
     fn on(&self, server: &Value) -> Value {
         match self {
             Self::Fixed(port) => (*port).into(),
-            Self::Of(field, default) => match server.get(field) {
+            Self::FromAttribute(field, default) => match server.get(field) {
                 Value::Null => (*default).into(),
                 port => port.clone(),
             },
@@ -57,7 +57,7 @@ const fn tcp(purpose: &'static str, port: Port) -> Service {
     }
 }
 
-pub(crate) const PEER: Service = tcp("peer", Port::Of(SERVER.peer_port(), PEER_PORT));
+pub(crate) const PEER: Service = tcp("peer", Port::FromAttribute(SERVER.peer_port(), PEER_PORT));
 
 /// The service to which servers that are `outbound_only` connect.
 pub(crate) const LINK: Service = tcp("link", Port::Fixed(LINK_PORT as i64));
@@ -76,15 +76,15 @@ const K3S: [Service; 6] = [
 ];
 
 /// What a node's own pods connect to. They have purposes of their own, since configurations index the flows of one pair by purpose.
-const OF_PODS: [Service; 2] = [
+const SERVICES_FOR_PODS: [Service; 2] = [
     tcp("pod-kubernetes", Port::Fixed(API_PORT as i64)),
     tcp("pod-kubelet", Port::Fixed(KUBELET_PORT as i64)),
 ];
 /// The services that machines outside the cluster connect to.
 pub(crate) const ACCESS: [Service; 3] = [
-    tcp("client", Port::Of(SERVER.client_port(), CLIENT_PORT)),
+    tcp("client", Port::FromAttribute(SERVER.client_port(), CLIENT_PORT)),
     tcp("kubernetes", Port::Fixed(API_PORT as i64)),
-    tcp("ssh", Port::Of(SERVER.ssh().port(), SSH_PORT)),
+    tcp("ssh", Port::FromAttribute(SERVER.ssh().port(), SSH_PORT)),
 ];
 
 /// One connection, without what listens at its end.
@@ -165,7 +165,10 @@ pub(crate) fn between(servers: &BTreeMap<String, Value>, services: &[Service]) -
 }
 
 /// The flows between the nodes of a k3s cluster, and those from each node's own pods. `remote_agents` is the cluster's, if the caller gave it.
-pub(crate) fn of_k3s(nodes: &BTreeMap<String, Value>, remote_agents: Option<bool>) -> Result<Value, String> {
+pub(crate) fn flows_between_k3s_nodes(
+    nodes: &BTreeMap<String, Value>,
+    remote_agents: Option<bool>,
+) -> Result<Value, String> {
     let share_network = |with_agents: bool| {
         let counted = nodes
             .values()
@@ -194,7 +197,7 @@ pub(crate) fn of_k3s(nodes: &BTreeMap<String, Value>, remote_agents: Option<bool
             .is_some_and(|node| *node.entry(AGENT) == Value::from(true))
     };
     for (to, node) in nodes {
-        for service in &OF_PODS {
+        for service in &SERVICES_FOR_PODS {
             let flow = Flow {
                 from: (to, node),
                 to: (to, node),

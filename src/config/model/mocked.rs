@@ -12,14 +12,16 @@ use crate::plugin::value::Value;
 pub fn without_mocked_ports(cluster: &Value) -> Value {
     let mut cluster = cluster.clone();
     if let Some(servers) = cluster.known(CLUSTER.servers()) {
-        let servers = servers.iter().map(|(name, server)| (name.clone(), of_server(server)));
+        let servers = servers
+            .iter()
+            .map(|(name, server)| (name.clone(), server_without_mocked_ports(server)));
         cluster.set(CLUSTER.servers(), Value::Map(servers.collect()));
     }
     cluster
 }
 
 /// The same for one server.
-pub fn of_server(server: &Value) -> Value {
+pub fn server_without_mocked_ports(server: &Value) -> Value {
     let mut server = server.clone();
     for port in [SERVER.peer_port(), SERVER.client_port()] {
         if server.known(port) == Some(0) {

@@ -12,7 +12,7 @@ use crate::plugin::value::{Value, from_value};
 
 impl PreflightModel {
     /// Reads it from a configuration or a plan.
-    pub fn of(block: &Value) -> Self {
+    pub fn from_cluster(block: &Value) -> Self {
         from_value(&block.get(CLUSTER.preflight()).unknown_as_null()).unwrap_or_default()
     }
 

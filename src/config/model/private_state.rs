@@ -140,7 +140,7 @@ struct Written {
 
 impl PrivateState {
     /// With this identity and no notes.
-    pub fn of(object: Option<Incarnation>) -> Self {
+    pub fn for_object(object: Option<Incarnation>) -> Self {
         Self {
             object,
             ..Self::default()
@@ -149,8 +149,8 @@ impl PrivateState {
 
     /// Of an object that is to be created, where Terraform brought this. The identity of an object that it replaces stays: the delete of that
     /// one gets the same private state.
-    pub fn of_create(private: &[u8]) -> Self {
-        Self::of(Self::read(private).object).with(Note::Created)
+    pub fn for_planned_create(private: &[u8]) -> Self {
+        Self::for_object(Self::read(private).object).with(Note::Created)
     }
 
     /// Reads both forms.
@@ -251,7 +251,7 @@ pub struct ClusterPrivateState {
 }
 
 impl ClusterPrivateState {
-    pub fn of(unwritten: BTreeSet<String>) -> Self {
+    pub fn with_unwritten_servers(unwritten: BTreeSet<String>) -> Self {
         Self {
             version: VERSION,
             unwritten,
@@ -272,7 +272,7 @@ impl ClusterPrivateState {
     pub fn read(private: &[u8]) -> Self {
         json(private).unwrap_or_else(|| {
             let names = String::from_utf8_lossy(private);
-            Self::of(names.split_ascii_whitespace().map(str::to_owned).collect())
+            Self::with_unwritten_servers(names.split_ascii_whitespace().map(str::to_owned).collect())
         })
     }
 
@@ -282,7 +282,7 @@ impl ClusterPrivateState {
             version: VERSION,
             ..self.clone()
         };
-        if versioned == Self::of(BTreeSet::new()) {
+        if versioned == Self::with_unwritten_servers(BTreeSet::new()) {
             return Vec::new();
         }
         serde_json::to_vec(&versioned).unwrap_or_default()
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn private_state_is_written_and_read_again() {
-        let private_state = PrivateState::of(object("0a"))
+        let private_state = PrivateState::for_object(object("0a"))
             .with(Note::Created)
             .with(Note::ClusterStays);
         let bytes = private_state.write();
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn the_plan_of_the_cluster_holds_for_one_run() {
         for plan in [ClusterPlan::Stays, ClusterPlan::Goes, ClusterPlan::Unknown] {
-            let private_state = PrivateState::of(object("0a"));
+            let private_state = PrivateState::for_object(object("0a"));
             let noted = PrivateState::read(&private_state.clone().with_cluster(plan).write());
             assert_eq!(noted.take_cluster(), (plan, private_state));
         }
@@ -337,27 +337,27 @@ mod tests {
 
     /// The forms that are in states of users, as the versions before JSON wrote them.
     #[test]
-    fn words_of_earlier_providers_are_read() {
+    fn legacy_format_is_decoded() {
         for (private, private_state) in [
             ("", PrivateState::default()),
-            ("object=0a", PrivateState::of(object("0a"))),
+            ("object=0a", PrivateState::for_object(object("0a"))),
             ("unreached", PrivateState::default().with(Note::Unreached)),
             ("imported", PrivateState::default().with(Note::Imported)),
             (
                 "object=5f1c cluster-stays lost",
-                PrivateState::of(object("5f1c"))
+                PrivateState::for_object(object("5f1c"))
                     .with(Note::ClusterStays)
                     .with(Note::Lost),
             ),
             (
                 "created object=0a unverified",
-                PrivateState::of(object("0a"))
+                PrivateState::for_object(object("0a"))
                     .with(Note::Created)
                     .with(Note::Unverified),
             ),
             (
                 "object=0a other-object",
-                PrivateState::of(object("0a")).with(Note::OtherObject),
+                PrivateState::for_object(object("0a")).with(Note::OtherObject),
             ),
             // A refresh of a role that no object had yet.
             (" other-object", PrivateState::default().with(Note::OtherObject)),
@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn the_servers_without_their_view_are_kept() {
-        let private_state = ClusterPrivateState::of(BTreeSet::from(["b1".to_owned()]));
+        let private_state = ClusterPrivateState::with_unwritten_servers(BTreeSet::from(["b1".to_owned()]));
         let bytes = private_state.write();
         assert_eq!(String::from_utf8_lossy(&bytes), r#"{"version":1,"unwritten":["b1"]}"#);
         assert_eq!(ClusterPrivateState::read(&bytes), private_state);
@@ -384,7 +384,7 @@ mod tests {
         let newer = br#"{"version":2,"object":"0a","notes":["created","of-tomorrow"],"more":{}}"#;
         assert_eq!(
             PrivateState::read(newer),
-            PrivateState::of(object("0a")).with(Note::Created)
+            PrivateState::for_object(object("0a")).with(Note::Created)
         );
         assert_eq!(PrivateState::read(b"{broken"), PrivateState::default());
     }

@@ -109,7 +109,7 @@ pub fn is_at(one: &Value, other: &Value) -> bool {
 }
 
 /// Where a server is, as a person reads it.
-pub fn place_of(server: &ServerModel) -> String {
+pub fn describe_addresses(server: &ServerModel) -> String {
     let mut text = format!("private_address = \"{}\"", server.private_address);
     if let Some(public) = &server.public_address {
         text.push_str(&format!(", public_address = \"{public}\""));
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_a_bastion_is_planned_again_unless_the_bastion_is_another() {
+    fn bastion_key_stays_in_the_plan_unless_the_bastion_changes() {
         let server = |bastion: Value, pinned: Value, port: i64| {
             Value::object([
                 ("client_port", port.into()),

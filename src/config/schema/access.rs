@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-use super::cluster::{ClusterModel, inputs_of_clients};
+use super::cluster::{ClusterModel, inputs_for_client_blocks};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -14,7 +14,7 @@ attributes! {
     /// `etcd_auth`. Users and roles have these attributes too.
     pub struct Auth as AUTH {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
-        cluster: ClusterModel [required, nested(inputs_of_clients())],
+        cluster: ClusterModel [required, nested(inputs_for_client_blocks())],
         /// The cluster's name.
         id: String [computed, use_state],
     }
@@ -105,7 +105,7 @@ fn base64(value: &Value) -> Option<Diagnostic> {
 }
 
 /// The name of a user or role, or the key of an `etcd_key`.
-pub fn name_of(block: &Value) -> &Value {
+pub fn name_or_key(block: &Value) -> &Value {
     match block.get(KEY.key()) {
         Value::Null => block.get(USER.name()),
         key => key,

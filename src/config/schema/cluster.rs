@@ -186,7 +186,7 @@ attributes! {
         /// the cluster even if it is healthy, and runs only while the state has the token that `accept_data_loss` names.
         pub snapshot_file: Option<String> [check(checks::path)],
         /// The servers that are permanently lost. They must no longer be in `servers`. Default: none.
-        pub lost: Option<BTreeSet<String>> [of_type(Type::List(Box::new(Type::String)))],
+        pub lost: Option<BTreeSet<String>> [with_type(Type::List(Box::new(Type::String)))],
         /// Confirms the data loss with a sentence, which the error also shows: `Recover <cluster> from <survivor>, and lose the writes that only
         /// <lost> had`, or `Roll back <cluster> to the snapshot, and lose all later writes of the cluster with the token <token>`.
         pub accept_data_loss: String [required],
@@ -319,7 +319,7 @@ pub fn inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
 }
 
 /// What a block needs to choose a leader. It takes no `measured.links`, which grow with the square of the number of servers.
-pub fn inputs_of_leadership() -> Vec<Attribute> {
+pub fn leader_choice_inputs() -> Vec<Attribute> {
     let networks = CLUSTER
         .leader_networks()
         .input("The networks in which the leader should be.");
@@ -359,7 +359,7 @@ pub fn inputs_without_keys() -> Vec<Attribute> {
 }
 
 /// The same for a block that also reaches members before they are adopted.
-pub fn inputs_of_clients() -> Vec<Attribute> {
+pub fn inputs_for_client_blocks() -> Vec<Attribute> {
     let mut all = inputs_without_keys();
     all.push(
         CLUSTER

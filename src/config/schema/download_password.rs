@@ -84,7 +84,8 @@ mod tests {
         );
         assert_eq!(fetched("https://m.example/a@b"), "https://m.example/a@b");
         assert!(fetched("https://me@corp@m.example/a").starts_with("https://me%40corp:p%40ss"));
-        let refused = |url: &str, password: Value| validate(&source(url, password), &Path::of("binary")).has_errors();
+        let refused =
+            |url: &str, password: Value| validate(&source(url, password), &Path::from_attribute("binary")).has_errors();
         assert!(refused("https://ci:secret@m.example/a", Value::Null));
         assert!(refused("https://m.example/a", "secret".into()));
         assert!(!refused("https://ci@m.example/a", "secret".into()));

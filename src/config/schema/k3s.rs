@@ -224,7 +224,7 @@ mod tests {
     use crate::config::schema::member::MEMBER;
 
     #[test]
-    fn shared_code_finds_these_attributes_by_the_fields_of_etcd() {
+    fn shared_attributes_have_the_same_names_as_for_etcd() {
         assert_eq!(K3S_CLUSTER.name(), CLUSTER.name());
         assert_eq!(K3S_CLUSTER.servers(), CLUSTER.servers());
         assert_eq!(K3S_CLUSTER.founding(), CLUSTER.founding());

@@ -256,7 +256,7 @@ fn cluster_inputs() -> Vec<Attribute> {
             .certificate_authorities()
             .input("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
             .nested(both.into()),
-    ].into_iter().chain(cluster::inputs_of_leadership()))
+    ].into_iter().chain(cluster::leader_choice_inputs()))
 }
 
 fn tcp_retries2(value: &Value) -> Option<Diagnostic> {

@@ -74,7 +74,7 @@ fn check_place(value: &Value, summary: &str) -> Option<Diagnostic> {
         path if path.trim().contains('\n') => {
             "The value has several lines. Give the path of a file, not its contents.".to_owned()
         }
-        path => Stores::default().of(path).fault(path)?,
+        path => Stores::default().for_path(path).fault(path)?,
     };
     Some(Diagnostic::error(summary, text))
 }

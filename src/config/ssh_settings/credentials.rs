@@ -33,8 +33,8 @@ impl GivenKey {
     fn read(path: &Path, certificates: impl Iterator<Item = PathBuf>) -> io::Result<Self> {
         let text = read_text(path)?;
         let public = read_text(&beside(path, ".pub")).ok();
-        let public_beside = public.as_deref().and_then(Identity::of_public);
-        let identity = Identity::of_private(&text).or_else(|| Identity::of_public(&text));
+        let public_beside = public.as_deref().and_then(Identity::from_public_key);
+        let identity = Identity::from_private_key(&text).or_else(|| Identity::from_public_key(&text));
         let identity = identity.or_else(|| public_beside.clone());
         let certificates = certificates.filter_map(|file| read_text(&file).ok());
         Ok(Self {
@@ -63,7 +63,7 @@ fn identity_files(said: &HostSettings) -> (Vec<GivenKey>, Vec<String>) {
     named.retain(|path| read_text(path).is_ok_and(is_certificate));
     for path in &said.identity_files {
         let others = named.iter().filter(|file| **file != beside(path, "-cert.pub"));
-        let read = |file: &Path| GivenKey::read(file, said.certificates_of(path).chain(others.clone().cloned()));
+        let read = |file: &Path| GivenKey::read(file, said.certificate_paths_for(path).chain(others.clone().cloned()));
         // With only the public key there, an agent has the private one.
         match read(path).or_else(|error| read(&beside(path, ".pub")).map_err(|_| error)) {
             Ok(key) => keys.push(key),
@@ -92,14 +92,18 @@ impl SshConfig {
         // Whether only an agent can sign with a key, and whether each such key can be told from the agent's others.
         let (mut locked, mut all_named) = (false, true);
         for key in self.keys()?.into_iter().chain(of_ssh) {
-            certificates.extend(key.certificates.iter().filter_map(|text| Identity::of_public(text)));
-            if let Some(public) = Identity::of_public(&key.text) {
+            certificates.extend(
+                key.certificates
+                    .iter()
+                    .filter_map(|text| Identity::from_public_key(text)),
+            );
+            if let Some(public) = Identity::from_public_key(&key.text) {
                 named.push(public);
                 agents = true;
                 continue;
             }
-            let identity = Identity::of_private(&key.text).or(key.public_beside);
-            if identity.as_ref().is_some_and(Identity::is_of_security_key)
+            let identity = Identity::from_private_key(&key.text).or(key.public_beside);
+            if identity.as_ref().is_some_and(Identity::is_security_key)
                 || (self.private_key_passphrase.is_none() && Identity::is_encrypted(&key.text))
             {
                 (locked, all_named) = (true, all_named && identity.is_some());
@@ -121,7 +125,7 @@ impl SshConfig {
         let (socket, there) = match said.map(|said| &said.agent) {
             Some(Agent::None) => (None, false),
             Some(Agent::At(socket)) => (Some(socket.clone()), true),
-            Some(Agent::OfSession) => (None, has_agent()),
+            Some(Agent::FromEnvironment) => (None, has_agent()),
             None => (None, needs_agent && has_agent()),
         };
         let agent = self.agent.unwrap_or(agents || there);

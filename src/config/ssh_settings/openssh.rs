@@ -38,7 +38,7 @@ pub(super) struct HostSettings {
 pub(super) enum Agent {
     /// The one that `SSH_AUTH_SOCK` names.
     #[default]
-    OfSession,
+    FromEnvironment,
     At(PathBuf),
     None,
 }
@@ -128,7 +128,7 @@ impl HostSettings {
                 "identityagent" => {
                     read.agent = match value {
                         "none" => Agent::None,
-                        "SSH_AUTH_SOCK" => Agent::OfSession,
+                        "SSH_AUTH_SOCK" => Agent::FromEnvironment,
                         path => match path.strip_prefix('$').filter(|name| !name.starts_with('{')) {
                             Some(name) => std::env::var_os(name).map_or(Agent::None, |path| Agent::At(path.into())),
                             None => Agent::At(with_home(&with_variables(path))),
@@ -223,7 +223,7 @@ impl HostSettings {
     }
 
     /// The certificate for a key: the one beside it, or one of `CertificateFile`.
-    pub(super) fn certificates_of<'a>(&'a self, key: &Path) -> impl Iterator<Item = PathBuf> + 'a {
+    pub(super) fn certificate_paths_for<'a>(&'a self, key: &Path) -> impl Iterator<Item = PathBuf> + 'a {
         std::iter::once(beside(key, "-cert.pub")).chain(self.certificate_files.iter().cloned())
     }
 }

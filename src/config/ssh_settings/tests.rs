@@ -89,7 +89,7 @@ fn a_server_overrides_and_the_bastion_inherits() {
 }
 
 /// The credentials that the bastion of a server gets.
-fn of_bastion(ssh: &SshConfig) -> Vec<String> {
+fn bastion_credentials(ssh: &SshConfig) -> Vec<String> {
     let target = ssh
         .target(&SshOverrides::default(), "10.0.0.11", Pins::default())
         .unwrap();
@@ -118,26 +118,26 @@ fn a_bastion_gets_no_password_but_its_own_and_no_key_beside_its_own() {
         ("password", "secret"),
     ];
     let host = ("host", "198.51.100.1");
-    assert_eq!(of_bastion(&with_bastion(&servers, &[host])), ["key k pp"]);
+    assert_eq!(bastion_credentials(&with_bastion(&servers, &[host])), ["key k pp"]);
     assert_eq!(
-        of_bastion(&with_bastion(&servers, &[host, ("private_key", "own")])),
+        bastion_credentials(&with_bastion(&servers, &[host, ("private_key", "own")])),
         ["key own "]
     );
     assert_eq!(
-        of_bastion(&with_bastion(&servers, &[host, ("password", "own")])),
+        bastion_credentials(&with_bastion(&servers, &[host, ("password", "own")])),
         ["password own"]
     );
     let mut agent = with_bastion(&servers, &[host]);
     agent.bastion.as_mut().unwrap().agent = Some(true);
-    assert_eq!(of_bastion(&agent), ["agent"]);
+    assert_eq!(bastion_credentials(&agent), ["agent"]);
     let mut agent = with_bastion(&[("password", "secret")], &[host]);
     agent.agent = Some(true);
-    assert_eq!(of_bastion(&agent), ["agent"]);
+    assert_eq!(bastion_credentials(&agent), ["agent"]);
     agent.bastion.as_mut().unwrap().password = Some("own".to_owned());
-    assert_eq!(of_bastion(&agent), ["password own"]);
+    assert_eq!(bastion_credentials(&agent), ["password own"]);
     let mut none = with_bastion(&[("password", "secret")], &[host]);
     none.agent = Some(false);
-    assert!(of_bastion(&none).is_empty());
+    assert!(bastion_credentials(&none).is_empty());
     // A server's own bastion, where the provider has none.
     let own = SshOverrides {
         bastion: Some(BastionOverrides {
@@ -208,7 +208,7 @@ fn a_named_key_is_the_only_one_that_an_agent_offers() {
         });
         Ok::<_, ConfigError>(found)
     };
-    let named = Identity::of_public(ED);
+    let named = Identity::from_public_key(ED);
     // A public key is the agent's, and no other is offered unless that is asked for.
     let mut public = config(&[("private_key", ED)]);
     assert_eq!(agent(&public).unwrap(), Some(named.clone().map(|one| vec![one])));

@@ -13,10 +13,10 @@ pub struct KeyRange {
 pub enum RangeError {
     /// Neither of the two, or both.
     #[error("a permission needs either `key` or `prefix`: set exactly one of them")]
-    OneOfBoth,
+    NeedsKeyOrPrefix,
     /// A prefix has its end.
     #[error("range_end can be used with key, but not with prefix")]
-    EndOfPrefix,
+    RangeEndWithPrefix,
     /// Nothing is in it.
     #[error("the range is empty: range_end is the first key after the range, and has to come after {0:?}")]
     Empty(String),
@@ -32,19 +32,19 @@ impl KeyRange {
     /// [`RangeError`].
     pub fn new(key: Option<&str>, prefix: Option<&str>, end: Option<&str>) -> Result<Self, RangeError> {
         match (key, prefix, end) {
-            (None, Some(_), Some(_)) => Err(RangeError::EndOfPrefix),
+            (None, Some(_), Some(_)) => Err(RangeError::RangeEndWithPrefix),
             (None, Some(prefix), None) => Ok(Self::prefix(prefix)),
             (Some(""), None, _) => Err(RangeError::NoKey),
             (Some(key), None, Some(end)) if end <= key && end.as_bytes() != TO_THE_END => {
                 Err(RangeError::Empty(key.to_owned()))
             }
-            (Some(key), None, end) => Ok(Self::of(key.as_bytes(), end.unwrap_or_default().as_bytes())),
-            _ => Err(RangeError::OneOfBoth),
+            (Some(key), None, end) => Ok(Self::from_bytes(key.as_bytes(), end.unwrap_or_default().as_bytes())),
+            _ => Err(RangeError::NeedsKeyOrPrefix),
         }
     }
 
     #[must_use]
-    pub fn of(key: &[u8], end: &[u8]) -> Self {
+    pub fn from_bytes(key: &[u8], end: &[u8]) -> Self {
         Self {
             key: key.to_vec(),
             end: end.to_vec(),
@@ -53,9 +53,9 @@ impl KeyRange {
 
     fn prefix(prefix: &str) -> Self {
         if prefix.is_empty() {
-            return Self::of(b"\0", TO_THE_END);
+            return Self::from_bytes(b"\0", TO_THE_END);
         }
-        Self::of(prefix.as_bytes(), &end_of(prefix.as_bytes()))
+        Self::from_bytes(prefix.as_bytes(), &prefix_range_end(prefix.as_bytes()))
     }
 
     #[must_use]
@@ -77,7 +77,7 @@ impl KeyRange {
             [key, None, None]
         } else if self.key == b"\0" && self.end == TO_THE_END {
             [None, Some(b""), None]
-        } else if self.end == end_of(&self.key) {
+        } else if self.end == prefix_range_end(&self.key) {
             [None, key, None]
         } else {
             [key, None, end]
@@ -86,7 +86,7 @@ impl KeyRange {
 }
 
 /// The first key behind all that begin so.
-fn end_of(prefix: &[u8]) -> Vec<u8> {
+fn prefix_range_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < u8::MAX {

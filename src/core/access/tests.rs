@@ -14,7 +14,7 @@ fn prefix(text: &str) -> KeyRange {
 fn a_prefix_ends_where_etcd_has_it_end() {
     assert_eq!(prefix("/app/").end(), b"/app0");
     assert_eq!(
-        KeyRange::of(b"a\xff\xff", b"b").to_attributes(),
+        KeyRange::from_bytes(b"a\xff\xff", b"b").to_attributes(),
         [None, Some(&b"a\xff\xff"[..]), None]
     );
     assert_eq!((prefix("").key(), prefix("").end()), (&b"\0"[..], &b"\0"[..]));
@@ -38,14 +38,14 @@ fn a_range_converts_back_to_its_attributes() {
     // The same range, written differently.
     assert_eq!(said(Some("a"), None, Some("b")), Ok([None, Some("a".into()), None]));
     assert_eq!(said(Some("b"), None, Some("a")), Err(RangeError::Empty("b".into())));
-    assert_eq!(said(Some("b"), Some("b"), None), Err(RangeError::OneOfBoth));
-    assert_eq!(said(None, None, None), Err(RangeError::OneOfBoth));
-    assert_eq!(said(None, Some("a"), Some("b")), Err(RangeError::EndOfPrefix));
+    assert_eq!(said(Some("b"), Some("b"), None), Err(RangeError::NeedsKeyOrPrefix));
+    assert_eq!(said(None, None, None), Err(RangeError::NeedsKeyOrPrefix));
+    assert_eq!(said(None, Some("a"), Some("b")), Err(RangeError::RangeEndWithPrefix));
     assert_eq!(said(Some(""), None, None), Err(RangeError::NoKey));
 }
 
 #[test]
-fn the_changes_of_others_are_left_alone() {
+fn users_and_roles_created_by_others_are_not_changed() {
     let wanted = Permissions::from([(prefix("/app/"), Access::Read)]);
     let theirs = Permissions::from([(prefix("/"), Access::ReadWrite)]);
     let refused = AccessRefusal::AlreadyExists("role", "app".into());

@@ -38,7 +38,7 @@ impl Damage {
     }
 
     /// The damage that this code from the member's log means.
-    pub fn of_log(code: &str) -> Option<Self> {
+    pub fn from_log_code(code: &str) -> Option<Self> {
         [Self::Files, Self::SetBack, Self::Inconsistent]
             .into_iter()
             .find(|one| one.code() == code)
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_judged_by_the_list_of_a_quorum() {
+    fn damage_is_detected_from_the_confirmed_member_list() {
         let names = BTreeMap::from([(1, "a1".to_owned()), (2, "b1".to_owned())]);
         let copies = BTreeMap::from([("b1".to_owned(), 1)]);
         let code = |server, runs, data_id, own, copies: &BTreeMap<String, u64>| {
@@ -153,8 +153,8 @@ mod tests {
     #[test]
     fn only_damage_that_a_log_can_show_is_parsed_from_it() {
         for one in [Damage::Files, Damage::SetBack] {
-            assert_eq!(Damage::of_log(one.code()), Some(one));
+            assert_eq!(Damage::from_log_code(one.code()), Some(one));
         }
-        assert_eq!(Damage::of_log("copied"), None);
+        assert_eq!(Damage::from_log_code("copied"), None);
     }
 }

@@ -310,7 +310,7 @@ pub fn judge(looks: &BTreeMap<String, ObservedMemberHealth>, pairs: &[Pair], els
         health.problems.push(Problem::Leaders);
     }
     for (name, look) in looks {
-        health.problems.extend(problems_of(name, look));
+        health.problems.extend(member_problems(name, look));
     }
     health
         .problems
@@ -379,7 +379,7 @@ fn lossy(pairs: &[Pair]) -> Option<Problem> {
     (most >= LOSSY_PERCENT).then(|| Problem::Lossy(pair.clone(), most))
 }
 
-fn problems_of(name: &str, look: &ObservedMemberHealth) -> Vec<Problem> {
+fn member_problems(name: &str, look: &ObservedMemberHealth) -> Vec<Problem> {
     let name = || name.to_owned();
     let mut problems = Vec::new();
     match (&look.unreached, &look.service, &look.unhealthy) {

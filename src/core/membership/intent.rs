@@ -44,7 +44,7 @@ pub struct RequestedOperations {
 
 impl Intent {
     #[must_use]
-    pub fn of(asked: RequestedOperations, cluster: Existence) -> Self {
+    pub fn decide(asked: RequestedOperations, cluster: Existence) -> Self {
         match cluster {
             _ if asked.destroy => Self::Destroy,
             _ if asked.rollback => Self::RollBack,
@@ -73,7 +73,7 @@ mod tests {
                 rollback: false,
                 snapshot,
             };
-            [Unfounded, Foreign, Bootstrapped, Lost].map(|cluster| Intent::of(asked, cluster))
+            [Unfounded, Foreign, Bootstrapped, Lost].map(|cluster| Intent::decide(asked, cluster))
         };
         assert_eq!(intents(false, false, false), [Bootstrap, Adopt, Change, NotYetKnown]);
         assert_eq!(intents(false, false, true), [Restore, Adopt, Change, NotYetKnown]);

@@ -336,7 +336,7 @@ fn resume(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
 
 /// Whether a stopped member with data may start while another call has the turn. Starting does not change the member list, and the other call may be
 /// waiting for this member's vote.
-pub fn goes_on_out_of_turn(observed: &Observed, memory: &Memory, desired: &Desired, cluster: Cluster) -> bool {
+pub fn may_start_without_turn(observed: &Observed, memory: &Memory, desired: &Desired, cluster: Cluster) -> bool {
     let stopped = observed.data == Data::Member && observed.service != Service::Running;
     let looked = Memory {
         cluster: Some(cluster),

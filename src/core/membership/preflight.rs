@@ -237,23 +237,23 @@ impl Note {
 impl Verdict {
     /// Whether the apply must not continue.
     pub fn refuses(&self) -> bool {
-        self.of(Severity::Error).next().is_some()
+        self.issues_with_severity(Severity::Error).next().is_some()
     }
 
     /// The codes of the notes of this severity.
     pub fn codes(&self, wanted: Severity) -> BTreeSet<&'static str> {
-        self.of(wanted).map(|note| note.code).collect()
+        self.issues_with_severity(wanted).map(|note| note.code).collect()
     }
 
     /// The notes of this severity that are not in the [`table()`]. An error begins with the name of its server.
     pub fn texts(&self, wanted: Severity) -> impl Iterator<Item = &str> {
-        self.of(wanted).filter_map(|note| match &note.body {
+        self.issues_with_severity(wanted).filter_map(|note| match &note.body {
             Body::Text(text) => Some(text.as_str()),
             Body::Row(_) => None,
         })
     }
 
-    fn of(&self, wanted: Severity) -> impl Iterator<Item = &Note> {
+    fn issues_with_severity(&self, wanted: Severity) -> impl Iterator<Item = &Note> {
         self.notes.iter().filter(move |note| note.severity == wanted)
     }
 

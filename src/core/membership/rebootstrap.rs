@@ -32,7 +32,7 @@ pub struct Clusters {
 impl Clusters {
     /// A founded cluster is to go; says which new one is to take its place.
     pub fn goes(&mut self, token: &str, cluster: Planned) -> Option<Planned> {
-        self.is_of_this_plan(token);
+        self.reset_if_already_planned(token);
         let in_place = |new: &&Planned| new.name == cluster.name || new.shares_servers(&cluster);
         let found = self.created.iter().find(in_place).cloned();
         self.destroyed.push((token.to_owned(), cluster));
@@ -41,7 +41,7 @@ impl Clusters {
 
     /// A founded cluster is to stay, or is to be replaced: then the plan of the new one follows.
     pub fn stays(&mut self, token: &str, cluster: Planned) {
-        self.is_of_this_plan(token);
+        self.reset_if_already_planned(token);
         self.retained.push((token.to_owned(), cluster));
     }
 
@@ -66,7 +66,7 @@ impl Clusters {
     }
 
     /// A cluster is planned once in a plan. The second time it is another one's.
-    fn is_of_this_plan(&mut self, token: &str) {
+    fn reset_if_already_planned(&mut self, token: &str) {
         let mut before = self.destroyed.iter().chain(&self.retained);
         if before.any(|(known, _)| known == token) {
             self.forget();

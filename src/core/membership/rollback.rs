@@ -118,11 +118,11 @@ struct Reached<'a> {
 }
 
 impl Reached<'_> {
-    fn has_data_of(&self, token: &str) -> bool {
+    fn has_data_for_token(&self, token: &str) -> bool {
         self.holding.member.data && self.holding.member.token.as_deref() == Some(token)
     }
 
-    fn record_of(&self, token: &str) -> Option<&Record> {
+    fn record_for_token(&self, token: &str) -> Option<&Record> {
         self.facts.record.as_ref().filter(|record| record.token == token)
     }
 
@@ -148,7 +148,8 @@ pub fn decide(rollback: &Rollback, observed: &Observed) -> Result<Steps, Refusal
             Err(refusal) => refuse(name, refusal),
         }
     }
-    let (begun, old): (Vec<&Reached>, Vec<&Reached>) = reached.iter().partition(|one| one.has_data_of(&rollback.after));
+    let (begun, old): (Vec<&Reached>, Vec<&Reached>) =
+        reached.iter().partition(|one| one.has_data_for_token(&rollback.after));
     let steps = match begun.first() {
         Some(_) => resume(rollback, &begun, &old, &mut refuse),
         None => {
@@ -186,7 +187,7 @@ fn begin(rollback: &Rollback, all: &[&Reached], refuse: &mut impl FnMut(&String,
         }
     }
     let revisions = all.iter().flat_map(|one| {
-        let recorded = one.record_of(&rollback.after).map(|record| record.old_revision);
+        let recorded = one.record_for_token(&rollback.after).map(|record| record.old_revision);
         [one.holding.revision, one.facts.revision, recorded]
     });
     let known = rollback.known_revision.max(rollback.snapshot.revision);
@@ -209,7 +210,7 @@ fn resume(
     others: &[&Reached],
     refuse: &mut impl FnMut(&String, RecoveryRefusal),
 ) -> Option<Steps> {
-    let record = begun.iter().find_map(|one| one.record_of(&rollback.after));
+    let record = begun.iter().find_map(|one| one.record_for_token(&rollback.after));
     let Some(record) = record.filter(|record| record.sha256 == rollback.snapshot.sha256) else {
         let sha256 = record.map(|record| record.sha256.clone());
         refuse(begun.first()?.name, RecoveryRefusal::OtherSnapshot(sha256));

@@ -41,9 +41,9 @@ pub enum Misplaced {
     /// The same machine answers for another server.
     SameMachine(String),
     /// The machine does not have the private address, and the machine of another server does.
-    PrivateOf(IpAddr, String),
+    PrivateAddressOnOtherServer(IpAddr, String),
     /// The machine does not have the public address, and the machine of another server does.
-    PublicOf(IpAddr, String),
+    PublicAddressOnOtherServer(IpAddr, String),
     /// The member of another server answers at the public address.
     OtherMemberResponds(IpAddr, String),
 }
@@ -56,8 +56,8 @@ impl Misplaced {
             Self::CopyOf(_) => "copy-of-another",
             Self::OtherCluster(_) => "other-cluster",
             Self::SameMachine(_) => "same-machine",
-            Self::PrivateOf(..) => "private-address-of-another",
-            Self::PublicOf(..) => "public-address-of-another",
+            Self::PrivateAddressOnOtherServer(..) => "private-address-of-another",
+            Self::PublicAddressOnOtherServer(..) => "public-address-of-another",
             Self::OtherMemberResponds(..) => "answered-by-another",
         }
     }
@@ -76,11 +76,11 @@ impl fmt::Display for Misplaced {
                 "leads to a machine of a different cluster of the same name, whose token is {token:?}"
             ),
             Self::SameMachine(other) => write!(f, "leads to the same machine as the server {other}"),
-            Self::PrivateOf(address, other) => write!(
+            Self::PrivateAddressOnOtherServer(address, other) => write!(
                 f,
                 "has the private_address {address}, which is on an interface of {other} and not on its own machine"
             ),
-            Self::PublicOf(address, other) => write!(
+            Self::PublicAddressOnOtherServer(address, other) => write!(
                 f,
                 "has the public_address {address}, which is on an interface of {other} and not on its own machine"
             ),
@@ -138,7 +138,7 @@ fn judge(name: &str, server: &Server, machine: &Machine, all: &BTreeMap<String, 
             there.network == server.network && machine.addresses.contains(&server.private.to_canonical())
         })
     {
-        wrong.push(Misplaced::PrivateOf(server.private, other.clone()));
+        wrong.push(Misplaced::PrivateAddressOnOtherServer(server.private, other.clone()));
     }
     // A server that has the address by its own account passes connections on to those behind it.
     if let Some(public) = server.public.filter(lacks)
@@ -148,7 +148,7 @@ fn judge(name: &str, server: &Server, machine: &Machine, all: &BTreeMap<String, 
                 && there.private.to_canonical() != public.to_canonical()
         })
     {
-        wrong.push(Misplaced::PublicOf(public, other.clone()));
+        wrong.push(Misplaced::PublicAddressOnOtherServer(public, other.clone()));
     }
     wrong
 }

@@ -40,7 +40,7 @@ pub enum Cause {
 
 impl Cause {
     /// Whether the server was not reached, or no longer.
-    pub(super) fn is_of_the_connection(self) -> bool {
+    pub(super) fn is_connection_failure(self) -> bool {
         self != Self::Failed
     }
 }

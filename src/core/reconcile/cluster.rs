@@ -395,7 +395,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         for (name, outcome) in self.backend.write(look, permit).await {
             match outcome {
                 Ok(()) => {}
-                Err(failure) if desired == DesiredState::Views && failure.cause.is_of_the_connection() => {
+                Err(failure) if desired == DesiredState::Views && failure.cause.is_connection_failure() => {
                     done.unwritten.insert(name, failure);
                 }
                 Err(failure) => drop(done.failed.insert(name, failure)),

@@ -194,7 +194,7 @@ impl<B: Backend> Departure<'_, B> {
         }
         self.backend.connect().await.map_err(RemoveMemberError::Step)?;
         let mut removing = None;
-        let (mut how, turn) = self.out_of_cluster(&mut removing).await?;
+        let (mut how, turn) = self.remove_from_cluster(&mut removing).await?;
         if how == Leaving::Rest && self.desired.cluster == ClusterPlan::Unknown {
             how = Leaving::LeaveRunning;
         }
@@ -211,7 +211,7 @@ impl<B: Backend> Departure<'_, B> {
 
     /// Takes the member out of the cluster, if it is in it and others stay. Says what was decided. The turn goes on until the member is
     /// off its server: another process may want a member there.
-    async fn out_of_cluster<'s>(
+    async fn remove_from_cluster<'s>(
         &'s self,
         removing: &mut Option<Removing<'s>>,
     ) -> Result<(Leaving, Option<Turn<B::Lock>>), RemoveMemberError<B::Error>> {

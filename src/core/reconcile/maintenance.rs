@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_end_of_the_time_is_no_request_to_stop() {
+    async fn an_expired_deadline_is_reported_as_a_timeout_not_an_interruption() {
         let limits = Limits {
             deadline: Instant::now() + Duration::from_secs(60),
             stop: CancellationToken::new(),

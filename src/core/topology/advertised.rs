@@ -38,7 +38,7 @@ impl Advertised {
 
     /// The kind that gives exactly these URLs, which are by server. `None` for any other or mixed kind.
     #[must_use]
-    pub fn of(topology: &Topology, urls: &BTreeMap<&str, &str>) -> Option<Self> {
+    pub fn infer_from_urls(topology: &Topology, urls: &BTreeMap<&str, &str>) -> Option<Self> {
         let fits = |kind: &Self| {
             let mut servers = topology.servers().values();
             servers.all(|server| {
@@ -84,14 +84,14 @@ mod tests {
         };
         let name = ClusterName::parse("main").unwrap();
         let servers = vec![server("a1", networks[0], 11), server("a2", networks[1], 12)];
-        Topology::new(name.clone(), Domain::of_cluster(&name), Scheme::Https, servers).unwrap()
+        Topology::new(name.clone(), Domain::default_for_cluster(&name), Scheme::Https, servers).unwrap()
     }
 
     #[test]
     fn the_kind_is_found_from_the_urls_of_all_members() {
         let kind = |one: &str, other: &str| {
             let [one, other] = [one, other].map(|host| format!("https://{host}:2379"));
-            Advertised::of(
+            Advertised::infer_from_urls(
                 &topology(["a", "a"]),
                 &[("a1", one.as_str()), ("a2", other.as_str())].into(),
             )

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn one_network_is_nothing_to_warn_of() {
+    fn a_single_network_causes_no_warning() {
         assert!(domains("aaa").warnings.is_empty());
         assert_eq!(domains("aaa").critical.len(), 1);
         assert_eq!(domains("").voters, 0);

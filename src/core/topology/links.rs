@@ -210,7 +210,7 @@ mod tests {
 
     fn topology(servers: Vec<Server>) -> Result<Topology, Vec<TopologyError>> {
         let cluster = ClusterName::parse("main").unwrap();
-        let domain = Domain::of_cluster(&cluster);
+        let domain = Domain::default_for_cluster(&cluster);
         Topology::new(cluster, domain, Scheme::Https, servers)
     }
 
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_of_another_member_or_no_relay_is_refused() {
+    fn a_port_conflict_or_a_missing_relay_is_refused() {
         let refused = |servers| {
             let errors = topology(servers).unwrap_err();
             errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")

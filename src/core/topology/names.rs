@@ -112,7 +112,7 @@ name!(
 impl Domain {
     /// The domain of a cluster whose user chose none: `<cluster>.etcd.internal`.
     #[must_use]
-    pub fn of_cluster(cluster: &ClusterName) -> Self {
+    pub fn default_for_cluster(cluster: &ClusterName) -> Self {
         Self(format!("{cluster}.etcd.internal"))
     }
 
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn a_domain_is_short_enough_for_any_server_name_in_front() {
         let cluster = ClusterName::parse("main").unwrap();
-        let domain = Domain::of_cluster(&cluster);
+        let domain = Domain::default_for_cluster(&cluster);
         assert_eq!(domain.as_str(), "main.etcd.internal");
         assert_eq!(
             domain.stable_name(&ServerName::parse("a1").unwrap()),
@@ -221,7 +221,7 @@ mod tests {
         ] {
             assert!(Domain::parse(bad).is_err(), "{bad}");
         }
-        let longest = Domain::of_cluster(&ClusterName::parse(&"c".repeat(63)).unwrap());
+        let longest = Domain::default_for_cluster(&ClusterName::parse(&"c".repeat(63)).unwrap());
         assert_eq!(Domain::parse(longest.as_str()), Ok(longest));
     }
 

@@ -64,7 +64,7 @@ mod tests {
         let mut servers: Vec<Server> = (1..).zip(networks).map(server).collect();
         edit(&mut servers);
         let name = ClusterName::parse("main").unwrap();
-        Topology::new(name.clone(), Domain::of_cluster(&name), Scheme::Https, servers).unwrap()
+        Topology::new(name.clone(), Domain::default_for_cluster(&name), Scheme::Https, servers).unwrap()
     }
 
     fn pairs(before: &Topology, after: &Topology) -> Vec<String> {

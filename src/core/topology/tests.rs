@@ -18,7 +18,7 @@ pub(crate) fn server(name: &str, network: &str, private: &str, public: &str) -> 
 
 fn topology(servers: Vec<Server>) -> Result<Topology, Vec<TopologyError>> {
     let main = ClusterName::parse("main").unwrap();
-    let domain = Domain::of_cluster(&main);
+    let domain = Domain::default_for_cluster(&main);
     Topology::new(main, domain, Scheme::Https, servers)
 }
 

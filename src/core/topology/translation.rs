@@ -24,7 +24,7 @@ pub const WIREGUARD_PORT: u16 = 51_820;
 pub const KUBELET_PORT: u16 = 10_250;
 
 /// Ranges that k3s gives to pods and services unless told otherwise.
-const OF_KUBERNETES: [&str; 2] = ["10.42.0.0/16", "10.43.0.0/16"];
+const DEFAULT_POD_AND_SERVICE_CIDRS: [&str; 2] = ["10.42.0.0/16", "10.43.0.0/16"];
 
 /// A range of addresses for members whose servers' own addresses are not unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub enum TranslationError {
     #[error(
         "the pool overlaps {range}, which k3s gives to pods and services. Choose a pool that nothing else in your networks uses"
     )]
-    OfKubernetes { range: &'static str },
+    PoolOverlapsKubernetesRange { range: &'static str },
     #[error(
         "the pool has no address left for server {server}. Give the cluster a larger pool. The other servers keep their addresses"
     )]
@@ -133,7 +133,7 @@ impl TranslationError {
     #[must_use]
     pub fn place(&self) -> Option<(&ServerName, ServerField)> {
         match self {
-            Self::BadPool { .. } | Self::OfKubernetes { .. } | Self::PoolFull { .. } => None,
+            Self::BadPool { .. } | Self::PoolOverlapsKubernetesRange { .. } | Self::PoolFull { .. } => None,
             Self::NotIpv4 { server, field, .. } | Self::InPool { server, field, .. } => {
                 Some((server, ServerField::Address(*field)))
             }
@@ -172,9 +172,9 @@ impl Translation {
         join_ports: &[u16],
     ) -> Result<Self, Vec<TranslationError>> {
         let mut errors = Vec::new();
-        for range in OF_KUBERNETES {
+        for range in DEFAULT_POD_AND_SERVICE_CIDRS {
             if Pool::parse(range).is_ok_and(|range| range.overlaps(pool)) {
-                errors.push(TranslationError::OfKubernetes { range });
+                errors.push(TranslationError::PoolOverlapsKubernetesRange { range });
             }
         }
         let servers = topology.servers();

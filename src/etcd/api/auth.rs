@@ -10,7 +10,7 @@ use super::{Api, ApiError, bounds};
 use crate::core::access::{Access, Call, KeyRange, Permissions};
 use crate::host::Secret;
 
-fn access_of(kind: i32) -> Access {
+fn access_level_from_proto(kind: i32) -> Access {
     match PermissionType::try_from(kind) {
         Ok(PermissionType::Write) => Access::Write,
         Ok(PermissionType::Readwrite) => Access::ReadWrite,
@@ -88,7 +88,12 @@ impl Api {
         match self.call("role get", timeout, client.role_get(name)).await {
             Ok(answer) => {
                 let permissions = answer.permissions();
-                let one = |one: &Permission| (KeyRange::of(one.key(), one.range_end()), access_of(one.get_type()));
+                let one = |one: &Permission| {
+                    (
+                        KeyRange::from_bytes(one.key(), one.range_end()),
+                        access_level_from_proto(one.get_type()),
+                    )
+                };
                 Ok(Some(permissions.iter().map(one).collect()))
             }
             Err(error) if error.is_rejected_for(Reason::NoSuchRole) => Ok(None),

@@ -41,7 +41,8 @@ where
 }
 
 fn is_refused(headers: &HeaderMap) -> bool {
-    Status::from_header_map(headers).is_some_and(|status| Reason::of(status.message()) == Some(Reason::OldAuthRevision))
+    Status::from_header_map(headers)
+        .is_some_and(|status| Reason::from_message(status.message()) == Some(Reason::OldAuthRevision))
 }
 
 /// Leases are kept alive, and snapshots fetched, over streams.
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_met_a_change_of_users_is_made_again() {
+    async fn a_call_with_an_old_auth_revision_is_retried() {
         let old = "etcdserver: revision of auth store is old";
         for after in [false, true] {
             assert_eq!(made("/etcdserverpb.KV/Range", 3, old, after).await, 4);

@@ -28,7 +28,7 @@ struct Place {
 
 impl Elsewhere {
     /// Of the member of this cluster on a server. It does not ask until [`Elsewhere::enable`].
-    pub fn of(cluster: &str) -> Self {
+    pub fn for_cluster(cluster: &str) -> Self {
         Self(Arc::new(Place {
             cluster: cluster.to_owned(),
             is_enabled: AtomicBool::new(false),

@@ -77,11 +77,11 @@ pub enum ApiError {
 
 impl ApiError {
     pub(super) fn is_rejected_for(&self, reason: Reason) -> bool {
-        matches!(self, Self::Rejected { message, .. } if Reason::of(message) == Some(reason))
+        matches!(self, Self::Rejected { message, .. } if Reason::from_message(message) == Some(reason))
     }
 
     /// Whether an alarm keeps all writes off: the database is full (or was, and that was not disarmed), or members' data differ.
-    pub fn is_of_an_alarm(&self) -> bool {
+    pub fn is_caused_by_alarm(&self) -> bool {
         self.is_rejected_for(Reason::Alarm)
     }
 
@@ -113,7 +113,7 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
 }
 
 /// An error of tonic's in connecting.
-pub(super) fn of_transport(member: &str, error: &tonic::transport::Error) -> ApiError {
+pub(super) fn classify_connect_error(member: &str, error: &tonic::transport::Error) -> ApiError {
     let member = member.to_owned();
     match tls_reason(error) {
         Some(why) => ApiError::Tls { member, why },
@@ -125,7 +125,7 @@ pub(super) fn of_transport(member: &str, error: &tonic::transport::Error) -> Api
 }
 
 /// An error of a call that was made.
-pub(super) fn of_call(
+pub(super) fn classify_call_error(
     member: String,
     call: &str,
     waited: Duration,
@@ -146,7 +146,7 @@ pub(super) fn of_call(
         };
     }
     let message = remote_text::one_line(status.message());
-    let reason = Reason::of(&message);
+    let reason = Reason::from_message(&message);
     if reason == Some(Reason::NoLeader) {
         return ApiError::NoLeader { member };
     }

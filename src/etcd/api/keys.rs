@@ -40,7 +40,7 @@ pub enum Listing {
 }
 
 impl Api {
-    async fn client_of_keys(&self) -> Result<Client, ApiError> {
+    async fn client_for_large_values(&self) -> Result<Client, ApiError> {
         let client = Client::from_channel(bounds::bounded(self.channel.clone(), MOST_BYTES + (256 << 10)), None);
         client.await.map_err(|error| ApiError::Unreachable {
             member: self.member.clone(),
@@ -53,7 +53,7 @@ impl Api {
     /// # Errors
     /// [`ApiError`].
     pub async fn list(&self, key: &[u8], end: &[u8], timeout: Duration) -> Result<Listing, ApiError> {
-        let mut client = self.client_of_keys().await?;
+        let mut client = self.client_for_large_values().await?;
         let (mut keys, mut bytes, mut revision) = (Vec::new(), 0, 0);
         let (mut from, mut limit) = (key.to_vec(), FIRST_PAGE);
         loop {
@@ -104,7 +104,7 @@ impl Api {
                 revision: stored.revision,
             }));
         }
-        let mut client = self.client_of_keys().await?;
+        let mut client = self.client_for_large_values().await?;
         let asked = client.get(key, Some(GetOptions::new().with_keys_only()));
         let answer = self.call("get", timeout, asked).await?;
         Ok(answer.kvs().first().map(|pair| Entry {

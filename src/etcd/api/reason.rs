@@ -18,7 +18,7 @@ pub(super) enum Reason {
 }
 
 impl Reason {
-    pub(super) fn of(message: &str) -> Option<Self> {
+    pub(super) fn from_message(message: &str) -> Option<Self> {
         let has = |text: &str| message.contains(text);
         Some(match message {
             _ if has("etcdserver: no leader") => Self::NoLeader,
@@ -69,13 +69,13 @@ mod tests {
             ("mvcc: required revision has been compacted", Reason::Compacted),
             ("request is too large", Reason::RequestTooLarge),
         ] {
-            assert_eq!(Reason::of(&format!("etcdserver: {message}")), Some(reason));
+            assert_eq!(Reason::from_message(&format!("etcdserver: {message}")), Some(reason));
         }
-        assert_eq!(Reason::of("etcdserver: member not found"), None);
+        assert_eq!(Reason::from_message("etcdserver: member not found"), None);
     }
 
     #[test]
-    fn an_alarm_is_of_one_member() {
+    fn a_corrupt_alarm_matches_only_its_member() {
         assert!(names_as_corrupt("memberID:12 alarm:CORRUPT", 12));
         assert!(!names_as_corrupt("memberID:12 alarm:CORRUPT", 1));
         assert!(!names_as_corrupt("memberID:12 alarm:NOSPACE", 12));

@@ -8,7 +8,7 @@ use super::{Api, ApiError, Pages};
 use crate::etcd::version::Version;
 
 /// 5 for `3.5.0`. `None` for an empty text, and for what is no version.
-pub(super) fn minor_of(text: &str) -> Option<u64> {
+pub(super) fn parse_minor_version(text: &str) -> Option<u64> {
     Some(Version::parse(text).ok()?.number().1)
 }
 
@@ -29,12 +29,12 @@ impl Api {
     /// [`ApiError`].
     pub async fn is_past_3_4(&self, timeout: Duration) -> Result<bool, ApiError> {
         let ask = || async {
-            Ok(match minor_of(&self.status(timeout).await?.version) {
+            Ok(match parse_minor_version(&self.status(timeout).await?.version) {
                 Some(5) => {
                     // With `listen-client-http-urls` the page is at another port.
                     let page = self.page("/version", timeout).await.unwrap_or_default();
                     let versions: serde_json::Value = serde_json::from_str(&page).unwrap_or_default();
-                    versions["etcdcluster"].as_str().and_then(minor_of) >= Some(5)
+                    versions["etcdcluster"].as_str().and_then(parse_minor_version) >= Some(5)
                 }
                 // Members are one minor version apart at most.
                 minor => minor > Some(5),

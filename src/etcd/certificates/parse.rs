@@ -171,7 +171,7 @@ fn read(block: &Pem) -> Result<CertificateInfo, CertificateError> {
         }
     }
     Ok(CertificateInfo {
-        serial: Serial::of(certificate.raw_serial()),
+        serial: Serial::from_bytes(certificate.raw_serial()),
         subject: certificate.subject().to_string(),
         subject_der: certificate.subject().as_raw().to_vec(),
         common_name,

@@ -27,7 +27,7 @@ pub struct Serial(String);
 
 impl Serial {
     #[must_use]
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn from_bytes(bytes: &[u8]) -> Self {
         Self(HEXLOWER.encode(bytes).trim_start_matches('0').to_owned())
     }
 
@@ -109,7 +109,7 @@ mod tests {
         for text in ["0A:0b:1C", "serial=0A0B1C", "a0b1c", " 0a0b1c\n"] {
             assert_eq!(Serial::read(text).unwrap().to_string(), "a0b1c", "{text}");
         }
-        assert_eq!(Serial::of(&[0, 10, 11, 28]).to_string(), "a0b1c");
+        assert_eq!(Serial::from_bytes(&[0, 10, 11, 28]).to_string(), "a0b1c");
         for text in ["", "0", "xyz", "a b", &"a".repeat(41), "-----BEGIN CERTIFICATE-----"] {
             assert!(Serial::read(text).is_err(), "{text}");
         }
@@ -123,7 +123,7 @@ mod tests {
         let (_, parsed) = x509_parser::parse_x509_crl(&list).unwrap();
         let listed = parsed
             .iter_revoked_certificates()
-            .map(|one| Serial::of(one.raw_serial()));
+            .map(|one| Serial::from_bytes(one.raw_serial()));
         assert_eq!(listed.collect::<BTreeSet<_>>(), serials);
     }
 }

@@ -12,7 +12,7 @@ fn cluster() -> ClusterName {
 }
 
 fn domain() -> Domain {
-    Domain::of_cluster(&cluster())
+    Domain::default_for_cluster(&cluster())
 }
 
 fn server() -> Server {
@@ -259,7 +259,7 @@ fn keys_are_not_shown() {
 }
 
 /// A CA that OpenSSL has made, as `ca` in the folder.
-fn of_openssl(folder: &std::path::Path, key: &str, subject: &str, extension: &str) -> Ca {
+fn generate_ca_with_openssl(folder: &std::path::Path, key: &str, subject: &str, extension: &str) -> Ca {
     let made = Command::new("openssl")
         .current_dir(folder)
         .args("req -x509 -nodes -utf8 -multivalue-rdn -keyout key -out ca -newkey".split(' '))
@@ -279,7 +279,7 @@ fn a_ca_may_have_any_name() {
         ("ed25519", "/O=Müller/OU=IT/OU=PKI"),
         ("ed25519", "/CN=CA+serialNumber=2/emailAddress=pki@example.com"),
     ] {
-        let ca = of_openssl(folder.path(), key, subject, "keyUsage=keyCertSign");
+        let ca = generate_ca_with_openssl(folder.path(), key, subject, "keyUsage=keyCertSign");
         let (request, now) = (
             LeafRequest::client_server(&server(), &domain()),
             OffsetDateTime::now_utc(),
@@ -299,7 +299,7 @@ fn a_ca_whose_certificates_would_be_rejected_is_unfit() {
     use trial::Unfit;
     let folder = tempfile::tempdir().unwrap();
     let unfit = |extension: &str, days_ago: i64| {
-        let ca = of_openssl(folder.path(), "ed25519", "/CN=CA", extension);
+        let ca = generate_ca_with_openssl(folder.path(), "ed25519", "/CN=CA", extension);
         let request = LeafRequest::peer_server(&server(), &domain(), Minor::V3_6);
         trial::unfit(
             ca.cert_pem(),

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_ours_name_the_attribute() {
+    fn errors_for_reserved_options_name_the_attribute() {
         assert_eq!(
             option_error_message("heartbeat-interval", "100", "3.5.33"),
             "the option heartbeat-interval can't be set in `config`: the heartbeat interval must be the same on all members; use heartbeat_interval of the cluster"

@@ -69,7 +69,7 @@ impl EtcdOption {
 
     /// Whether a file has it in one of the sections for TLS.
     #[must_use]
-    pub fn is_of_tls(&self) -> bool {
+    pub fn is_in_tls_section(&self) -> bool {
         self.owned == Some(CERTIFICATES) && (self.key.ends_with("-file") || self.key.ends_with("-auth"))
     }
 

@@ -57,7 +57,7 @@ impl StartedWith {
     ///
     /// # Errors
     /// If the configuration file is not YAML.
-    pub fn options_of(&self, version: &Version) -> Result<(Options, Vec<String>), String> {
+    pub fn options_for_version(&self, version: &Version) -> Result<(Options, Vec<String>), String> {
         let flags = match self.file {
             Some(_) => Options::new(),
             None => from_arguments(self.arguments.get(1..).unwrap_or_default()),
@@ -139,7 +139,7 @@ fn from_file(text: &str) -> Result<Options, String> {
                 options.extend(security_options(security, peer_flag));
             }
             // etcd reads these only in their sections.
-            (key, _) if find(key).is_some_and(EtcdOption::is_of_tls) => {}
+            (key, _) if find(key).is_some_and(EtcdOption::is_in_tls_section) => {}
             _ => {
                 options.insert(key.clone(), written_option(key, value));
             }
@@ -232,7 +232,8 @@ mod tests {
             environment: words("ETCD_NAME=a ETCD_PROXY=off ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=True"),
             ..StartedWith::default()
         };
-        let ignored = |process: &StartedWith, version: &str| process.options_of(&version.parse().unwrap()).unwrap().1;
+        let ignored =
+            |process: &StartedWith, version: &str| process.options_for_version(&version.parse().unwrap()).unwrap().1;
         assert!(ignored(&process, "3.5.30").is_empty());
         assert_eq!(
             ignored(&process, "3.7.3"),

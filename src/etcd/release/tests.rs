@@ -44,7 +44,7 @@ fn official_releases_have_their_places() {
 }
 
 #[test]
-fn the_carried_sums_are_a_list_of_known_releases() {
+fn built_in_checksums_list_known_releases() {
     let mut before: Option<(Version, String)> = None;
     for line in CARRIED.lines().filter(|line| !line.starts_with('#')) {
         let [version, arch, sum, lists] = line.split(' ').collect::<Vec<_>>()[..] else {

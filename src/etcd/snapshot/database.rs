@@ -111,13 +111,13 @@ impl Database {
         let Some(bucket) = self.bucket(file, bucket)? else {
             return Ok(None);
         };
-        let page = self.descend(file, bucket, |page| page.branch_of(key))?;
+        let page = self.descend(file, bucket, |page| page.branch_index_for_key(key))?;
         let found = page.leaves()?.into_iter().find(|leaf| leaf.key == key);
         Ok(found.map(|leaf| leaf.value.to_vec()))
     }
 
     fn bucket(&self, file: &mut File, name: &[u8]) -> Result<Option<Bucket>, DatabaseError> {
-        let page = self.descend(file, Bucket::Page(self.root), |page| page.branch_of(name))?;
+        let page = self.descend(file, Bucket::Page(self.root), |page| page.branch_index_for_key(name))?;
         let leaves = page.leaves()?;
         let Some(leaf) = leaves.iter().find(|leaf| leaf.key == name && leaf.flags & BUCKET != 0) else {
             return Ok(None);
@@ -187,7 +187,7 @@ impl Page {
     }
 
     /// The branch in which a key is, if it is there.
-    fn branch_of(&self, key: &[u8]) -> Option<usize> {
+    fn branch_index_for_key(&self, key: &[u8]) -> Option<usize> {
         let after = (0..self.count()).find(|at| self.branch_key(*at).is_none_or(|first| first > key));
         Some(after.unwrap_or(self.count()).saturating_sub(1))
     }

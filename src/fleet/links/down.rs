@@ -77,7 +77,7 @@ impl Linking<'_> {
                 let error = keys.as_ref().err().or_else(|| put.get(name)?.as_ref().err());
                 lacks.or_else(|| error.map(|error| format!("{name}: {error}")))
             };
-            let heard = || said.get(&(one.keeper.clone(), self.unit_of(one))).cloned();
+            let heard = || said.get(&(one.keeper.clone(), self.unit_name_for_link(one))).cloned();
             let taken = || {
                 let process = keys.get(&one.relay)?.as_ref().ok()?.port_holder.as_ref()?;
                 Some(format!(
@@ -106,7 +106,7 @@ impl Linking<'_> {
         [missing, without_ssh].concat()
     }
 
-    fn unit_of(&self, down: &Down) -> String {
+    fn unit_name_for_link(&self, down: &Down) -> String {
         let cluster = &self.name();
         match down.keeper == down.from {
             true => reaches_unit(cluster, &down.to),
@@ -118,7 +118,7 @@ impl Linking<'_> {
     async fn last_ssh_log_lines(&self, missing: &[Down]) -> BTreeMap<(String, String), String> {
         let mut units: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for one in missing {
-            units.entry(&one.keeper).or_default().push(self.unit_of(one));
+            units.entry(&one.keeper).or_default().push(self.unit_name_for_link(one));
         }
         let servers = self.servers(|name| units.contains_key(name));
         let units = &units;

@@ -65,7 +65,7 @@ pub(super) struct Unit {
 
 impl Unit {
     pub(super) fn file(&self, cluster: &str) -> FileSpec {
-        FileSpec::of_root(unit_path(&self.name), 0o644, self.text(cluster))
+        FileSpec::owned_by_root(unit_path(&self.name), 0o644, self.text(cluster))
     }
 
     fn text(&self, cluster: &str) -> String {

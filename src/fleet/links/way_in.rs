@@ -38,12 +38,12 @@ pub(crate) fn resolve(connections: &Connections, server: &mut Value) {
     let bastion = target.bastion.map(|bastion| bastion.host);
     server.set(
         SERVER.ssh(),
-        Value::of_fields([(SERVER.ssh().host(), target.host.into())]),
+        Value::from_fields([(SERVER.ssh().host(), target.host.into())]),
     );
     server.set(SERVER.ssh().port(), i64::from(target.port));
     server.set(
         SERVER.ssh().bastion(),
-        Value::of_fields([(SERVER.ssh().bastion().host(), bastion.into())]),
+        Value::from_fields([(SERVER.ssh().bastion().host(), bastion.into())]),
     );
 }
 
@@ -55,7 +55,7 @@ fn is_reached_by_link(server: &ServerModel, host: Option<&str>) -> bool {
 }
 
 /// The links of the servers that leave, and can only be cleared through them. Relays take these until that is done.
-pub(crate) fn of_leaving(
+pub(crate) fn links_needed_for_cleanup(
     connections: &Connections,
     before: &ClusterModel,
     topology: &Topology,

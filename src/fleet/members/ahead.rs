@@ -54,7 +54,10 @@ impl Opening {
         ) else {
             return;
         };
-        let Ok((host, target)) = etcd_client.way(server, HANDSHAKE, Elsewhere::of(&cluster.name)).await else {
+        let Ok((host, target)) = etcd_client
+            .way(server, HANDSHAKE, Elsewhere::for_cluster(&cluster.name))
+            .await
+        else {
             return;
         };
         if cluster.tls_enabled() && target.tls.is_none() {
@@ -70,7 +73,7 @@ impl Opening {
 
 impl InitialResponses {
     /// Asks all questions at once. `None` if the member gives no status within the time.
-    pub async fn of(session: &Session, api: Api, within: Duration) -> Option<Self> {
+    pub async fn query(session: &Session, api: Api, within: Duration) -> Option<Self> {
         let probing = Probing::begin(session, &api);
         let members = async { Ok(api.members(within).await.unwrap_or_default()) };
         let (status, members) = tokio::try_join!(api.status(within), members).ok()?;
@@ -103,7 +106,7 @@ pub async fn query_preconnected(
         return PreconnectedQuery::Not;
     };
     match timeout(within, connecting).await {
-        Ok(Ok(Some(api))) => InitialResponses::of(&connections.session(cluster.token()), api, within)
+        Ok(Ok(Some(api))) => InitialResponses::query(&connections.session(cluster.token()), api, within)
             .await
             .map_or(PreconnectedQuery::InVain, |answer| {
                 PreconnectedQuery::Responded(Box::new(answer))

@@ -71,5 +71,5 @@ pub async fn lent(
         .include(LEND)
         .line("lend \"$pki\"");
     let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
-    Lent::of(&output).ok_or_else(|| format!("server {name} has no client certificate for the cluster"))
+    Lent::from_output(&output).ok_or_else(|| format!("server {name} has no client certificate for the cluster"))
 }

@@ -49,7 +49,7 @@ impl Claim {
     /// The private state that keeps it.
     pub fn private_state(&self) -> PrivateState {
         let known = self.always || self.written.load(Ordering::Relaxed);
-        PrivateState::of(Some(self.object.clone()).filter(|_| known))
+        PrivateState::for_object(Some(self.object.clone()).filter(|_| known))
     }
 
     /// The same after a change that failed: an update keeps the notes that were there before it.
@@ -182,7 +182,7 @@ pub struct OnServer<'a> {
     /// The folder with its configuration.
     pub folder: &'a str,
     /// The file there that says of which cluster it is, and what has to be in it.
-    pub of: (&'a str, &'a str),
+    pub cluster_marker: (&'a str, &'a str),
 }
 
 /// Which object something on a server belongs to, as far as a delete has to know it.
@@ -224,8 +224,10 @@ impl OnServer<'_> {
             Some(false) => Owner::Itself,
             None => match self.read(connections).await {
                 // A power cut can leave the start of the file.
-                Some((mark, _)) if !self.of.1.starts_with(&mark) => Owner::OtherCluster,
-                Some((mark, object)) if mark == self.of.1 && is_superseded(own, object.as_ref()) => Owner::Another,
+                Some((mark, _)) if !self.cluster_marker.1.starts_with(&mark) => Owner::OtherCluster,
+                Some((mark, object)) if mark == self.cluster_marker.1 && is_superseded(own, object.as_ref()) => {
+                    Owner::Another
+                }
                 _ => Owner::Itself,
             },
         }
@@ -234,7 +236,7 @@ impl OnServer<'_> {
     /// The object that it belongs to, as its server says.
     pub async fn belongs_to(&self, connections: &Connections) -> Option<Incarnation> {
         let (mark, object) = self.read(connections).await?;
-        object.filter(|_| mark == self.of.1)
+        object.filter(|_| mark == self.cluster_marker.1)
     }
 
     /// The mark of the cluster on the server, and the object there.
@@ -242,7 +244,7 @@ impl OnServer<'_> {
         let host = connections.connect(self.server, READ, false).await.ok()?;
         let script = Script::new("reading which Terraform resource owns the server")
             .set("folder", self.folder)
-            .set("mark", self.of.0)
+            .set("mark", self.cluster_marker.0)
             .line("tell_first_line of \"$folder/$mark\"")
             .line("tell_first_line object \"$folder/object\"");
         let output = host.run_checked(&script).await.ok()?;

@@ -93,7 +93,7 @@ async fn confirmed_by_hashes(subject: &Subject, voters: &[&RespondingMember]) ->
 }
 
 /// Compares the revisions and hashes of a survey's voters.
-pub async fn of_survey(survey: &Survey, kind: Distribution) -> Option<Disagreement> {
+pub async fn compare_surveyed_voters(survey: &Survey, kind: Distribution) -> Option<Disagreement> {
     let voters: Vec<&RespondingMember> = survey
         .healthy_members
         .iter()
@@ -121,7 +121,7 @@ fn under_one_leader(answers: &[RespondingMember]) -> Vec<&RespondingMember> {
 }
 
 /// Compares revisions alone, and asks for nothing if these statuses have the same revision. `servers` is the size of the cluster.
-pub async fn of_statuses(
+pub async fn compare_revisions_only(
     answers: &[RespondingMember],
     cluster: &str,
     kind: Distribution,
@@ -143,5 +143,5 @@ pub async fn confirm(
     kind: Distribution,
 ) -> Option<Disagreement> {
     let answers = etcd_client.query_statuses(servers, QUERY_TIMEOUT).await;
-    of_statuses(&answers, cluster, kind, servers.len()).await
+    compare_revisions_only(&answers, cluster, kind, servers.len()).await
 }

@@ -258,7 +258,7 @@ enum Part {
 }
 
 /// Asks a member, and looks at its server if it does not answer.
-async fn part_of(
+async fn probe_member(
     etcd_client: Option<&EtcdClient<'_>>,
     connections: &Connections,
     (cluster, unit): (&ClusterModel, &str),
@@ -341,7 +341,7 @@ async fn observe_member_states_once(
     unit: &str,
 ) -> MemberStates {
     let servers = cluster.servers.iter();
-    let asked = servers.map(|(name, server)| part_of(etcd_client, connections, (cluster, unit), (name, server)));
+    let asked = servers.map(|(name, server)| probe_member(etcd_client, connections, (cluster, unit), (name, server)));
     let (mut answers, mut down) = (Vec::new(), Vec::new());
     for part in join_all(asked).await {
         match part {
@@ -369,7 +369,7 @@ async fn observe_member_states_once(
     // A learner gives no list.
     let voter = answers.iter().find(|(.., status)| !status.is_learner);
     let members = voter.map_or(api, |(_, api, _)| api).members(QUERY_TIMEOUT).await.ok();
-    let names = etcd_client.names_of(members.as_deref().unwrap_or_default());
+    let names = etcd_client.servers_by_member_id(members.as_deref().unwrap_or_default());
     let alarms = match answers.iter().find(|(_, _, status)| !status.errors.is_empty()) {
         Some((_, api, _)) => api.alarms(QUERY_TIMEOUT).await.unwrap_or_default(),
         None => BTreeSet::new(),

@@ -51,7 +51,7 @@ pub struct Lent {
 
 impl Lent {
     /// Parses the output of a script with `lend.sh`.
-    pub fn of(output: &Output) -> Option<Self> {
+    pub fn from_output(output: &Output) -> Option<Self> {
         let lent = |whose: &str| {
             let decoded = |what: &str| output.text(&format!("lent-{whose}-{what}")).map(str::to_owned);
             Some(Self {
@@ -276,7 +276,7 @@ impl<'a> EtcdClient<'a> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let fresh = || {
             Arc::new(OpenApis {
-                elsewhere: Elsewhere::of(&self.cluster.name),
+                elsewhere: Elsewhere::for_cluster(&self.cluster.name),
                 api: tokio::sync::Mutex::default(),
                 pages: tokio::sync::OnceCell::default(),
             })
@@ -364,7 +364,7 @@ impl<'a> EtcdClient<'a> {
     }
 
     /// The metrics of each of these members that answers in time.
-    pub async fn metrics_of(&self, members: &[String], within: Duration) -> BTreeMap<String, Metrics> {
+    pub async fn metrics_by_server(&self, members: &[String], within: Duration) -> BTreeMap<String, Metrics> {
         let asked = members
             .iter()
             .map(|name| async move { Some((name.clone(), self.metrics(name, within).await.ok()?)) });
@@ -373,7 +373,7 @@ impl<'a> EtcdClient<'a> {
 
     /// The names of the servers by the IDs of their members. A member that was made or started by other means may be listed at a peer URL that names
     /// no server. It is known by where it answers, or else by its name.
-    pub fn names_of(&self, members: &[Member]) -> BTreeMap<u64, String> {
+    pub fn servers_by_member_id(&self, members: &[Member]) -> BTreeMap<u64, String> {
         let mut names = named(&self.peer_urls, members);
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let by_answer = known.iter().filter(|(_, id)| members.iter().any(|one| one.id == **id));
@@ -396,7 +396,7 @@ impl<'a> EtcdClient<'a> {
 }
 
 /// The names of the servers by the IDs of their members.
-pub fn names_of(topology: &Topology, members: &[Member]) -> BTreeMap<u64, String> {
+pub fn servers_by_member_id(topology: &Topology, members: &[Member]) -> BTreeMap<u64, String> {
     named(&peer_urls(topology), members)
 }
 
@@ -452,7 +452,9 @@ mod tests {
                 format!("mark-lent-{whose}-certificate:={pem}\nmark-lent-{whose}-key:=a2V5\n")
             });
             let output = Output::new(&answers.concat(), String::new(), 0, "mark-");
-            parse(&Lent::of(&output).unwrap().certificate).unwrap().common_name
+            parse(&Lent::from_output(&output).unwrap().certificate)
+                .unwrap()
+                .common_name
         };
         assert_eq!(lent_after(119), ROOT);
         assert_eq!(lent_after(121), "a1");

@@ -87,7 +87,7 @@ pub async fn observe_foreign_service(
         .set("data", data)
         .set("wanted", wanted.unwrap_or_default().trim_end_matches('/'))
         .include(data::SCRIPT);
-    sight.data = Data::of(&host.run_checked(&script).await?);
+    sight.data = Data::from_output(&host.run_checked(&script).await?);
     Ok(sight)
 }
 
@@ -97,7 +97,7 @@ fn parse_observation(output: &Output) -> ObservedForeignService {
     let lines = |key: &str| decoded(key).map(|text| text.lines().map(str::to_owned).collect());
     ObservedForeignService {
         token: text("token"),
-        loaded: ServiceState::of_foreign(output).is_loaded(),
+        loaded: ServiceState::pre_adoption_service(output).is_loaded(),
         process: text("process"),
         executable: text("executable"),
         version: text("version").unwrap_or_default(),
@@ -133,7 +133,7 @@ impl NotAdoptable {
         Self { why, code: None }
     }
 
-    fn of_options(obstacles: Vec<AdoptionBlocker>) -> Self {
+    fn from_blockers(obstacles: Vec<AdoptionBlocker>) -> Self {
         let all: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
         Self {
             why: all.join("; "),
@@ -184,10 +184,11 @@ impl ObservedForeignService {
             return Err(NotAdoptable::because(problem));
         }
         let version = Version::parse(&self.version).map_err(|error| NotAdoptable::because(error.to_string()))?;
-        let (options, ignored) = self.started_with.options_of(&version).map_err(|error| {
+        let (options, ignored) = self.started_with.options_for_version(&version).map_err(|error| {
             NotAdoptable::because(format!("the member's configuration file is not valid YAML ({error})"))
         })?;
-        let mut foreign_member = ForeignMember::of(&options, &version).map_err(NotAdoptable::of_options)?;
+        let mut foreign_member =
+            ForeignMember::from_options(&options, &version).map_err(NotAdoptable::from_blockers)?;
         foreign_member.dropped.extend(ignored);
         let mut obstacles = misplaced(&foreign_member, server);
         if !self.ours && !self.tied.is_empty() {

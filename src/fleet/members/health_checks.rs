@@ -91,8 +91,8 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// Of a member to which no peer has a connection: a warning if its peer port is closed to them.
-    pub async fn of_undialled(&self, server: &str, members: &[Member]) -> Option<Diagnostic> {
-        let listed: BTreeSet<String> = self.etcd_client.names_of(members).into_values().collect();
+    pub async fn closed_peer_port_warning(&self, server: &str, members: &[Member]) -> Option<Diagnostic> {
+        let listed: BTreeSet<String> = self.etcd_client.servers_by_member_id(members).into_values().collect();
         let closed = closed::find(self.etcd_client, |from, to| to == server && listed.contains(from)).await;
         (!closed.is_empty()).then(|| Finding::PeerPortClosed { server, closed }.into())
     }
@@ -111,7 +111,7 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// Of a member that answers: whether it knows no leader, or an alarm.
-    pub async fn of_status(&self, server: &str, api: &Api, status: &Status) -> Diagnostics {
+    pub async fn warnings_for_status(&self, server: &str, api: &Api, status: &Status) -> Diagnostics {
         if !status.has_leader() {
             let standing = self.observe_member_states().await;
             // The second look leaves out a member that was only met during an election.
@@ -120,7 +120,7 @@ impl ClusterHealthChecks<'_> {
             }
             return self.lack(&standing).await.into_iter().collect();
         }
-        let mut found: Diagnostics = self.of_position(server, status).await.into_iter().collect();
+        let mut found: Diagnostics = self.diverging_data_warning(server, status).await.into_iter().collect();
         if !status.errors.is_empty() {
             found.extend(self.alarms(api).await);
         }
@@ -128,9 +128,14 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// A warning if reads pass and writes do not. `status` and `members` are the answers of the member that `probing` goes through.
-    pub async fn of_writes(&self, probing: Option<Probing>, status: &Status, members: &[Member]) -> Option<Diagnostic> {
+    pub async fn stalled_writes_warning(
+        &self,
+        probing: Option<Probing>,
+        status: &Status,
+        members: &[Member],
+    ) -> Option<Diagnostic> {
         let mut failure = probing.filter(|_| status.has_leader())?.failure().await?;
-        let leader = self.etcd_client.names_of(members).remove(&status.leader);
+        let leader = self.etcd_client.servers_by_member_id(members).remove(&status.leader);
         if !matches!(failure, Failure::Stalled) && !status.is_leader() {
             // A follower that is behind can't tell.
             let api = self.etcd_client.to(leader.as_ref()?, QUERY_TIMEOUT).await.ok()?;
@@ -152,7 +157,7 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// A warning if this member and one that was refreshed before have different revisions for the same log. Once for a cluster and run.
-    async fn of_position(&self, server: &str, status: &Status) -> Option<Diagnostic> {
+    async fn diverging_data_warning(&self, server: &str, status: &Status) -> Option<Diagnostic> {
         let session = self.connections.session(self.cluster.token());
         let positions = session.observations.note_position(server, comparison::position(status));
         if !suggest_difference(&positions) {
@@ -166,13 +171,13 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// A warning if voters or learners are in no `servers`. Once for a cluster and run.
-    pub fn of_strangers(&self, members: &[Member]) -> Option<Diagnostic> {
+    pub fn unknown_members_warning(&self, members: &[Member]) -> Option<Diagnostic> {
         let servers = self.connections.session(self.cluster.token()).observations.servers()?;
-        let known = self.etcd_client.names_of(members);
+        let known = self.etcd_client.servers_by_member_id(members);
         let domain = self.etcd_client.topology().domain().as_ref();
         let mut unstarted = members.iter().filter(|one| !one.is_learner && !one.has_started());
-        if let Some(voter) =
-            unstarted.find(|one| !known.contains_key(&one.id) && super::survey::server_of(one, domain).is_none())
+        if let Some(voter) = unstarted
+            .find(|one| !known.contains_key(&one.id) && super::survey::server_name_from_peer_url(one, domain).is_none())
         {
             let (name, id) = (self.name, voter.id);
             return self
@@ -224,11 +229,11 @@ impl ClusterHealthChecks<'_> {
 
     /// A warning if this member and another one each have a quorum of their own, as after `--force-new-cluster`. Once for a cluster and run.
     /// Only the servers that `members` lacks are asked, so a healthy cluster costs nothing.
-    pub async fn of_split(&self, api: &Api, members: &[Member]) -> Option<Diagnostic> {
+    pub async fn split_brain_warning(&self, api: &Api, members: &[Member]) -> Option<Diagnostic> {
         if members.is_empty() {
             return None;
         }
-        let listed: BTreeSet<String> = self.etcd_client.names_of(members).into_values().collect();
+        let listed: BTreeSet<String> = self.etcd_client.servers_by_member_id(members).into_values().collect();
         let unlisted = self.cluster.servers.keys().filter(|name| !listed.contains(*name));
         let asked = unlisted.map(|name| async move {
             let answer = self.etcd_client.query_status(name, QUERY_TIMEOUT).await.ok();
@@ -265,7 +270,7 @@ impl ClusterHealthChecks<'_> {
         if !self.claim_message("alarms") {
             return None;
         }
-        let names: BTreeMap<u64, String> = self.etcd_client.names_of(&members.unwrap_or_default());
+        let names: BTreeMap<u64, String> = self.etcd_client.servers_by_member_id(&members.unwrap_or_default());
         let raised = alarms.iter().map(|(id, alarm)| (*id, alarm.to_string())).collect();
         let (distribution, name) = (self.distribution, self.name);
         Some(
@@ -280,7 +285,11 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// A warning if certificates of the member on this server have ended. Once for a cluster and run.
-    pub fn of_ended(&self, server: &str, ended: &BTreeMap<&'static str, OffsetDateTime>) -> Option<Diagnostic> {
+    pub fn expired_certificates_warning(
+        &self,
+        server: &str,
+        ended: &BTreeMap<&'static str, OffsetDateTime>,
+    ) -> Option<Diagnostic> {
         if ended.is_empty() || !self.claim_message("expired") {
             return None;
         }
@@ -297,7 +306,7 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// Of a server whose process ends again and again.
-    pub async fn of_end(&self, host: &Host, server: &str) -> Diagnostic {
+    pub async fn crash_loop_warning(&self, host: &Host, server: &str) -> Diagnostic {
         let found = observe_service::log(host, &self.unit).await;
         let advice = match found.damage {
             Some(damage) => Some(self.replacing(server, &damage).await),

@@ -177,7 +177,7 @@ impl Admin for Performer<'_> {
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
-        comparison::of_survey(survey, self.leaver.distribution).await
+        comparison::compare_surveyed_voters(survey, self.leaver.distribution).await
     }
 
     async fn move_leader(&self, survey: &Survey) {
@@ -312,7 +312,7 @@ impl<'a> Performer<'a> {
         api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
         let mut voters = api.members(QUERY_TIMEOUT).await.ok()?;
         voters.retain(|one| !one.is_learner);
-        let (cluster, names) = (leaver.name, etcd_client.names_of(&voters));
+        let (cluster, names) = (leaver.name, etcd_client.servers_by_member_id(&voters));
         servers.retain(|server| names.values().any(|name| name == server));
         (servers.len() >= quorum(voters.len())).then(|| SharedRefusal::QuorumUnreached { cluster, servers }.into())
     }

@@ -69,7 +69,7 @@ impl Departed {
     }
 
     /// The outcome of a script that deletes files.
-    pub fn of_removal(output: &Output) -> Self {
+    pub fn from_output(output: &Output) -> Self {
         let mounted = mounted::read(output);
         if mounted.is_empty() {
             Self::Gone
@@ -179,7 +179,7 @@ pub fn explain(obstacle: &RemoveMemberError<StepError>) -> String {
         RemoveMemberError::Step(StepError::Unmounted(point)) => {
             format!("This step changed nothing: {}.", unmounted::advice(point))
         }
-        RemoveMemberError::Step(StepError::Unlisted(unlisted)) => unlisted.of_removal(),
+        RemoveMemberError::Step(StepError::Unlisted(unlisted)) => unlisted.removal_error_message(),
         RemoveMemberError::Step(StepError::Owner(error)) => {
             format!(
                 "This step changed nothing. The ownership record, which says which Terraform resource owns the member, could not be read from the cluster \

@@ -13,7 +13,7 @@ pub type Unlisted = Unconfirmed<ApiError>;
 
 impl Unlisted {
     /// Why a member that was to leave is in the list still, and what to do.
-    pub fn of_removal(&self) -> String {
+    pub fn removal_error_message(&self) -> String {
         let seen = match self {
             Self::Stopped => return Stopped.to_string(),
             Self::Late(Some(error)) => format!("The cluster did not remove the member: {error}."),

@@ -63,7 +63,7 @@ pub(crate) async fn log(host: &Host, unit: &str) -> Log {
 fn cause(output: &Output) -> Option<Cause> {
     match output.value("cause") {
         Some("full") => Some(Cause::DiskFull),
-        Some(code) => Damage::of_log(code).map(Cause::Damaged),
+        Some(code) => Damage::from_log_code(code).map(Cause::Damaged),
         None => output.value("signal")?.parse().ok().map(Cause::Killed),
     }
 }
@@ -80,7 +80,7 @@ pub(crate) async fn observe_member_service(
 }
 
 fn read(output: &Output) -> ObservedService {
-    let service = ServiceState::of(output);
+    let service = ServiceState::main_unit(output);
     let has_ended = !service.runs() && (service.has_failed() || service.is_starting());
     let failure = match cause(output) {
         // The user who stopped the service may have repaired any other cause since.

@@ -128,11 +128,11 @@ async fn lost(etcd_client: &EtcdClient<'_>, topology: &Topology) -> Lost {
         let api = etcd_client.to(name, METRICS).await.ok()?;
         api.members(METRICS).await.ok()
     });
-    let (metrics, lists) = tokio::join!(etcd_client.metrics_of(&all, METRICS), join_all(lists));
+    let (metrics, lists) = tokio::join!(etcd_client.metrics_by_server(&all, METRICS), join_all(lists));
     let Some(members) = lists.into_iter().flatten().next() else {
         return Lost::new();
     };
-    let lost = pairs::by_name(&lost_peers(&metrics), &etcd_client.names_of(&members));
+    let lost = pairs::by_name(&lost_peers(&metrics), &etcd_client.servers_by_member_id(&members));
     let addresses = lost.into_iter().map(|(from, lost)| {
         let dialled = lost.iter().filter_map(|to| topology.dials(&from, to).ok()).collect();
         (from, dialled)

@@ -65,7 +65,7 @@ impl Survey {
 }
 
 /// The server that a member's peer URL has by its name in the cluster's domain.
-pub(super) fn server_of<'m>(one: &'m Member, domain: &str) -> Option<&'m str> {
+pub(super) fn server_name_from_peer_url<'m>(one: &'m Member, domain: &str) -> Option<&'m str> {
     let rest = format!(".{domain}:");
     let stable = one.peer_urls.iter().find_map(|url| Some(url.split_once(&rest)?.0));
     stable.map(|url| url.split_once("://").map_or(url, |(_, name)| name))
@@ -81,7 +81,7 @@ fn entries(
     let minor = |status: &Status| Some(Version::parse(&status.version).ok()?.number().1);
     let entry = |one: &Member| {
         let name = names.get(&one.id).cloned();
-        let by_url = server_of(one, etcd_client.topology().domain().as_ref());
+        let by_url = server_name_from_peer_url(one, etcd_client.topology().domain().as_ref());
         Entry {
             id: one.id,
             known: name.is_some(),
@@ -111,7 +111,7 @@ async fn connected(
         return unknown;
     }
     let asked: Vec<String> = healthy.keys().filter_map(|id| names.get(id).cloned()).collect();
-    let active = active_peers(&etcd_client.metrics_of(&asked, QUERY_TIMEOUT).await);
+    let active = active_peers(&etcd_client.metrics_by_server(&asked, QUERY_TIMEOUT).await);
     unknown.retain(|id| !active.is_empty() && active.values().all(|peers| peers.contains(id)));
     unknown
 }
@@ -137,7 +137,7 @@ pub async fn survey_as(
     voters.sort_by_key(|(name, _, status)| (*name == server, Reverse(status.raft_term)));
     let (at, members) = confirmed_list(etcd_client, &voters).await?;
     let (_, api, status) = &voters[at];
-    let names = etcd_client.names_of(&members);
+    let names = etcd_client.servers_by_member_id(&members);
     let leader = status.leader;
     let (copies, own_answers): (Vec<_>, Vec<_>) = answers
         .iter()
@@ -217,7 +217,7 @@ async fn confirmed_list(
                 _ => api.status(QUERY_TIMEOUT).await.ok()?.leader,
             };
             let members = api.members(QUERY_TIMEOUT).await.ok()?;
-            let copy = copied(name, status.member_id, &etcd_client.names_of(&members)).is_some();
+            let copy = copied(name, status.member_id, &etcd_client.servers_by_member_id(&members)).is_some();
             Some((at, VoterResponse { leader, members, copy }))
         });
         let mut asked: FuturesUnordered<_> = asked.collect();
@@ -255,8 +255,11 @@ mod tests {
             is_learner: false,
         };
         let own = at("https://b1.main.etcd.internal:2380");
-        assert_eq!(server_of(&own, "main.etcd.internal"), Some("b1"));
-        assert_eq!(server_of(&own, "other.etcd.internal"), None);
-        assert_eq!(server_of(&at("https://10.0.0.1:2380"), "main.etcd.internal"), None);
+        assert_eq!(server_name_from_peer_url(&own, "main.etcd.internal"), Some("b1"));
+        assert_eq!(server_name_from_peer_url(&own, "other.etcd.internal"), None);
+        assert_eq!(
+            server_name_from_peer_url(&at("https://10.0.0.1:2380"), "main.etcd.internal"),
+            None
+        );
     }
 }

@@ -120,7 +120,7 @@ pub(super) struct Notes {
 impl Notes {
     /// Those of the run that this process belongs to. `None` if the system does not tell, or has no private folder for them.
     #[must_use]
-    pub(super) fn of_this_run() -> Option<Self> {
+    pub(super) fn for_current_run() -> Option<Self> {
         let folder = platform::private_temporary_folder("terraform-provider-etcd")
             .inspect_err(|error| tracing::warn!(%error, "no private directory: plans of other aliases are not known"))
             .ok()?;

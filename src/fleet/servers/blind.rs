@@ -117,7 +117,7 @@ pub fn refuse(
         .then(|| SharedRefusal::ClusterUnreached { cluster, errors }.into())
 }
 
-pub fn servers_of(block: &Value) -> BTreeMap<String, &Value> {
+pub fn servers_in_block(block: &Value) -> BTreeMap<String, &Value> {
     let servers = block.known(CLUSTER.servers()).into_iter().flatten();
     servers.map(|(name, server)| (name.clone(), server)).collect()
 }
@@ -164,7 +164,7 @@ pub async fn refuse_delete(
 }
 
 /// What the refresh of a member says if its server is not reached. Its cluster is given by name, token and servers.
-pub async fn of_member(
+pub async fn member_unreachable_diagnostics(
     connections: &Connections,
     (cluster, token, servers): (&str, &str, &BTreeMap<String, ServerModel>),
     name: &str,

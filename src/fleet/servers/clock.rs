@@ -27,12 +27,12 @@ pub struct FarOff {
 impl FarOff {
     /// Costs a round trip only if the clock was far off when it was last read: a time service may have set it since.
     pub async fn on(host: &Host, server: &str) -> Option<Self> {
-        Self::of(server, host.clock()?)?;
-        Self::of(server, Box::pin(host.read_clock()).await.ok()??)
+        Self::from_offset(server, host.clock()?)?;
+        Self::from_offset(server, Box::pin(host.read_clock()).await.ok()??)
     }
 
     /// Whether a certificate that is issued now for this run has not begun on that server, or has ended there.
-    fn of(server: &str, offset: ClockOffset) -> Option<Self> {
+    fn from_offset(server: &str, offset: ClockOffset) -> Option<Self> {
         let borne = if offset.ms < 0 { CLOCK_SKEW } else { RUN_LIFETIME };
         let least = offset.ms.saturating_abs().saturating_sub(offset.uncertainty_ms);
         (i128::from(least) > borne.whole_milliseconds()).then(|| Self {
@@ -73,7 +73,7 @@ mod tests {
     fn a_clock_is_far_off_outside_the_certificate_of_a_run() {
         let is_far = |minutes: i64, uncertainty_ms| {
             let ms = minutes.saturating_mul(60_000);
-            FarOff::of("a1", ClockOffset { ms, uncertainty_ms }).is_some()
+            FarOff::from_offset("a1", ClockOffset { ms, uncertainty_ms }).is_some()
         };
         assert_eq!(
             [-61, -59, 0, 23 * 60, 25 * 60].map(|minutes| is_far(minutes, 1000)),

@@ -24,7 +24,7 @@ impl From<StepError> for Failure {
     fn from(error: StepError) -> Self {
         let cause = match &error {
             StepError::Connections(ConnectionError::Connect(_)) => Cause::Unreached,
-            StepError::Run(run) if run.is_of_the_connection() => Cause::CutOff,
+            StepError::Run(run) if run.is_connection_error() => Cause::CutOff,
             _ => Cause::Failed,
         };
         Self {
@@ -68,7 +68,7 @@ where
 
 /// A file of root's own with one line.
 pub fn root_file(path: String, contents: &str) -> FileSpec {
-    FileSpec::of_root(path, 0o600, format!("{contents}\n"))
+    FileSpec::owned_by_root(path, 0o600, format!("{contents}\n"))
 }
 
 /// The time as part of a file name.

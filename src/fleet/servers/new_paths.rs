@@ -173,7 +173,7 @@ impl NewPaths<'_> {
 
     /// Runs one line for each listener on its server. `line` gets the listener's unit and place.
     async fn on_listeners(&self, listeners: &BTreeSet<Dial>, line: impl Fn(&str, &Endpoint) -> String + Sync) {
-        let (servers, line) = (self.servers_of(listeners), &line);
+        let (servers, line) = (self.reachable_source_servers(listeners), &line);
         on_each(
             self.connections,
             &servers,
@@ -195,7 +195,7 @@ impl NewPaths<'_> {
         .await;
     }
 
-    fn servers_of(&self, dials: &BTreeSet<Dial>) -> BTreeMap<String, ServerModel> {
+    fn reachable_source_servers(&self, dials: &BTreeSet<Dial>) -> BTreeMap<String, ServerModel> {
         let mut servers = self.servers.clone();
         servers.retain(|name, _| self.interfaces.contains_key(name) && dials.iter().any(|(server, _)| server == name));
         servers
@@ -204,7 +204,7 @@ impl NewPaths<'_> {
     /// One script on each server. A dial that could not be made has no outcome.
     async fn dial(&self, dials: BTreeSet<Dial>) -> BTreeMap<Dial, Dialled> {
         let dials = &dials;
-        let servers = self.servers_of(dials);
+        let servers = self.reachable_source_servers(dials);
         let outcomes = on_each(
             self.connections,
             &servers,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-use crate::config::model::server::{ServerModel, place_of};
+use crate::config::model::server::{ServerModel, describe_addresses};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::server_location::{Machine, Misplaced, Server};
 use crate::core::reconcile::cluster::ReconcileClusterError;
@@ -76,7 +76,7 @@ pub fn refusal(
     let mut text = String::from("This step changed nothing on any server.\n\n");
     let mut right = BTreeMap::new();
     for (name, wrong) in wrong {
-        let place = servers.get(name).map(place_of).unwrap_or_default();
+        let place = servers.get(name).map(describe_addresses).unwrap_or_default();
         // Then it is this server that has no machine of its own, and not the machine that has the wrong name.
         let shares = wrong.iter().any(|one| matches!(one, Misplaced::SameMachine(_)));
         for one in wrong {
@@ -85,10 +85,11 @@ pub fn refusal(
                 Misplaced::OtherMember(member) if !shares => {
                     right.insert(remote_text::name(member), place.clone());
                 }
-                Misplaced::PrivateOf(address, other) => {
+                Misplaced::PrivateAddressOnOtherServer(address, other) => {
                     right.insert(other.clone(), format!("private_address = \"{address}\""));
                 }
-                Misplaced::PublicOf(address, other) | Misplaced::OtherMemberResponds(address, other) => {
+                Misplaced::PublicAddressOnOtherServer(address, other)
+                | Misplaced::OtherMemberResponds(address, other) => {
                     right.insert(other.clone(), format!("public_address = \"{address}\""));
                 }
                 Misplaced::OtherMember(_)

@@ -19,7 +19,7 @@ pub(super) enum Expected<'a> {
 /// Sentences without their last full stop. Terraform wraps no line that is indented, so commands and keys can be copied.
 pub(super) fn advice(target: &Target, expected: Expected<'_>, seen: &HostKey) -> String {
     let origin = target.key_origin;
-    let place = match origin.is_of_bastion {
+    let place = match origin.is_bastion_key {
         true => "`ssh.bastion` of the provider, or of each server that names this bastion itself",
         false => "this server's `ssh`",
     };
@@ -42,7 +42,7 @@ pub(super) fn advice(target: &Target, expected: Expected<'_>, seen: &HostKey) ->
         Expected::Pinned => {
             let commands = known_hosts_commands(target, seen);
             // Without the bastion, the refresh may reach no server of a cluster.
-            let (allow, address) = match origin.is_of_bastion {
+            let (allow, address) = match origin.is_bastion_key {
                 true => (
                     "ETCD_ALLOW_UNREACHABLE=true ",
                     "Repeat `-replace` for each etcd_server behind this bastion, with its resource address",

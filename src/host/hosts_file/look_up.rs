@@ -85,9 +85,9 @@ pub(super) fn begin(script: Script, topology: &Topology) -> Script {
     );
     script
         .set("look_up", timer_name(cluster))
-        .write_file(&FileSpec::of_root(program_file(cluster), 0o755, program))
+        .write_file(&FileSpec::owned_by_root(program_file(cluster), 0o755, program))
         .line("services_prepare; changed=0")
-        .write_file(&FileSpec::of_root(service, 0o644, self::service(cluster)))
-        .write_file(&FileSpec::of_root(timer, 0o644, self::timer(cluster)))
+        .write_file(&FileSpec::owned_by_root(service, 0o644, self::service(cluster)))
+        .write_file(&FileSpec::owned_by_root(timer, 0o644, self::timer(cluster)))
         .line(include_str!("look_up/begin.sh"))
 }

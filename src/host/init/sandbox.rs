@@ -70,7 +70,7 @@ pub struct Programs<'a> {
     /// Explains the limit to a reader of the file. The text begins with `#`.
     pub note: Option<&'a str>,
     /// Whether it may run the system's programs. Otherwise it has only the shell.
-    pub of_system: bool,
+    pub allows_system_programs: bool,
     /// A further program, or a folder of them.
     pub own: Option<&'a str>,
     /// The folders that it writes to. It runs nothing from there.
@@ -116,7 +116,7 @@ impl fmt::Display for Sandbox<'_> {
                 "NoExecPaths=/ {} {WRITABLE}",
                 format_optional_paths(programs.never_from)
             )?;
-            let system = if programs.of_system {
+            let system = if programs.allows_system_programs {
                 "/usr -/bin -/sbin"
             } else {
                 "/bin/sh"

@@ -15,27 +15,27 @@ pub struct ServiceState<'a> {
 
 impl<'a> ServiceState<'a> {
     /// The unit that the script is about. Its keys are `unit.` and the name of a property.
-    pub fn of(output: &'a Output) -> Self {
+    pub fn main_unit(output: &'a Output) -> Self {
         Self::with_prefix(output, "unit.")
     }
 
     /// The timer for snapshots, from the keys that begin with `timer.`.
-    pub fn of_timer(output: &'a Output) -> Self {
+    pub fn snapshot_timer(output: &'a Output) -> Self {
         Self::with_prefix(output, "timer.")
     }
 
     /// The timer of `leader_networks`, from the keys that begin with `leader-timer.`.
-    pub fn of_leader_timer(output: &'a Output) -> Self {
+    pub fn leader_timer(output: &'a Output) -> Self {
         Self::with_prefix(output, "leader-timer.")
     }
 
     /// The service that closes silent connections, from the keys that begin with `reconnect.`.
-    pub fn of_reconnect(output: &'a Output) -> Self {
+    pub fn reconnect_service(output: &'a Output) -> Self {
         Self::with_prefix(output, "reconnect.")
     }
 
     /// The service that ran a member before its adoption, from the keys that begin with `former.`.
-    pub fn of_foreign(output: &'a Output) -> Self {
+    pub fn pre_adoption_service(output: &'a Output) -> Self {
         Self::with_prefix(output, "former.")
     }
 

@@ -2,7 +2,7 @@ use super::*;
 
 const ED: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
 
-fn key_of(algorithm: &str, rest: &[u8]) -> HostKey {
+fn fake_host_key(algorithm: &str, rest: &[u8]) -> HostKey {
     let mut blob = u32::try_from(algorithm.len()).expect("short").to_be_bytes().to_vec();
     blob.extend(algorithm.as_bytes());
     blob.extend(rest);
@@ -72,7 +72,7 @@ fn hashed_names() {
 
 #[test]
 fn another_key() {
-    let seen = key_of("ssh-ed25519", b"other");
+    let seen = fake_host_key("ssh-ed25519", b"other");
     let Verdict::Changed { expected, known_from } = known(&format!("h {ED}"), "h", 22).judge(&seen) else {
         panic!("must be changed")
     };

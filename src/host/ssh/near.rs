@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_end_of_writing_is_not_the_end_of_the_caller() {
+    async fn a_write_shutdown_differs_from_a_dropped_stream() {
         let (mut near, far) = ends().expect("sockets");
         near.shutdown().await.expect("shut");
         assert_eq!((&far.socket).read(&mut [0]).expect("the end"), 0);

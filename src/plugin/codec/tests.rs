@@ -97,7 +97,7 @@ fn broken_bytes_are_an_error() {
 }
 
 #[test]
-fn stored_state_may_be_of_another_time() {
+fn stored_state_may_have_an_older_schema() {
     let r#type = object(&[("name", Type::String), ("size", Type::Number), ("on", Type::Bool)]);
     let state = json!({ "name": 5, "size": "2.5", "gone": [] });
     let value = Value::object([

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn set_of(name: &'static str, attributes: Vec<Attribute>) -> Attribute {
+fn nested_set_attribute(name: &'static str, attributes: Vec<Attribute>) -> Attribute {
     Attribute {
         kind: Kind::Set(attributes),
         ..Attribute::string(name)
@@ -25,10 +25,10 @@ fn tags(items: Vec<Value>) -> Value {
 }
 
 #[test]
-fn elements_of_a_set_belong_together_by_what_is_configured() {
+fn set_elements_are_matched_by_their_configured_values() {
     let value = || Attribute::string("value").or_computed().use_state();
     let schema = schema(vec![
-        set_of("tags", vec![Attribute::string("key").required(), value()]),
+        nested_set_attribute("tags", vec![Attribute::string("key").required(), value()]),
         Attribute::string("note"),
     ]);
     let config = tags(vec![pair("a", Value::Null), pair("b", "given")]);
@@ -100,7 +100,7 @@ fn replacement_is_detected_in_collections_and_added_or_removed_items() {
     let key = || Attribute::string("key").requires_replace();
     let schema = schema(vec![
         Attribute::new("list", Kind::List(vec![key()])),
-        set_of("tags", vec![key(), Attribute::string("value")]),
+        nested_set_attribute("tags", vec![key(), Attribute::string("value")]),
         Attribute::new("map", Kind::Map(vec![key()])),
     ]);
     let one = |key: &str| Value::object([("key", key.into())]);

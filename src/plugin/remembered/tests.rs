@@ -53,7 +53,7 @@ fn places() -> impl Strategy<Value = Value> {
     })
 }
 
-fn state_of(place: Value) -> Value {
+fn state_with_place(place: Value) -> Value {
     Value::object([
         ("place", place),
         ("place_revision", Value::Null),
@@ -72,7 +72,7 @@ proptest! {
     fn remembered_values_come_back_unchanged(
         place in places(), private in prop::collection::vec(any::<u8>(), 0..40)
     ) {
-        let (schema, state) = (schema(), state_of(place));
+        let (schema, state) = (schema(), state_with_place(place));
         let mut stored = state.clone();
         revise(&schema, &mut stored, &[]);
         let revised = stored.clone();
@@ -89,7 +89,7 @@ proptest! {
 
     #[test]
     fn an_older_state_is_read_without_private_state(place in places(), private in "[a-z= ]{0,9}") {
-        let (schema, state) = (schema(), state_of(place));
+        let (schema, state) = (schema(), state_with_place(place));
         let mut upgraded = state.clone();
         carry(&schema, &mut upgraded);
         prop_assert!(upgraded.get("place").is_null());
@@ -107,7 +107,7 @@ proptest! {
     #[test]
     fn the_revision_changes_with_the_value(one in places(), other in places()) {
         let schema = schema();
-        let (mut before, mut after) = (state_of(one), state_of(other));
+        let (mut before, mut after) = (state_with_place(one), state_with_place(other));
         revise(&schema, &mut before, &[]);
         let known = before.clone();
         revise(&schema, &mut after, &[&known]);
@@ -121,7 +121,7 @@ fn a_revision_is_for_people() {
     let house = || Value::object([("number", 1.into())]);
     let with = |houses: Vec<&str>| {
         let houses = houses.into_iter().map(|name| (name.to_owned(), house())).collect();
-        let mut state = state_of(Value::object([("name", "main".into()), ("houses", Value::Map(houses))]));
+        let mut state = state_with_place(Value::object([("name", "main".into()), ("houses", Value::Map(houses))]));
         revise(&schema(), &mut state, &[]);
         state.get("place_revision").as_str().unwrap().to_owned()
     };
@@ -133,10 +133,10 @@ fn a_revision_is_for_people() {
 #[test]
 fn values_with_the_same_short_digest_get_different_revisions() {
     let place = |name: &str| Value::object([("name", name.into())]);
-    let mut other = state_of(place("b"));
+    let mut other = state_with_place(place("b"));
     revise(&schema(), &mut other, &[]);
     let text = other.get("place_revision").clone();
-    let mut before = state_of(place("a"));
+    let mut before = state_with_place(place("a"));
     before.set("place_revision", text.clone());
     revise(&schema(), &mut other, &[&before]);
     assert_ne!(other.get("place_revision"), &text);
@@ -144,7 +144,7 @@ fn values_with_the_same_short_digest_get_different_revisions() {
 
 #[test]
 fn an_unknown_value_has_no_revision() {
-    let mut state = state_of(Value::object([("name", Value::Unknown)]));
+    let mut state = state_with_place(Value::object([("name", Value::Unknown)]));
     revise(&schema(), &mut state, &[]);
     assert!(state.get("place_revision").is_unknown());
 }
@@ -152,13 +152,13 @@ fn an_unknown_value_has_no_revision() {
 #[test]
 fn the_configuration_is_taken_without_secrets_and_with_defaults() {
     let house = Value::object([("number", Value::Null), ("door", "d".into())]);
-    let config = state_of(Value::object([
+    let config = state_with_place(Value::object([
         ("name", "main".into()),
         ("houses", Value::object([("a", house)])),
         ("key", "hush".into()),
         ("roads", Value::Null),
     ]));
-    let mut planned = state_of(Value::Null);
+    let mut planned = state_with_place(Value::Null);
     assert!(are_left_out(&schema(), &config, &planned));
     take_from_configuration(&schema(), &mut planned, &config);
     assert_eq!(planned.at(&["place", "key"]), &Value::Null);
@@ -168,7 +168,7 @@ fn the_configuration_is_taken_without_secrets_and_with_defaults() {
 
 #[test]
 fn a_value_that_is_stored_nowhere_is_missing() {
-    let state = state_of(Value::Null);
+    let state = state_with_place(Value::Null);
     assert_eq!(recall(&schema(), state.clone(), b"x").missing, Some("place"));
     assert_eq!(recall(&schema(), Value::Null, b"x").missing, None);
     // A damaged remembered value counts as missing. The block's own private state survives.

@@ -54,7 +54,7 @@ pub(super) struct FunctionEntry {
 }
 
 impl Catalog {
-    pub(super) fn of(provider: &dyn Provider) -> Self {
+    pub(super) fn from_provider(provider: &dyn Provider) -> Self {
         let schema = provider.schema();
         let resources = provider.resources().iter().enumerate();
         let functions = provider.functions().iter().enumerate();
@@ -62,7 +62,7 @@ impl Catalog {
             provider_type: attributes_type(&schema.attributes),
             provider: schema,
             resources: resources
-                .map(|(at, one)| (one.name(), Arc::new(ResourceEntry::of(at, &**one))))
+                .map(|(at, one)| (one.name(), Arc::new(ResourceEntry::new(at, &**one))))
                 .collect(),
             data_sources: by_name(provider, |all| all.data_sources(), |one| (one.name(), one.schema())),
             actions: by_name(
@@ -73,7 +73,7 @@ impl Catalog {
             ephemerals: by_name(provider, |all| all.ephemerals(), |one| (one.name(), one.schema())),
             lists: by_name(provider, |all| all.lists(), |one| (one.name(), optional(one.schema()))),
             functions: functions
-                .map(|(at, one)| (one.name(), FunctionEntry::of(at, &**one)))
+                .map(|(at, one)| (one.name(), FunctionEntry::new(at, &**one)))
                 .collect(),
         }
     }
@@ -150,7 +150,7 @@ fn optional(schema: Schema) -> Schema {
 }
 
 impl ResourceEntry {
-    fn of(position: usize, resource: &dyn Resource) -> Self {
+    fn new(position: usize, resource: &dyn Resource) -> Self {
         let (schema, identity) = (resource.schema(), resource.identity());
         Self {
             position,
@@ -179,7 +179,7 @@ impl<B: ?Sized> Entry<B> {
 }
 
 impl FunctionEntry {
-    fn of(position: usize, function: &dyn Function) -> Self {
+    fn new(position: usize, function: &dyn Function) -> Self {
         Self {
             position,
             parameters: function.parameters().into_iter().map(|one| one.r#type).collect(),

@@ -38,7 +38,7 @@ impl Client {
             return own;
         }
         remembered::revise(schema, state, before);
-        if let Some(revision) = remembered::revision_of(schema, state) {
+        if let Some(revision) = remembered::joined_revisions(schema, state) {
             let mut seen = self
                 .remembered_values_by_revision
                 .lock()
@@ -77,7 +77,7 @@ impl Client {
 
     /// A state that this process has stored, with the values: Terraform asks for the configuration of what it has just imported.
     pub(super) fn recall(&self, entry: &ResourceEntry, state: Value) -> Value {
-        let revision = remembered::revision_of(&entry.schema, &state);
+        let revision = remembered::joined_revisions(&entry.schema, &state);
         let seen = self
             .remembered_values_by_revision
             .lock()

@@ -45,7 +45,7 @@ impl Service {
     #[must_use]
     pub fn new(provider: Arc<dyn Provider>) -> Self {
         Self {
-            catalog: Arc::new(Catalog::of(&*provider)),
+            catalog: Arc::new(Catalog::from_provider(&*provider)),
             provider,
             changes: Arc::default(),
             client: Arc::default(),

@@ -46,7 +46,7 @@ impl ResourceEntry {
                  first: the apply takes {attribute} from the configuration again."
             ),
         )
-        .at(Path::of(attribute))
+        .at(Path::from_attribute(attribute))
         .coded(Some(ProtocolCode::NotRemembered.into()))
     }
 
@@ -79,7 +79,7 @@ impl ResourceEntry {
         if self.identity.is_empty() || state.is_null() {
             return Ok(None);
         }
-        let identity = self.block(provider).identity_of(state);
+        let identity = self.block(provider).identity_from_state(state);
         let complete = self.identity.iter().all(|one| {
             let part = identity.entry(one.name);
             part.is_wholly_known() && (one.presence != Presence::Required || !part.is_null())
@@ -260,7 +260,7 @@ impl Service {
             return Ok(plan_resource_change::Response {
                 planned_state: request.proposed_new_state,
                 planned_private: remembered::seal(&saved, &private).into(),
-                diagnostics: wire::diagnostics(self.provider.findings_of_plan(diagnostics, true)),
+                diagnostics: wire::diagnostics(self.provider.filter_plan_diagnostics(diagnostics, true)),
                 ..Default::default()
             });
         }
@@ -325,7 +325,7 @@ impl Service {
                 .collect(),
             planned_private: remembered::seal(&saved, &answer.private).into(),
             planned_identity,
-            diagnostics: wire::diagnostics(self.provider.findings_of_plan(answer.diagnostics, false)),
+            diagnostics: wire::diagnostics(self.provider.filter_plan_diagnostics(answer.diagnostics, false)),
             deferred: None,
         })
     }
@@ -423,7 +423,7 @@ impl Service {
         let state = self
             .client
             .recall(&entry, remembered::recall(&entry.schema, state, &[]).state);
-        entry.encode("configuration", &plan::configuration_of(&entry.schema, &state))
+        entry.encode("configuration", &plan::config_from_state(&entry.schema, &state))
     }
 
     pub(super) async fn import(

@@ -147,7 +147,7 @@ fn a_cluster_forms_if_sudo_needs_a_password() -> Result<()> {
 }
 
 #[test]
-fn a_site_behind_a_bastion_and_an_outgoing_address_of_its_own() -> Result<()> {
+fn a_cluster_forms_with_a_bastion_and_a_separate_egress_address() -> Result<()> {
     // Only the door can be entered from outside; i1's peer port is forwarded, its sshd is not.
     let mut lab = Builder::new(&prefix("form-bastion"))
         .site(Site::new("A", [10, 0, 0, 1], 24, [203, 0, 113, 10]))

@@ -28,7 +28,7 @@ fn link(cluster: &Value, from: &str, to: &str) -> Result<Value> {
 }
 
 #[test]
-fn one_closed_direction_of_one_pair_among_five() -> Result<()> {
+fn one_closed_direction_among_five_servers_is_reported() -> Result<()> {
     one_closed_direction("pre-closed", Extent::Core)
 }
 
@@ -232,7 +232,7 @@ pub(crate) fn far_and_poor(lab: &Lab) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_distant_site_that_loses_packets_is_warned_of_and_timed_for() -> Result<()> {
+fn a_distant_lossy_site_gets_a_warning_and_longer_timeouts() -> Result<()> {
     let lab = Builder::standard(&prefix("pre-far")).only(&THREE).up()?;
     far_and_poor(&lab)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -259,7 +259,7 @@ fn a_distant_site_that_loses_packets_is_warned_of_and_timed_for() -> Result<()> 
         !said.contains("networks A and B"),
         "nothing is wrong between these: {said}"
     );
-    let (heartbeat, election) = timing_of_200_ms(&terraform)?;
+    let (heartbeat, election) = assert_timing_fits_200_ms(&terraform)?;
     terraform.apply()?;
     for host in THREE {
         let (_, configuration) = etcd_configuration(&lab, host)?;
@@ -270,7 +270,7 @@ fn a_distant_site_that_loses_packets_is_warned_of_and_timed_for() -> Result<()> 
 }
 
 /// The heartbeat and election timeout in the state, which follow from round trips of 200 ms and a little more.
-fn timing_of_200_ms(terraform: &Terraform) -> Result<(i64, i64)> {
+fn assert_timing_fits_200_ms(terraform: &Terraform) -> Result<(i64, i64)> {
     let cluster = terraform.attributes(CLUSTER)?;
     let number = |name: &str| cluster[name].as_i64().unwrap_or_default();
     let (heartbeat, election) = (number("heartbeat_interval"), number("election_timeout"));
@@ -316,7 +316,7 @@ fn a_server_that_comes_is_tried_first_and_may_slow_the_timing() -> Result<()> {
         said.contains("Between the networks A and C a round trip takes up to 2"),
         "{said}"
     );
-    let (heartbeat, _) = timing_of_200_ms(&terraform)?;
+    let (heartbeat, _) = assert_timing_fits_200_ms(&terraform)?;
     for host in hosts {
         let (_, configuration) = etcd_configuration(&lab, host)?;
         assert_eq!(configuration["heartbeat-interval"].as_i64(), Some(heartbeat), "{host}");

@@ -16,7 +16,7 @@ const THREE: [&str; 3] = ["a1", "b1", "c1"];
 struct Advice(Vec<String>);
 
 impl Advice {
-    fn of(terraform: &Terraform) -> Result<Self> {
+    fn from_failed_apply(terraform: &Terraform) -> Result<Self> {
         let complaints = terraform.apply_errors()?;
         let error = complaints.iter().find(|one| one.text.contains("HOST KEY HAS CHANGED"));
         let error = error.with_context(|| format!("no error about a host key: {complaints:#?}"))?;
@@ -71,14 +71,14 @@ fn the_advice_on_a_key_in_the_state_or_in_known_hosts_leads_out() -> Result<()> 
     let lab = Builder::standard(&prefix("key-state")).only(&THREE).up()?;
     let terraform = formed(&lab, &Configuration::new(&lab, &THREE, VERSION)?)?;
     reinstall(&lab, "c1", HostKey::New)?;
-    Advice::of(&terraform)?.run(&terraform, &["c1"])?;
+    Advice::from_failed_apply(&terraform)?.run(&terraform, &["c1"])?;
     is_back(&lab, &terraform).context("pinned in the state")?;
 
     // The user replaces the server first, so that known_hosts decides.
     reinstall(&lab, "c1", HostKey::New)?;
     let replacing = terraform.coded("apply", &["-replace=etcd_server.c1"])?;
     replacing.refused("host-key-changed", &["ssh-keygen -R"])?;
-    Advice::of(&terraform)?.run(&terraform, &[])?;
+    Advice::from_failed_apply(&terraform)?.run(&terraform, &[])?;
     terraform.apply()?;
     is_back(&lab, &terraform).context("in known_hosts")
 }
@@ -91,7 +91,10 @@ fn the_advice_on_the_attribute_host_key_leads_out() -> Result<()> {
     let terraform = formed(&lab, &three)?;
     for expected_by in ["the state", "the attribute"] {
         reinstall(&lab, "c1", HostKey::New)?;
-        let ssh = format!("{{ host_key = {} }}", Advice::of(&terraform)?.host_key()?);
+        let ssh = format!(
+            "{{ host_key = {} }}",
+            Advice::from_failed_apply(&terraform)?.host_key()?
+        );
         terraform.write("main.tf", &three.clone().server("c1", "ssh", ssh).render())?;
         terraform.apply()?;
         is_back(&lab, &terraform).context(expected_by)?;
@@ -109,11 +112,11 @@ fn the_advice_on_the_key_of_a_bastion_leads_out() -> Result<()> {
     let three = Configuration::new(&lab, &THREE, VERSION)?.ssh("bastion", bastion(""));
     let terraform = formed(&lab, &three)?;
     reinstall(&lab, "b2", HostKey::New)?;
-    Advice::of(&terraform)?.run(&terraform, &THREE)?;
+    Advice::from_failed_apply(&terraform)?.run(&terraform, &THREE)?;
     is_back(&lab, &terraform).context("replaced")?;
     for expected_by in ["the state", "the attribute"] {
         reinstall(&lab, "b2", HostKey::New)?;
-        let key = format!(", host_key = {}", Advice::of(&terraform)?.host_key()?);
+        let key = format!(", host_key = {}", Advice::from_failed_apply(&terraform)?.host_key()?);
         terraform.write("main.tf", &three.clone().ssh("bastion", bastion(&key)).render())?;
         terraform.apply()?;
         is_back(&lab, &terraform).context(expected_by)?;

@@ -16,7 +16,7 @@ struct Checkout([String; 2]);
 const FILES: [&str; 2] = ["terraform.tfstate", "main.tf"];
 
 impl Checkout {
-    fn of(terraform: &Terraform<'_>) -> Result<Self> {
+    fn save(terraform: &Terraform<'_>) -> Result<Self> {
         let [state, main] = FILES.map(|name| std::fs::read_to_string(terraform.work().join(name)));
         Ok(Self([state?, main?]))
     }
@@ -30,7 +30,7 @@ impl Checkout {
 }
 
 fn is_refused(terraform: &Terraform<'_>, older: &Checkout, code: &str) -> Result<()> {
-    let newer = Checkout::of(terraform)?;
+    let newer = Checkout::save(terraform)?;
     older.restore(terraform)?;
     let said = terraform.coded("apply", &[])?.refused(code, &["import"])?;
     let harmful = ["systemctl stop", "mv /var/lib"];
@@ -44,7 +44,7 @@ fn is_refused(terraform: &Terraform<'_>, older: &Checkout, code: &str) -> Result
 fn a_state_from_before_a_ca_rotation_is_refused_and_can_destroy() -> Result<()> {
     let lab = Builder::standard(&prefix("older-ca")).only(&["a1"]).up()?;
     let scene = Scene::bootstrap(&lab, &["a1"])?;
-    let (terraform, older) = (&scene.terraform, Checkout::of(&scene.terraform)?);
+    let (terraform, older) = (&scene.terraform, Checkout::save(&scene.terraform)?);
     let rotated = Configuration::new(&lab, &["a1"], VERSION)?.cluster("tls", r#"{ ca_rotation = "1" }"#);
     terraform.write("main.tf", &rotated.render())?;
     (0..3).try_for_each(|_| terraform.apply().map(drop))?;
@@ -68,7 +68,7 @@ fn a_state_from_before_a_ca_rotation_is_refused_and_can_destroy() -> Result<()> 
 fn a_recovery_raises_the_revision_and_outdates_the_state() -> Result<()> {
     let lab = Builder::standard(&prefix("older-token")).only(&["a1", "b1"]).up()?;
     let scene = Scene::bootstrap(&lab, &["a1", "b1"])?;
-    let (terraform, older) = (&scene.terraform, Checkout::of(&scene.terraform)?);
+    let (terraform, older) = (&scene.terraform, Checkout::save(&scene.terraform)?);
     lab.power_off("b1")?;
     let alone = Configuration::new(&lab, &["a1"], VERSION)?.cluster("recovery", recovery("a1", &["b1"]));
     terraform.converge(&alone.render())?;
@@ -83,10 +83,10 @@ fn a_state_from_before_the_cluster_grew_keeps_the_names_of_voters() -> Result<()
     let all = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("older-growth")).only(&all).up()?;
     let scene = Scene::bootstrap(&lab, &all[..2])?;
-    let (terraform, older) = (&scene.terraform, Checkout::of(&scene.terraform)?);
+    let (terraform, older) = (&scene.terraform, Checkout::save(&scene.terraform)?);
     terraform.write("main.tf", &Configuration::new(&lab, &all, VERSION)?.render())?;
     terraform.apply()?;
-    let newer = Checkout::of(terraform)?;
+    let newer = Checkout::save(terraform)?;
 
     older.restore(terraform)?;
     terraform.judge.accept("unknown-voters");

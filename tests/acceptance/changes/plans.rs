@@ -239,6 +239,6 @@ fn what_a_plan_leaves_out_is_kept() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow opentofu"]
-fn what_a_plan_of_opentofu_leaves_out_is_kept() -> Result<()> {
+fn values_that_plans_hide_survive_with_opentofu() -> Result<()> {
     goes_on("kepto", OPENTOFU, &HOSTS)
 }

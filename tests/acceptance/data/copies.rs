@@ -211,7 +211,7 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_member_joins_again_if_its_data_is_of_no_use() -> Result<()> {
+fn a_member_joins_again_if_its_data_is_unusable() -> Result<()> {
     let lab = Builder::standard(&prefix("outlived")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;

@@ -124,7 +124,7 @@ fn a_full_database_is_reported_and_repaired() -> Result<()> {
     scene.terraform.apply().context("3 to 4")?;
     ensure!(member_list(&lab, "a2")?.len() == 4);
     let three = ["a2", "b1", "c1"];
-    let leaves = id_of(&lab, "a1")?;
+    let leaves = member_id(&lab, "a1")?;
     write(&scene, base(&three, LARGER)?)?;
     scene.terraform.apply().context("4 to 3")?;
     ensure!(member_list(&lab, "a2")?.len() == 3);
@@ -169,14 +169,14 @@ fn a_member_of_a_full_cluster_is_replaced_unless_it_could_not_join() -> Result<(
         let status: Value = serde_json::from_str(&ctl(&lab, "a1", "endpoint status -w json")?)?;
         Ok(status[0]["Status"]["dbSize"].as_u64() > Some(QUOTA))
     })?;
-    let before = id_of(&lab, "b1")?;
+    let before = member_id(&lab, "b1")?;
 
     terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
     let only = ["-target=etcd_member.this[\"b1\"]"];
     terraform.write("main.tf", &with("3.6.16", QUOTA / 2)?.render())?;
     let advice = ["quota-backend-bytes", &QUOTA.to_string()];
     terraform.coded("apply", &only)?.refused("quota-below-size", &advice)?;
-    ensure!(id_of(&lab, "b1")? == before, "b1 has left");
+    ensure!(member_id(&lab, "b1")? == before, "b1 has left");
     terraform.write("main.tf", &with("3.7.3", QUOTA)?.render())?;
     terraform
         .coded("plan", &only)?
@@ -184,7 +184,7 @@ fn a_member_of_a_full_cluster_is_replaced_unless_it_could_not_join() -> Result<(
 
     terraform.write("main.tf", &with("3.6.16", QUOTA)?.render())?;
     terraform.apply().context("the replacement")?;
-    ensure!(id_of(&lab, "b1")? != before, "b1 was not replaced");
+    ensure!(member_id(&lab, "b1")? != before, "b1 was not replaced");
     terraform.write("main.tf", &with("3.6.16", QUOTA * 50)?.render())?;
     terraform.apply().context("a larger quota")?;
     ctl(&lab, "a1", "alarm disarm")?;
@@ -215,7 +215,7 @@ pub(crate) fn raise(lab: &Lab, through: &str, member: u64, alarm: &str) -> Resul
     lab.exec(through, &raise)?.ok().map(drop)
 }
 
-pub(crate) fn id_of(lab: &Lab, host: &str) -> Result<u64> {
+pub(crate) fn member_id(lab: &Lab, host: &str) -> Result<u64> {
     let members = member_list(lab, host)?;
     let own = members.iter().find(|one| one.name == host);
     own.map(|one| one.id)
@@ -229,7 +229,7 @@ fn a_member_whose_data_differ_is_replaced_and_no_other_is_touched() -> Result<()
     let lab = Builder::standard(&prefix("corrupt")).only(&THREE).up()?;
     let configuration = Configuration::new(&lab, &THREE, VERSION)?;
     let scene = Scene::bootstrap_with_config(&lab, &THREE, &configuration)?;
-    let b1 = id_of(&lab, "b1")?;
+    let b1 = member_id(&lab, "b1")?;
     raise(&lab, "a1", b1, "CORRUPT")?;
     scene.terraform.judge.accept("alarm");
     ensure!(ctl(&lab, "a1", "put x y").is_err(), "etcd writes");

@@ -248,7 +248,7 @@ resource "terraform_data" "version" {{
 const MEBIBYTES: u32 = 1024;
 
 /// The most memory that a process has had, in KiB.
-fn peak_of(process: u32) -> Option<u64> {
+fn peak_memory_kib(process: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     line.split_whitespace().next()?.parse().ok()
@@ -325,7 +325,7 @@ fn how_long_a_gibibyte_takes() -> Result<()> {
             peak = running
                 .providers()
                 .into_iter()
-                .filter_map(peak_of)
+                .filter_map(peak_memory_kib)
                 .max()
                 .unwrap_or(0)
                 .max(peak);

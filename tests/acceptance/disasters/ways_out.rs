@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::data::differing_data::{advice, damage, is_right};
-use crate::data::nospace::{id_of, raise};
+use crate::data::nospace::{member_id, raise};
 use crate::harness::codes::Coded;
 use crate::harness::configuration::Configuration;
 use crate::harness::outside::{ctl, eventually, on, one_cluster, started};
@@ -212,7 +212,7 @@ fn a_good_member_starts_once_the_corrupt_one_is_stopped() -> Result<()> {
     let scene = Scene::bootstrap(&lab, &THREE)?;
     let terraform = &scene.terraform;
     damage(&lab, "b1")?;
-    raise(&lab, "a1", id_of(&lab, "b1")?, "CORRUPT")?;
+    raise(&lab, "a1", member_id(&lab, "b1")?, "CORRUPT")?;
     on(&lab, "a1", "systemctl restart etcd-main")?;
     keeps_exiting(&lab, "a1")?;
     let plan = terraform.coded("plan", &[])?;

@@ -73,7 +73,7 @@ fn live(mut chance: Chance, steps: usize) -> Result<()> {
     let seed = chance.seed();
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("life-{seed}-{steps}"));
     std::fs::create_dir_all(&folder)?;
-    let file_system = chance.one_of(&[FileSystem::Ext4, FileSystem::Xfs]);
+    let file_system = chance.choose(&[FileSystem::Ext4, FileSystem::Xfs]);
     let ports = [22, 2379, 2380, 2382].map(|port| (port, port));
     let lab = Builder::standard(&prefix(&format!("life-{}-{steps}", seed % 1000)))
         .only(&HOSTS[..4])

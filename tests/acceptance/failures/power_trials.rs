@@ -22,7 +22,7 @@ const INITIAL_HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 const OLD: &str = "3.5.30";
 const NEW: &str = "3.6.16";
 /// Both authorities trusted, certificates issued by the new one, the old one forgotten.
-const STEPS_OF_A_ROTATION: u32 = 3;
+const CA_ROTATION_APPLIES: u32 = 3;
 
 /// Each cluster goes through these, in this order. Each change keeps the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,7 +98,7 @@ impl Trial<'_> {
             .map(|_| Writer::start(self.lab, &INITIAL_HOSTS))
             .transpose()?;
         let steps = if change == Change::Rotation {
-            STEPS_OF_A_ROTATION
+            CA_ROTATION_APPLIES
         } else {
             1
         };

@@ -54,19 +54,19 @@ fn forgotten(lab: &Lab, host: &str) -> Result<String> {
 
 #[test]
 #[ignore = "by name: tests/slow silence"]
-fn the_nat_of_a_follower_forgets() -> Result<()> {
+fn recovery_time_after_a_followers_nat_forgets() -> Result<()> {
     measure("follower", false, |lab| forgotten(lab, "b1"))
 }
 
 #[test]
 #[ignore = "by name: tests/slow silence"]
-fn the_nat_of_the_leader_forgets() -> Result<()> {
+fn recovery_time_after_the_leaders_nat_forgets() -> Result<()> {
     measure("leading", false, |lab| forgotten(lab, "a1"))
 }
 
 #[test]
 #[ignore = "by name: tests/slow silence"]
-fn the_nat_of_an_outbound_member_forgets() -> Result<()> {
+fn recovery_time_after_an_outbound_members_nat_forgets() -> Result<()> {
     measure("outbound", true, |lab| forgotten(lab, "b1"))
 }
 

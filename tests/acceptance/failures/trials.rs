@@ -26,7 +26,7 @@ const VERSIONS: [&str; 3] = ["3.5.30", "3.6.16", "3.7.3"];
 /// How many trials there are without `TRIALS`: one each of the changes that take least time.
 const FEW: usize = 4;
 /// Both authorities trusted, certificates issued by the new one, the old one forgotten.
-const STEPS_OF_A_ROTATION: u32 = 3;
+const CA_ROTATION_APPLIES: u32 = 3;
 /// An election takes up to two seconds, and a client's failover one more. A pause this long means a lost quorum.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
@@ -253,21 +253,21 @@ impl<'a> Trials<'a> {
             }
             Change::Shrink => {
                 for _ in 0..2 {
-                    let goes = self.chance.one_of(&self.scene.hosts).context("nobody to go")?;
+                    let goes = self.chance.choose(&self.scene.hosts).context("nobody to go")?;
                     writer.without(goes);
                     self.scene.hosts.retain(|host| *host != goes);
                 }
             }
             Change::Wiped => {
-                let host = self.chance.one_of(&hosts).context("nobody to wipe")?;
+                let host = self.chance.choose(&hosts).context("nobody to wipe")?;
                 let wipe =
                     "systemctl kill --signal=KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd/main";
                 self.lab().exec(host, wipe)?.ok()?;
             }
             Change::Replace => {
-                let gone = self.chance.one_of(&hosts).context("nobody to die")?;
+                let gone = self.chance.choose(&hosts).context("nobody to die")?;
                 let spare: Vec<&str> = ALL.into_iter().filter(|host| !hosts.contains(host)).collect();
-                let comes = self.chance.one_of(&spare).context("nobody to come")?;
+                let comes = self.chance.choose(&spare).context("nobody to come")?;
                 writer.without(gone);
                 self.lab().power_off(gone)?;
                 writer.through(comes);
@@ -285,7 +285,7 @@ impl<'a> Trials<'a> {
         let count = (left.len() - 1) / 2;
         let mut some = Vec::new();
         for _ in 0..count {
-            let one = self.chance.one_of(&left).context("nobody left")?;
+            let one = self.chance.choose(&left).context("nobody left")?;
             left.retain(|host| *host != one);
             some.push(one);
         }
@@ -323,7 +323,7 @@ impl<'a> Trials<'a> {
     fn try_it(&mut self, change: Change, writer: Writer) -> Result<Outcome> {
         let terraform = &self.scene.terraform;
         let steps = if change == Change::Rotate {
-            STEPS_OF_A_ROTATION
+            CA_ROTATION_APPLIES
         } else {
             1
         };

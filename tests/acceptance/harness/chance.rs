@@ -38,7 +38,7 @@ impl Chance {
     }
 
     /// One of these.
-    pub(crate) fn one_of<T: Copy>(&mut self, all: &[T]) -> Option<T> {
+    pub(crate) fn choose<T: Copy>(&mut self, all: &[T]) -> Option<T> {
         let place = (self.fraction() * all.len() as f64) as usize;
         all.get(place).copied()
     }

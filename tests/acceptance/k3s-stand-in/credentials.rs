@@ -36,7 +36,7 @@ fn agent_token(options: &Options) -> Result<Option<String>> {
 }
 
 /// The password of the user `node`.
-pub(crate) fn of_agents(options: &Options) -> Result<String> {
+pub(crate) fn agent_password(options: &Options) -> Result<String> {
     Ok(agent_token(options)?.unwrap_or(password(&options.token()?).to_owned()))
 }
 

@@ -187,7 +187,7 @@ fn serve(arguments: &[String]) -> Result<()> {
         }
         _ if has_log => (ClusterCas::load()?, None),
         Some(url) => {
-            supervisor::compare(url, &token, &credentials::of_agents(&options)?, &critical)?;
+            supervisor::compare(url, &token, &credentials::agent_password(&options)?, &critical)?;
             (supervisor::bootstrap(url, &token)?, Some(url))
         }
         // As older releases do, without a word of it.

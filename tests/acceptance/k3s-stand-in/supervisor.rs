@@ -36,7 +36,7 @@ pub(crate) fn start(options: &Options, etcd: Option<Arc<Etcd>>) -> Result<()> {
     let answers = Arc::new(SupervisorState {
         etcd,
         password: password(&options.token()?).to_owned(),
-        agents_password: credentials::of_agents(options)?,
+        agents_password: credentials::agent_password(options)?,
         critical: critical(options),
     });
     std::thread::spawn(move || {

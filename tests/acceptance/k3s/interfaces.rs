@@ -62,20 +62,20 @@ fn the_interface_of_flannel_is_the_users_choice_if_there_is_one() -> Result<()> 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_server_whose_private_link_is_down_is_named() -> Result<()> {
-    a1_restarts_while_the_link_of_a2_is_down("b1")
+    check_restart_with_a2_link_down("b1")
 }
 
 /// The restarted k3s can't reach the leader, so it never becomes ready.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_leader_whose_private_link_is_down_is_named() -> Result<()> {
-    a1_restarts_while_the_link_of_a2_is_down("a2")
+    check_restart_with_a2_link_down("a2")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_server_whose_private_link_to_the_leader_is_down_is_named() -> Result<()> {
-    a1_restarts_while_the_link_of_a2_is_down("a1")
+    check_restart_with_a2_link_down("a1")
 }
 
 fn make_leader(lab: &Lab, hosts: &[&str], leader: &str) -> Result<()> {
@@ -89,7 +89,7 @@ fn make_leader(lab: &Lab, hosts: &[&str], leader: &str) -> Result<()> {
     })
 }
 
-fn a1_restarts_while_the_link_of_a2_is_down(leader: &str) -> Result<()> {
+fn check_restart_with_a2_link_down(leader: &str) -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = lab_with(&format!("k3s-link-{leader}"), &hosts, &hosts)?;
     let terraform = Terraform::new(&lab, "1.15")?;

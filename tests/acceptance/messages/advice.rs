@@ -116,7 +116,7 @@ pub(crate) fn command<'t>(text: &'t str, begins: &str) -> Result<&'t str> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_about_a_members_data() -> Result<()> {
+fn advice_about_a_members_data_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-data")).up()?;
     let night = Night::new(&lab)?;
     let usual = usual(&lab, &THREE)?;
@@ -197,7 +197,7 @@ fn of_refusals_about_a_members_data() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_without_a_quorum() -> Result<()> {
+fn advice_for_a_lost_quorum_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-quorum")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
     let count = |hosts: &[&str], count: u32| -> Result<Configuration> {
@@ -395,7 +395,7 @@ fn advice_for_a_refused_bootstrap_works() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_other_refusals() -> Result<()> {
+fn advice_for_miscellaneous_refusals_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-other")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
     let usual = usual(&lab, &THREE)?;

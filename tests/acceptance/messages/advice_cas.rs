@@ -168,7 +168,7 @@ impl<'a> Ending<'a> {
 }
 
 /// `target`: what is applied alone first.
-fn of_the_users_own(test: &str, kinds: &[&str], target: Option<&str>) -> Result<()> {
+fn check_expired_user_cas(test: &str, kinds: &[&str], target: Option<&str>) -> Result<()> {
     let lab = Builder::standard(&prefix(test)).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let ending = Ending::form(&lab, &terraform, kinds)?;
@@ -194,13 +194,13 @@ fn of_the_users_own(test: &str, kinds: &[&str], target: Option<&str>) -> Result<
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_an_expired_peer_ca_works() -> Result<()> {
-    of_the_users_own("ended-peers", &["peer"], None)
+    check_expired_user_cas("ended-peers", &["peer"], None)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_two_expired_cas_works_if_the_cluster_is_applied_first() -> Result<()> {
-    of_the_users_own("ended-both", &["peer", "client"], Some("etcd_cluster.main"))
+    check_expired_user_cas("ended-both", &["peer", "client"], Some("etcd_cluster.main"))
 }
 
 /// Ten years after the cluster was formed: those that it has made have ended.

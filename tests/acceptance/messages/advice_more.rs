@@ -41,7 +41,7 @@ fn lose(lab: &Lab, hosts: &[&str]) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_to_recover_a_cluster() -> Result<()> {
+fn advice_for_a_refused_recovery_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-recovery")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
     let usual = usual(&lab, &THREE)?;
@@ -121,7 +121,7 @@ fn invoked(night: &Night<'_>, action: &str, words: &[&str]) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_about_snapshots() -> Result<()> {
+fn advice_about_snapshots_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-snapshots")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
     let usual = usual(&lab, &THREE)?;
@@ -228,7 +228,7 @@ fn of_refusals_about_snapshots() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_about_members() -> Result<()> {
+fn advice_about_members_works() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = Builder::standard(&prefix("advice-members")).only(&four).up()?;
     let night = Night::new(&lab)?;
@@ -324,7 +324,7 @@ fn of_refusals_about_members() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_to_take_a_cluster_over() -> Result<()> {
+fn advice_for_a_refused_adoption_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-plain")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work())?;

@@ -76,7 +76,7 @@ fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_a_refusal_of_members_too_far_apart() -> Result<()> {
+fn advice_for_versions_too_far_apart_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-apart")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
     night.terraform.destroy()?;

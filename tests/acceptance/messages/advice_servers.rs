@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use etcd_lab::Builder;
 
-use crate::data::nospace::{id_of, raise};
+use crate::data::nospace::{member_id, raise};
 use crate::disasters::snapshots::resource;
 use crate::harness::configuration::{Configuration, quoted};
 use crate::harness::outside::{ctl, eventually, on, to_lead};
@@ -17,7 +17,7 @@ use crate::takeover::plain::{PlainSetup, configuration, imports, make};
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_about_snapshots_that_servers_take() -> Result<()> {
+fn advice_about_scheduled_snapshots_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-taking")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
     let usual = usual(&lab, &THREE)?;
@@ -65,7 +65,7 @@ fn of_refusals_about_snapshots_that_servers_take() -> Result<()> {
         Ok(())
     };
     for host in THREE {
-        raise(&lab, "a1", id_of(&lab, host)?, "CORRUPT")?;
+        raise(&lab, "a1", member_id(&lab, host)?, "CORRUPT")?;
     }
     taken("", "name it in `member`")?;
     taken("member = \"a1\"", "")?;
@@ -81,7 +81,7 @@ fn of_refusals_about_snapshots_that_servers_take() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_after_another_members_failure() -> Result<()> {
+fn advice_after_another_members_failure_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-halted")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
     let usual = usual(&lab, &THREE)?;
@@ -122,7 +122,7 @@ fn of_refusals_after_another_members_failure() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_about_a_token() -> Result<()> {
+fn advice_about_a_token_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-token")).only(&THREE).up()?;
     let usual = usual(&lab, &THREE)?.cluster("token", quoted("ours"));
     let night = Night::after(&lab, &usual)?;
@@ -164,7 +164,7 @@ fn of_refusals_about_a_token() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_to_take_over_a_cluster_with_half_of_tls() -> Result<()> {
+fn advice_for_adopting_a_cluster_with_partial_tls_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-half")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work())?;
@@ -203,7 +203,7 @@ fn of_refusals_to_take_over_a_cluster_with_half_of_tls() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_to_upgrade_an_old_release() -> Result<()> {
+fn advice_for_upgrading_an_old_release_works() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-old")).only(&THREE).up()?;
     let with = |version: &str| -> Result<Configuration> { Configuration::new(&lab, &THREE, version) };
     let night = Night::after(&lab, &with("3.5.16")?)?;

@@ -266,7 +266,7 @@ resource "etcd_client_certificate" "backup" {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_certificate_of_the_state_is_issued_anew_in_time() -> Result<()> {
+fn a_certificate_in_the_state_is_reissued_in_time() -> Result<()> {
     let lab = Builder::standard(&prefix("client-certificate")).only(&["a1"]).up()?;
     for version in ["1.11", "1.15"] {
         let terraform = Terraform::new(&lab, version)?;

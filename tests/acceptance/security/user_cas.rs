@@ -82,16 +82,16 @@ fn forms(lab: &Lab, terraform: &Terraform, before: &Fingerprint) -> Result<()> {
 
 #[test]
 fn a_cluster_uses_the_users_cas() -> Result<()> {
-    of_the_users_own("authorities", "1.15")
+    check_user_cas("authorities", "1.15")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow opentofu"]
 fn a_cluster_uses_the_users_cas_with_opentofu() -> Result<()> {
-    of_the_users_own("authorities-tofu", OPENTOFU)
+    check_user_cas("authorities-tofu", OPENTOFU)
 }
 
-fn of_the_users_own(test: &str, terraform: &str) -> Result<()> {
+fn check_user_cas(test: &str, terraform: &str) -> Result<()> {
     let lab = Builder::standard(&prefix(test)).only(&HOSTS).up()?;
     let before = Fingerprint::take(&lab)?;
     let terraform = Terraform::new(&lab, terraform)?;

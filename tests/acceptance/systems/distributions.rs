@@ -13,7 +13,7 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
 #[ignore = "in a slice: tests/slow distributions"]
-fn a_cluster_of_several_releases() -> Result<()> {
+fn a_cluster_runs_on_mixed_linux_releases() -> Result<()> {
     let lab = Builder::standard(&prefix("releases"))
         .only(&["a1", "a2", "b1", "c1"])
         .system("a1", System::DebianNext)

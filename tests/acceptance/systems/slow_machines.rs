@@ -39,7 +39,7 @@ fn mixed_lab(name: &str) -> Result<Lab> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_slow_installation_has_the_time_of_its_member() -> Result<()> {
+fn a_slow_installation_may_use_its_members_whole_timeout() -> Result<()> {
     let lab = Builder::standard(&prefix("slow-install")).only(&THREE).up()?;
     hold_back(&lab, "c1", "useradd", "etcd-main", SLOW)?;
     let terraform = Terraform::new(&lab, "1.11")?;

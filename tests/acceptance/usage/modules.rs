@@ -106,7 +106,7 @@ fn ten_clusters(lab: &Lab, terraform: &Terraform<'_>, configs: &BTreeMap<u16, &s
 }
 
 /// The standard lab, with every port for peers forwarded to `c1`.
-fn lab_of_ten() -> Result<Lab> {
+fn lab_for_ten_clusters() -> Result<Lab> {
     let ports: Vec<(u16, u16)> = (0..CLUSTERS)
         .map(peer_port)
         .chain([22])
@@ -260,7 +260,7 @@ fn logins(lab: &Lab, host: &str) -> Result<usize> {
 #[test]
 #[ignore = "takes all of a machine with two cores for minutes: run it by name with --ignored"]
 fn ten_clusters_of_five_from_one_module_per_region() -> Result<()> {
-    let lab = lab_of_ten()?;
+    let lab = lab_for_ten_clusters()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(&ten_clusters(&lab, &terraform, &BTreeMap::new())?)?;
     measured(

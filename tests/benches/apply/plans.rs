@@ -25,7 +25,7 @@ pub(crate) fn measure(arguments: &Arguments, clusters: usize) -> Result<()> {
         let provider = Terraform::new(&lab, &arguments.terraform, path, include_str!("clusters.tf"))?;
         provider.prepare(&variables)?;
         match providers.first() {
-            Some(first) => provider.take_state_of(first)?,
+            Some(first) => provider.copy_state_from(first)?,
             None => provider.apply()?,
         }
         providers.push(provider);
@@ -64,7 +64,7 @@ pub(crate) fn measure(arguments: &Arguments, clusters: usize) -> Result<()> {
                 None => ("OpenSSH".to_owned(), String::new()),
                 Some(one) => (
                     provider_name(one, providers.len()),
-                    format!("{:.0}", providers[one].memory_of_a_plan()?),
+                    format!("{:.0}", providers[one].peak_plan_memory_mb()?),
                 ),
             };
             // The round trips that are waited for one after the other are the time that the distance adds, divided by it.

@@ -72,7 +72,7 @@ impl<'a> Terraform<'a> {
     }
 
     /// The most memory that the provider has during a plan, in MB.
-    pub(crate) fn memory_of_a_plan(&self) -> Result<f64> {
+    pub(crate) fn peak_plan_memory_mb(&self) -> Result<f64> {
         let mut plan = self.command(&PLAN).stdout(Stdio::null()).spawn()?;
         let mut most: f64 = 0.0;
         while plan.try_wait()?.is_none() {
@@ -82,7 +82,7 @@ impl<'a> Terraform<'a> {
         Ok(most)
     }
 
-    pub(crate) fn take_state_of(&self, other: &Self) -> Result<()> {
+    pub(crate) fn copy_state_from(&self, other: &Self) -> Result<()> {
         let [from, to] = [other, self].map(|one| one.work().join("terraform.tfstate"));
         Ok(fs::copy(from, to).map(drop)?)
     }

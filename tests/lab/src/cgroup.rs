@@ -25,7 +25,7 @@ pub(crate) fn mount_point() -> Result<PathBuf> {
 pub(crate) struct Cgroup(pub(crate) PathBuf);
 
 impl Cgroup {
-    pub(crate) fn of_lab(prefix: &str) -> Result<Self> {
+    pub(crate) fn for_lab(prefix: &str) -> Result<Self> {
         Ok(Self(mount_point()?.join("etcd-lab").join(prefix)))
     }
 

@@ -78,7 +78,7 @@ pub fn hold_packets(namespace: &Path, rules: &Path, stop: &AtomicBool) -> Result
                 Err(error) => return Err(error).context("reading from the TUN device"),
             };
             let packet = &buffer[..length];
-            if let Some(due) = pair_of(packet).and_then(|pair| link.due(pair, Instant::now())) {
+            if let Some(due) = address_pair(packet).and_then(|pair| link.due(pair, Instant::now())) {
                 number += 1;
                 held.push(Reverse((due, number, packet.to_vec())));
             }
@@ -88,7 +88,7 @@ pub fn hold_packets(namespace: &Path, rules: &Path, stop: &AtomicBool) -> Result
 }
 
 /// The source and destination of a packet; `None` if it is not an IP packet.
-fn pair_of(packet: &[u8]) -> Option<Pair> {
+fn address_pair(packet: &[u8]) -> Option<Pair> {
     let four = |at: usize| {
         let octets = <[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?;
         Some(IpAddr::V4(Ipv4Addr::from(octets)))
@@ -272,14 +272,14 @@ mod tests {
         four[0] = 0x45;
         four[12..16].copy_from_slice(&[203, 0, 113, 11]);
         four[16..20].copy_from_slice(&[203, 0, 113, 21]);
-        assert_eq!(pair_of(&four), Some((A, B)));
+        assert_eq!(address_pair(&four), Some((A, B)));
         let (from, to) = (Ipv6Addr::from(1), Ipv6Addr::from(2));
         let mut six = [0_u8; 40];
         six[0] = 0x60;
         six[8..24].copy_from_slice(&from.octets());
         six[24..40].copy_from_slice(&to.octets());
-        assert_eq!(pair_of(&six), Some((from.into(), to.into())));
-        assert_eq!(pair_of(&six[..30]), None);
-        assert_eq!(pair_of(&[0x45]), None);
+        assert_eq!(address_pair(&six), Some((from.into(), to.into())));
+        assert_eq!(address_pair(&six[..30]), None);
+        assert_eq!(address_pair(&[0x45]), None);
     }
 }

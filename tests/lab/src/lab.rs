@@ -74,7 +74,7 @@ impl Lab {
         };
         lab.write_spec()?;
         lab.spec.build_network().context("building the networks")?;
-        Cgroup::of_lab(&lab.spec.prefix)?.create()?;
+        Cgroup::for_lab(&lab.spec.prefix)?.create()?;
         fs::write(
             lab.folder.join("links.json"),
             serde_json::to_string(&LinkStates::default())?,
@@ -141,7 +141,7 @@ impl Lab {
             spec,
             site: self.spec.site_named(&spec.site)?,
             folder: self.folder.join("hosts").join(host),
-            cgroup: Cgroup::of_lab(&self.spec.prefix)?.child(host),
+            cgroup: Cgroup::for_lab(&self.spec.prefix)?.child(host),
         })
     }
 
@@ -157,7 +157,7 @@ impl Lab {
         let rules = self.folder.join("rules");
         let program = std::env::current_exe().context("finding this program")?;
         if program.file_name().is_some_and(|name| name == "lab") {
-            let group = Cgroup::of_lab(&self.spec.prefix)?.child("wan");
+            let group = Cgroup::for_lab(&self.spec.prefix)?.child("wan");
             group.create()?;
             let log = fs::File::create(self.folder.join("wan.log")).context("making wan.log")?;
             let join = "echo 0 >\"$0\"/cgroup.procs && exec \"$@\"";
@@ -236,7 +236,7 @@ impl Drop for Lab {
 }
 
 fn take_down(prefix: &str) -> Result<()> {
-    Cgroup::of_lab(prefix)?.kill()?;
+    Cgroup::for_lab(prefix)?.kill()?;
     forget_limits(prefix);
     remove_network(prefix)?;
     let folder = Path::new(RUN).join(prefix);

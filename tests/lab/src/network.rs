@@ -40,14 +40,14 @@ fn ip6(namespace: &str, lines: &str) -> Result<()> {
     must(Command::new("ip").args(["-6", "-n", namespace, "-batch", "-"]), lines).map(drop)
 }
 
-pub(crate) fn router_of(site: &Site) -> String {
+pub(crate) fn router_name(site: &Site) -> String {
     format!("r-{}", site.name.to_lowercase())
 }
 
 impl Builder {
     fn namespaces(&self) -> Vec<String> {
         let mut names = vec![INTERNET.to_owned(), CONTROLLER.to_owned()];
-        names.extend(self.sites.iter().map(router_of));
+        names.extend(self.sites.iter().map(router_name));
         names.extend(self.hosts.iter().map(|host| host.name.clone()));
         names.iter().map(|name| namespace(&self.prefix, name)).collect()
     }
@@ -124,7 +124,7 @@ impl Builder {
         )?;
         for site in &self.sites {
             let Some(range) = self.ipv6_range(site) else { continue };
-            let router = router_of(site);
+            let router = router_name(site);
             let space = namespace(&self.prefix, &router);
             sysctl(&space, &["net.ipv6.conf.all.forwarding=1"])?;
             cable(&router, "wan", &format!("{range}/64"))?;
@@ -167,7 +167,7 @@ impl Builder {
     }
 
     fn build_site(&self, site: &Site) -> Result<()> {
-        let router = router_of(site);
+        let router = router_name(site);
         let space = namespace(&self.prefix, &router);
         sysctl(&space, &["net.ipv4.ip_forward=1", "net.ipv4.conf.all.rp_filter=0"])?;
         // Where br_netfilter is loaded, frames that are only bridged on the LAN would go through NAT too, and hairpin fail.
@@ -185,7 +185,7 @@ impl Builder {
 
     fn build_host(&self, host: &HostSpec) -> Result<()> {
         let site = self.site_named(&host.site)?;
-        let router = namespace(&self.prefix, &router_of(site));
+        let router = namespace(&self.prefix, &router_name(site));
         let space = namespace(&self.prefix, &host.name);
         let name = &host.name;
         ip(
@@ -227,7 +227,7 @@ impl Builder {
 
     /// Makes the site's NAT and the internet's routes what this specification says; also after a change of it.
     pub(crate) fn apply_addresses(&self, site: &Site) -> Result<()> {
-        let router = router_of(site);
+        let router = router_name(site);
         must(
             in_namespace(&namespace(&self.prefix, &router), "nft").args(["-f", "-"]),
             &self.nat_rules(site),
@@ -238,7 +238,7 @@ impl Builder {
             site.public
         );
         for address in self
-            .ipv4_of_site(site)
+            .site_ipv4_addresses(site)
             .iter()
             .filter(|address| **address != site.public)
         {
@@ -320,7 +320,7 @@ impl Builder {
     }
 
     fn drop_at(&self, from: &HostSpec, to: &HostSpec, what: &str) -> Result<()> {
-        let router = namespace(&self.prefix, &router_of(self.site_named(&to.site)?));
+        let router = namespace(&self.prefix, &router_name(self.site_named(&to.site)?));
         let outgoing = match (from.egress, &from.public) {
             (Some(address), _) => address,
             (None, Public::OneToOne(address) | Public::OnInterface(address)) => *address,
@@ -340,7 +340,7 @@ impl Builder {
     /// Makes the router of the site forget the connections that there are: their packets are dropped without a word, those of new ones
     /// pass.
     pub(crate) fn forget_connections(&self, site: &Site) -> Result<()> {
-        let router = namespace(&self.prefix, &router_of(site));
+        let router = namespace(&self.prefix, &router_name(site));
         // Another mark each time: connections that were new after the last one are forgotten too.
         let mark = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)?
@@ -360,7 +360,7 @@ impl Builder {
 
     /// Opens everything again that was closed at the router of the host's site.
     pub(crate) fn open_ports(&self, host: &HostSpec) -> Result<()> {
-        let router = namespace(&self.prefix, &router_of(self.site_named(&host.site)?));
+        let router = namespace(&self.prefix, &router_name(self.site_named(&host.site)?));
         let rules = "table ip closed\ndelete table ip closed\n";
         must(in_namespace(&router, "nft").args(["-f", "-"]), rules).map(drop)
     }
@@ -368,7 +368,7 @@ impl Builder {
     /// Pulls the host's cable out of the router, or puts it in again.
     pub(crate) fn set_cable(&self, host: &HostSpec, plugged: bool) -> Result<()> {
         let state = if plugged { "up" } else { "down" };
-        let router = namespace(&self.prefix, &router_of(self.site_named(&host.site)?));
+        let router = namespace(&self.prefix, &router_name(self.site_named(&host.site)?));
         ip(&router, &format!("link set l-{} {state}\n", host.name))?;
         match host.public {
             Public::OnInterface(public) if plugged => ip(

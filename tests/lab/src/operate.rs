@@ -426,7 +426,7 @@ impl Lab {
     pub fn status(&self) -> Result<String> {
         let mut text = String::new();
         for host in &self.spec.hosts {
-            let processes = Cgroup::of_lab(&self.spec.prefix)?.child(&host.name).processes().len();
+            let processes = Cgroup::for_lab(&self.spec.prefix)?.child(&host.name).processes().len();
             let state = if processes == 0 { "off" } else { "on" };
             let public = self
                 .spec

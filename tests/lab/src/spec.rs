@@ -335,7 +335,7 @@ impl Builder {
     }
 
     /// Every public IPv4 address that packets of `site` may come from or go to.
-    pub(crate) fn ipv4_of_site(&self, site: &Site) -> Vec<Ipv4Addr> {
+    pub(crate) fn site_ipv4_addresses(&self, site: &Site) -> Vec<Ipv4Addr> {
         let mut all = vec![site.public];
         for host in self.hosts.iter().filter(|host| host.site == site.name) {
             if let Public::OneToOne(address) | Public::OnInterface(address) = host.public {
@@ -349,10 +349,14 @@ impl Builder {
     }
 
     /// The same with those of IPv6.
-    pub(crate) fn addresses_of_site(&self, site: &Site) -> Vec<IpAddr> {
+    pub(crate) fn site_addresses(&self, site: &Site) -> Vec<IpAddr> {
         let hosts = self.hosts.iter().filter(|host| host.site == site.name);
         let six = hosts.filter_map(|host| Some(IpAddr::V6(self.ipv6(host)?.public)));
-        self.ipv4_of_site(site).into_iter().map(IpAddr::V4).chain(six).collect()
+        self.site_ipv4_addresses(site)
+            .into_iter()
+            .map(IpAddr::V4)
+            .chain(six)
+            .collect()
     }
 
     fn check(&self) -> Result<()> {

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use crate::command::{Output, in_namespace, must, namespace_path, run};
 use crate::image::{self, private_key_file};
 use crate::machine::Machine;
-use crate::network::{TAP, namespace, router_of};
+use crate::network::{TAP, namespace, router_name};
 use crate::spec::System;
 
 /// An emulated machine on a busy computer needs minutes.
@@ -129,7 +129,7 @@ impl Vm<'_> {
     }
 
     pub(crate) fn exec(&self, script: &str, input: &[u8]) -> Result<Output> {
-        let mut ssh = in_namespace(&namespace(self.0.prefix, &router_of(self.0.site)), "ssh");
+        let mut ssh = in_namespace(&namespace(self.0.prefix, &router_name(self.0.site)), "ssh");
         ssh.args(["-F", "none", "-i"]).arg(private_key_file());
         // The default key exchange takes seconds on an emulated processor.
         for option in [

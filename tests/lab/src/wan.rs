@@ -116,7 +116,7 @@ impl LinkStates {
     /// One line for every directed pair of addresses: source, destination, ms, jitter, loss.
     fn rules(&self, spec: &Builder) -> String {
         let addresses = |end: &str| match spec.sites.iter().find(|site| site.name == end) {
-            Some(site) => spec.addresses_of_site(site),
+            Some(site) => spec.site_addresses(site),
             None if spec.dual_stack => vec![CONTROLLER_ADDRESS.into(), CONTROLLER_IPV6.into()],
             None => vec![IpAddr::V4(CONTROLLER_ADDRESS)],
         };

@@ -94,7 +94,7 @@ async fn a_page() {
         Ok(text) => format!("a page of {} bytes", text.len()),
         Err(error) => error.to_string(),
     });
-    Cost::of(began, before, said.next_back().expect("one at least")).print();
+    Cost::measure(began, before, said.next_back().expect("one at least")).print();
 }
 
 #[test]
@@ -183,7 +183,7 @@ async fn a_call() {
         Ok(members) => format!("a1.main.test: {} members", members.len()),
         Err(error) => error.to_string(),
     });
-    Cost::of(began, before, said.next_back().expect("one at least")).print();
+    Cost::measure(began, before, said.next_back().expect("one at least")).print();
 }
 
 #[test]

@@ -68,7 +68,7 @@ async fn a_login() {
         retry: false,
     };
     let error = hosts().connect(&target, options).await.expect_err("no SSH");
-    Cost::of(began, before, error.to_string()).print();
+    Cost::measure(began, before, error.to_string()).print();
 }
 
 #[test]

@@ -22,7 +22,7 @@ const MOST: u64 = 20;
 const MOST_OF_NINE: u64 = 70;
 
 impl Cost {
-    fn of(began: Instant, before: u64, error: String) -> Self {
+    fn measure(began: Instant, before: u64, error: String) -> Self {
         let grew = memory("VmHWM").saturating_sub(before);
         let took = began.elapsed();
         Self { grew, took, error }

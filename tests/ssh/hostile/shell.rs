@@ -64,7 +64,7 @@ async fn a_script() {
         .map(|outcome| outcome.expect_err("no answer"))
         .next_back();
     let error = error.expect("one at least");
-    Cost::of(began, before, error.to_string()).print();
+    Cost::measure(began, before, error.to_string()).print();
     // After too much the connection is not kept.
     let closed = matches!(error, RunError::TooMuch { .. });
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -144,7 +144,7 @@ async fn an_upload() {
         Ok(ended) => ended.expect_err("no answer").to_string(),
         Err(_) => "never ended".to_owned(),
     };
-    Cost::of(began, before, error).print();
+    Cost::measure(began, before, error).print();
 }
 
 #[test]

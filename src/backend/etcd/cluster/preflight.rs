@@ -206,7 +206,7 @@ impl<'a> Preflight<'a> {
         .await;
         answers
             .into_iter()
-            .filter_map(|(name, output)| Some((name, Firewall::of(&output.ok()?)?)))
+            .filter_map(|(name, output)| Some((name, Firewall::from_output(&output.ok()?)?)))
             .collect()
     }
 

@@ -86,7 +86,7 @@ impl<'a> ClusterBackend<'a> {
     ) -> Self {
         let before = previous.as_ref().map(|previous| linked(&previous.before.topology));
         let kept = previous.as_ref().map(|previous| {
-            crate::fleet::links::way_in::of_leaving(
+            crate::fleet::links::way_in::links_needed_for_cleanup(
                 connections,
                 &previous.before.cluster,
                 &previous.before.topology,

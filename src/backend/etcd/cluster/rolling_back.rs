@@ -13,7 +13,7 @@ use crate::core::membership::rollback::{Installed, Observed, Record, Rollback, S
 use crate::core::reconcile::cleanup::Failure;
 use crate::core::reconcile::roll_back::Backend;
 use crate::core::topology::Topology;
-use crate::etcd::config::{CONFIG_VALUE, quota_of};
+use crate::etcd::config::{CONFIG_VALUE, effective_quota_bytes};
 use crate::etcd::program;
 use crate::etcd::restoring::{DATABASE_STATUS, Order, RESTORE_DATA, database_revision};
 use crate::etcd::version::Version;
@@ -64,7 +64,7 @@ fn facts(output: &Output) -> ServerFacts {
     ServerFacts {
         installed: version.map(|version| Installed {
             minor: version.number().1,
-            quota: quota_of(output.value("quota")),
+            quota: effective_quota_bytes(output.value("quota")),
         }),
         free: free.map(|kib| kib.saturating_mul(1024)),
         revision: database_revision(output).filter(is_plausible),

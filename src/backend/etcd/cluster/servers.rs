@@ -135,7 +135,7 @@ async fn observe_with(
 
 /// The services by which a server's member finds others, beside its hosts file.
 fn finding(topology: &Topology, server: &str) -> Vec<String> {
-    let mut units = links::units_of(topology, Traffic::Peers, server);
+    let mut units = links::unit_names_for_server(topology, Traffic::Peers, server);
     if look_up::is_needed_on(topology, server) {
         units.push(look_up::timer_name(topology.cluster()));
     }
@@ -168,17 +168,17 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         token_damaged: output.value("token-damaged").is_some(),
     };
     let machine = server_location::machine(output, |name| Some(remote_text::name(name)));
-    let runs = ServiceState::of(output).process().is_some();
+    let runs = ServiceState::main_unit(output).process().is_some();
     Observation {
         holding,
         aside: output.values("aside").map(str::to_owned).collect(),
         runs,
         adopting: output.value("adopting").is_some(),
-        clock: ClockOffset::of(output, received),
+        clock: ClockOffset::from_two_readings(output, received),
         listening: network::listening(output),
         checked: checked(output),
         machine,
-        lent: Lent::of(output),
+        lent: Lent::from_output(output),
         addresses,
         trusted_ca_digests: ["peer-ca", "client-ca"]
             .map(|name| unexpired_ca_digests(output.text(name).unwrap_or_default(), clock::now())),
@@ -338,7 +338,7 @@ mod tests {
 
     /// A warning advises the user to delete these folders.
     #[test]
-    fn no_link_of_another_user_is_named_as_previous_data() {
+    fn another_users_symlink_is_not_reported_as_moved_aside_data() {
         for shell in shells() {
             let folder = tempfile::tempdir().expect("a folder");
             let root = folder.path().canonicalize().expect("it is there");

@@ -87,7 +87,7 @@ impl MemberApply<'_> {
         let mut plan = self.plan_for(seen, &hosts)?;
         // Earlier providers recorded no hosts. Their certificates have them.
         if hosts.is_empty() && old_data.is_none() {
-            plan.files.retain(|file| !self.layout.is_of_trust(&file.path));
+            plan.files.retain(|file| !self.layout.is_pki_file(&file.path));
         }
         script = self.add_config_check_steps(script, &plan, seen)?;
         for file in &plan.files {
@@ -97,7 +97,7 @@ impl MemberApply<'_> {
             script = self.with_marks(script, &service, &data, &hosts);
         }
         script = script.include(ADOPT);
-        if let Some(drop_in) = DropIn::of(self.member) {
+        if let Some(drop_in) = DropIn::for_member(self.member) {
             script = drop_in.put(script);
         }
         script = self

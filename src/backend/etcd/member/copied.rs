@@ -25,7 +25,7 @@ impl MemberApply<'_> {
 }
 
 /// Detects whether a member's data is a copy, or runs on another server too.
-pub(crate) fn of_data(
+pub(crate) fn detect_copy_on_server(
     member: &MemberModel,
     topology: &Topology,
     seen: &ObservedMemberServer,

@@ -297,10 +297,10 @@ impl MemberApplyError {
     }
 
     /// Whether its server was not reached, or no longer.
-    pub(crate) fn is_of_the_connection(&self) -> bool {
+    pub(crate) fn is_connection_failure(&self) -> bool {
         match self {
             Self::Connections(error) => matches!(error, ConnectionError::Connect(_)),
-            Self::Run(error) => error.is_of_the_connection(),
+            Self::Run(error) => error.is_connection_error(),
             _ => false,
         }
     }

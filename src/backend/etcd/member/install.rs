@@ -288,7 +288,7 @@ impl MemberApply<'_> {
             script = script.write_file(&pending);
         }
         // Those that etcd was asked with are there.
-        let is_there = |file: &&DesiredFile| asks && self.layout.is_of_trust(&file.path);
+        let is_there = |file: &&DesiredFile| asks && self.layout.is_pki_file(&file.path);
         for file in plan.iter().flat_map(|plan| &plan.files).filter(|file| !is_there(file)) {
             script = file.put(script, self.layout);
         }
@@ -373,7 +373,7 @@ impl MemberApply<'_> {
         plan: &Plan,
         seen: &ObservedMemberServer,
     ) -> Result<Script, MemberApplyError> {
-        let trust = |file: &&DesiredFile| self.layout.is_of_trust(&file.path);
+        let trust = |file: &&DesiredFile| self.layout.is_pki_file(&file.path);
         for file in plan.files.iter().filter(trust) {
             script = file.put(script, self.layout);
         }

@@ -19,7 +19,7 @@ pub(crate) async fn query_join_preconditions(
     };
     if let Some((_, size)) = quota.zip(database).filter(|(quota, size)| quota <= size) {
         let names: Vec<String> = others.iter().map(|(name, ..)| name.clone()).collect();
-        let metrics = etcd_client.metrics_of(&names, QUERY_TIMEOUT).await;
+        let metrics = etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
         let smallest = metrics.values().filter_map(|metrics| metrics.quota).min();
         // Members without an alarm have room, also if they don't say how much.
         let has_room = others.iter().all(|(_, _, status)| status.errors.is_empty());

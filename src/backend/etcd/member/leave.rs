@@ -117,7 +117,7 @@ impl Steps for Leave<'_> {
                 let token = self.member.cluster.token();
                 script = script.write_file(&root_file(self.layout.bootstrapped_marker().to_string(), token));
             }
-            return Ok(Departed::of_removal(&host.run_checked(&script).await?));
+            return Ok(Departed::from_output(&host.run_checked(&script).await?));
         }
         let step = match how {
             Leaving::LeaveRunning => "leave_running",

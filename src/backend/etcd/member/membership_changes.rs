@@ -30,7 +30,7 @@ impl MemberApply<'_> {
         match (own_entry(survey), self.own_peer_url()) {
             // A member keeps its previous peer URLs until its adoption is complete.
             (Some(own), Ok(wanted)) if self.member.cluster.adopted_from.is_none() || self.moved.peer_url => {
-                PeerUrl::of(&own.peer_urls, &wanted)
+                PeerUrl::compare(&own.peer_urls, &wanted)
             }
             _ => PeerUrl::OnlyDesired,
         }

@@ -8,7 +8,7 @@ use crate::config::schema::durations::MEMBER_RENEWAL;
 pub(crate) use crate::config::schema::member::{BinaryModel, MemberModel};
 use crate::config::schema::member::{Listen, MetricsModel, ScheduledModel};
 use crate::core::topology::{Server, Topology};
-use crate::etcd::config::{QUOTA_OPTION, quota_of};
+use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
 use crate::etcd::layout::Layout;
 use crate::etcd::scheduled;
 use crate::etcd::version::VersionRefusal;
@@ -22,7 +22,7 @@ impl MemberModel {
     /// In bytes.
     pub(crate) fn quota(&self) -> u64 {
         let option = self.config.as_ref().and_then(|options| options.get(QUOTA_OPTION));
-        quota_of(option.map(String::as_str))
+        effective_quota_bytes(option.map(String::as_str))
     }
 
     /// The refusal of 3.6 for data of etcd's second API, with commands for this member's server.

@@ -129,8 +129,8 @@ pub(crate) struct Process {
 
 impl Process {
     /// Reads systemd's properties of the process; `None` if there is no process.
-    pub(crate) fn of(output: &Output) -> Option<Self> {
-        let unit = ServiceState::of(output);
+    pub(crate) fn from_output(output: &Output) -> Option<Self> {
+        let unit = ServiceState::main_unit(output);
         Some(Self {
             pid: unit.process()?.to_owned(),
             restarts: unit.restarts()?,
@@ -230,13 +230,13 @@ pub(crate) struct ObservedSnapshotSchedule {
 
 impl ObservedSnapshotSchedule {
     /// Parses the output of the observing script.
-    pub(crate) fn of(output: &Output) -> Self {
+    pub(crate) fn from_output(output: &Output) -> Self {
         let obstacle = |answer, at| Some((at, output.value(answer)?.to_owned()));
         let wrong = obstacle("snapshots.schedule", Setting::Schedule)
             .or_else(|| obstacle("snapshots.directory", Setting::Directory))
             .or_else(|| obstacle("snapshots.tools", Setting::All));
         Self {
-            timer_fault: timer_fault(ServiceState::of_timer(output)),
+            timer_fault: timer_fault(ServiceState::snapshot_timer(output)),
             directory: output.value("snapshots") == Some("there"),
             unmounted: (output.value("snapshots.unmounted").filter(|point| !point.is_empty()))
                 .map(remote_text::one_line),
@@ -255,21 +255,24 @@ fn timer_fault(timer: ServiceState<'_>) -> Option<Kind> {
 
 /// Whether the member's process was started a moment ago.
 fn young(output: &Output) -> bool {
-    let started = ServiceState::of(output).started_at();
+    let started = ServiceState::main_unit(output).started_at();
     let now = output.value("uptime").and_then(|text| text.parse::<f64>().ok());
     started.zip(now).is_some_and(|(started, now)| now - started < YOUNG)
 }
 
 /// Whether systemd starts the member's process again and again. It has done so several times, and the next process is due or young.
 fn ends_again(output: &Output) -> bool {
-    let unit = ServiceState::of(output);
+    let unit = ServiceState::main_unit(output);
     unit.was_restarted_often() && (unit.is_starting() || young(output))
 }
 
 /// Parses the output of the observing script.
 pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
     let text = |key: &str| output.value(key).map(str::to_owned);
-    let (own, former) = (ServiceState::of(output), ServiceState::of_foreign(output));
+    let (own, former) = (
+        ServiceState::main_unit(output),
+        ServiceState::pre_adoption_service(output),
+    );
     let service = if own.runs() {
         Service::Running
     } else if own.has_failed() {
@@ -287,8 +290,8 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         token_is_whole: output.value("token-incomplete").is_none(),
         ids: output.value("log-head").and_then(|head| {
             Some(Ids {
-                cluster: wal::cluster_id_of_hex(head)?,
-                member: wal::member_id_of_hex(head)?,
+                cluster: wal::cluster_id_from_hex(head)?,
+                member: wal::member_id_from_hex(head)?,
             })
         }),
         unmounted: missing_mount::read(output),
@@ -303,15 +306,15 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         service,
         ends_again: ends_again(output),
         young: young(output),
-        process: Process::of(output),
+        process: Process::from_output(output),
         restart_pending: output.value("restart-pending").is_some() || own.is_unsupervised(),
         tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
-        scheduled: ObservedSnapshotSchedule::of(output),
-        leader_timer_fault: timer_fault(ServiceState::of_leader_timer(output)),
+        scheduled: ObservedSnapshotSchedule::from_output(output),
+        leader_timer_fault: timer_fault(ServiceState::leader_timer(output)),
         lacks_etcdctl: output.value("lacks-etcdctl").is_some(),
         reconnect: ObservedReconnect::read(output),
         adopting: output.value("adopting").is_some(),
-        hand_over: HandOver::of(output),
+        hand_over: HandOver::from_output(output),
         was_adopted: output.value("former-data").is_some(),
         installation: OtherInstallation {
             package: output.value("package").is_some(),
@@ -329,7 +332,7 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         replaced: output.value("replaced").is_some(),
         running: None,
         last: text("last").filter(|version| !version.is_empty()),
-        data_id: output.value("log-head").and_then(wal::member_id_of_hex),
+        data_id: output.value("log-head").and_then(wal::member_id_from_hex),
         port_taken: ports::read(output).into_iter().next(),
         is_undialled: output.value("undialled").is_some(),
         files: output
@@ -352,7 +355,7 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         loose: text("binary-loose").filter(|loose| !loose.is_empty()),
         configuration: output.text("config").map(str::to_owned),
         certificates: certificates::read(output),
-        lent: Lent::of(output),
+        lent: Lent::from_output(output),
     };
     // A process of another place is told by that, and may be about to become etcd.
     if seen

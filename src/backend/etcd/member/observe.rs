@@ -128,5 +128,5 @@ pub(crate) async fn process(host: &Host, layout: &Layout, within: Duration) -> R
         .timeout(within)
         .set("unit", layout.unit_name())
         .line("service_values MainPID,NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");
-    Ok(Process::of(&host.run_checked(&script).await?))
+    Ok(Process::from_output(&host.run_checked(&script).await?))
 }

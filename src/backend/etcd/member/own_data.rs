@@ -55,7 +55,7 @@ impl MemberApply<'_> {
         };
         let others = survey.healthy.keys().filter_map(|id| survey.names.get(id).cloned());
         let others: Vec<String> = others.collect();
-        let connected = active_peers(&self.etcd_client()?.metrics_of(&others, QUERY_TIMEOUT).await);
+        let connected = active_peers(&self.etcd_client()?.metrics_by_server(&others, QUERY_TIMEOUT).await);
         Ok(Inquiry {
             cluster_id: survey.healthy.values().next().map(|status| status.cluster_id),
             runs_elsewhere: runs_elsewhere

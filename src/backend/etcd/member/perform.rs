@@ -208,7 +208,7 @@ impl Admin for Reached<'_, '_> {
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
-        comparison::of_survey(survey, Distribution::Etcd).await
+        comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
     }
 
     async fn move_leader(&self, survey: &Survey) {
@@ -346,7 +346,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     fn copied(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Option<Damage> {
-        copied::of_data(self.member.member, self.member.topology, &sight.observed, survey)
+        copied::detect_copy_on_server(self.member.member, self.member.topology, &sight.observed, survey)
     }
 
     async fn install(

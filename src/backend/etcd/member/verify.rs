@@ -116,7 +116,7 @@ impl MemberApply<'_> {
     pub(super) async fn runs(&self, host: &Host) -> Result<bool, MemberApplyError> {
         match observe::observe(host, self.member, self.layout, ObserveOptions::default()).await {
             Ok(seen) => Ok(seen.service == Service::Running),
-            Err(error) if error.is_of_the_connection() => {
+            Err(error) if error.is_connection_error() => {
                 tracing::debug!(%error, "looking again");
                 Ok(true)
             }
@@ -185,7 +185,7 @@ impl MemberApply<'_> {
         };
         let (listed, metrics, looked, ()) = tokio::join!(
             api.members(HEALTH),
-            etcd_client.metrics_of(&servers_to_query, HEALTH),
+            etcd_client.metrics_by_server(&servers_to_query, HEALTH),
             self.measure_clock_and_round_trips(host),
             mark
         );
@@ -194,7 +194,7 @@ impl MemberApply<'_> {
             // It has answered before: a machine that is busy has not gone.
             Err(last) => return missing(servers_to_query, Missing::NoMemberList(last.into())),
         };
-        let names = etcd_client.names_of(&members);
+        let names = etcd_client.servers_by_member_id(&members);
         let (servers_to_query, outside): (Vec<String>, Vec<String>) = names
             .values()
             .cloned()
@@ -294,7 +294,7 @@ impl MemberApply<'_> {
     }
 
     fn remarks(&self, looked: Option<&(Output, SystemTime)>, fsyncs: Option<Fsyncs>) -> Vec<Remark> {
-        let clock = looked.and_then(|(output, received)| ClockOffset::of(output, *received));
+        let clock = looked.and_then(|(output, received)| ClockOffset::from_two_readings(output, *received));
         // On a new connection, one lost packet would multiply the mean.
         let measured = looked.map(|(output, _)| round_trips::least(output)).unwrap_or_default();
         let peers = self.topology.servers().keys().filter_map(|peer| {

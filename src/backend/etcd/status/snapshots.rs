@@ -26,7 +26,7 @@ pub(crate) struct Newest {
 
 impl ScheduledSnapshotsStatus {
     /// Reads the output of `look.sh`; `None` if the server takes no snapshots.
-    pub(crate) fn of(output: &Output, cluster: &ClusterName) -> Option<Self> {
+    pub(crate) fn from_output(output: &Output, cluster: &ClusterName) -> Option<Self> {
         let directory = output.value("snapshots.directory")?.to_owned();
         let file = |line: &str| {
             let (size, path) = line.split_once(' ')?;
@@ -60,7 +60,7 @@ impl ScheduledSnapshotsStatus {
         let uncopied = uncopied.map(|why| format!("the last snapshot was not copied to the bucket: {why}"));
         let copied = output.value("snapshots.copied");
         let copied = copied.and_then(|name| Name::parse(cluster.as_str(), name));
-        let timer = ServiceState::of_timer(output);
+        let timer = ServiceState::snapshot_timer(output);
         let idle = (!timer.is_active()).then(|| "the snapshot timer is not running".to_owned());
         Some(Self {
             directory,
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     fn parse_status(stdout: &str) -> Option<ScheduledSnapshotsStatus> {
-        ScheduledSnapshotsStatus::of(
+        ScheduledSnapshotsStatus::from_output(
             &Output::from_reported_lines(stdout),
             &ClusterName::parse("main").unwrap(),
         )

@@ -24,7 +24,10 @@ impl Decoded {
             let seen = observe(&host, cluster).await?;
             let is_own = seen.holding.id.as_deref() == Some(cluster.id());
             let node_ip = seen.option("node-ip").filter(|_| is_own);
-            Ok(Occupancy::of(&seen.holding, node_ip.and_then(|text| text.parse().ok())))
+            Ok(Occupancy::from_contents(
+                &seen.holding,
+                node_ip.and_then(|text| text.parse().ok()),
+            ))
         });
         let observed = observed.await.into_iter();
         observed.filter_map(|(name, seen)| Some((name, seen.ok()?))).collect()

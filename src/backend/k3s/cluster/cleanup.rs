@@ -113,9 +113,10 @@ pub(crate) async fn in_use(connections: &Connections, cluster: &K3sClusterModel,
         host.run_checked(script).await
     })
     .await;
-    let running = asked
-        .into_iter()
-        .filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| !ServiceState::of(seen).is_stopped()));
+    let running = asked.into_iter().filter(|(_, seen)| {
+        seen.as_ref()
+            .is_ok_and(|seen| !ServiceState::main_unit(seen).is_stopped())
+    });
     let running: Vec<String> = running.map(|(name, _)| name).collect();
     (!running.is_empty()).then(|| InUse {
         service: service.to_owned(),

@@ -19,7 +19,7 @@ impl Decoded {
     ) -> Option<Linking<'a>> {
         let kept = before.and_then(|before| {
             let traffic = before.translation.as_ref()?.traffic();
-            Some(links::way_in::of_leaving(
+            Some(links::way_in::links_needed_for_cleanup(
                 connections,
                 &before.etcd,
                 &before.topology,
@@ -88,7 +88,7 @@ impl Decoded {
             script = script
                 .set(
                     "units",
-                    links::units_of(&self.topology, all.traffic(), server).join(" "),
+                    links::unit_names_for_server(&self.topology, all.traffic(), server).join(" "),
                 )
                 .include(STOPPED);
             script = links::observe_keys(script, &self.topology, all.traffic());

@@ -341,7 +341,7 @@ impl Backend for K3sClusterBackend<'_> {
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
         let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
         let outcome = until_listed(connections, deadline, &survey.voters, gone, remove, close_stale).await;
-        outcome.map_err(|unlisted| unlisted.of_removal())
+        outcome.map_err(|unlisted| unlisted.removal_error_message())
     }
 
     async fn last_checks(&self) -> bool {

@@ -35,12 +35,12 @@ impl K3sServerApply<'_> {
             return damage.to_string();
         };
         let names = (self.etcd, self.server.cluster.name.as_str());
-        let of_cluster = of_cluster(self.connections, names, &etcd_client);
+        let of_cluster = cluster_health_checks(self.connections, names, &etcd_client);
         of_cluster.replacing(&self.server.server, damage).await
     }
 }
 
-pub(crate) fn of_cluster<'a>(
+pub(crate) fn cluster_health_checks<'a>(
     connections: &'a Connections,
     (cluster, name): (&'a ClusterModel, &'a str),
     etcd_client: &'a EtcdClient<'a>,

@@ -51,7 +51,7 @@ pub(super) fn write(script: Script, interface: Option<&str>) -> Script {
     match interface {
         Some(name) => {
             let text = format!("# Managed by Terraform.\nflannel-iface: \"{name}\"\n");
-            script.write_file(&FileSpec::of_root(FILE, 0o600, text))
+            script.write_file(&FileSpec::owned_by_root(FILE, 0o600, text))
         }
         None => script.line(format!("remove_files {FILE}")),
     }

@@ -20,7 +20,8 @@ use crate::fleet::scripts::AWAIT_START;
 use crate::fleet::servers::each::stamp;
 use crate::host::{FileSpec, Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, ServiceState};
 
-pub(super) const PLACE_OF: Fragment = Fragment::functions(include_str!("place.sh"), &[PLACES, INSTALLED]);
+pub(super) const RESOLVE_BINARY_PATH_FUNCTION: Fragment =
+    Fragment::functions(include_str!("place.sh"), &[PLACES, INSTALLED]);
 const OBSERVE_SCRIPT: Fragment = Fragment::steps(
     include_str!("look.sh"),
     &[
@@ -29,7 +30,7 @@ const OBSERVE_SCRIPT: Fragment = Fragment::steps(
         REPORT_WAL_HEAD_FUNCTION,
         PROBES,
         PROGRAM,
-        PLACE_OF,
+        RESOLVE_BINARY_PATH_FUNCTION,
         TRUST,
     ],
 );
@@ -150,7 +151,7 @@ fn installed(output: &Output) -> Installed {
         ("clients", output.text("certificate-server")),
         ("k3s itself", output.text("certificate-client")),
     ];
-    let service = ServiceState::of(output);
+    let service = ServiceState::main_unit(output);
     let of_kubernetes = [output.text("certificate-api"), output.text("certificate-admin")];
     let all = certificates.iter().map(|(_, pem)| *pem).chain(of_kubernetes);
     let ends = all.filter_map(|pem| Some(parse(pem?).ok()?.not_after.unix_timestamp()));
@@ -160,7 +161,7 @@ fn installed(output: &Output) -> Installed {
         ended: ended(certificates, clock::now()),
         runs_without_wal: output.value("wal-deleted").is_some(),
         has_data: output.value("log-head").is_some(),
-        data_id: output.value("log-head").and_then(wal::member_id_of_hex),
+        data_id: output.value("log-head").and_then(wal::member_id_from_hex),
         configuration: text("options"),
         files: (text("unit"), text("guard")),
         binary: output.value("binary").map(str::to_owned),
@@ -186,7 +187,7 @@ fn installed(output: &Output) -> Installed {
 
 /// Whether k3s failed, or systemd starts it again and again. `output` has `ActiveState` and `NRestarts`.
 pub(crate) fn has_failed(output: &Output) -> bool {
-    let service = ServiceState::of(output);
+    let service = ServiceState::main_unit(output);
     service.has_failed() || (!service.is_active() && service.restarts().is_some_and(|count| count >= 4))
 }
 
@@ -228,7 +229,11 @@ pub(super) fn guard(cluster: &str) -> Script {
         .include(PRIVILEGE)
         .set("etc", &etc)
         .line("only_roots \"$etc\"")
-        .write_file(&FileSpec::of_root(format!("{etc}/guard"), 0o755, unit::guard(cluster)))
+        .write_file(&FileSpec::owned_by_root(
+            format!("{etc}/guard"),
+            0o755,
+            unit::guard(cluster),
+        ))
 }
 
 /// The tokens that a start writes.
@@ -263,24 +268,24 @@ pub(super) fn start(
     // Before the options that name it.
     let agent_file = server.agent_token_file();
     if let Some((file, token)) = agent_file.as_ref().zip(tokens.agent) {
-        script = script.write_file(&FileSpec::of_root(file, 0o600, format!("{}\n", token.expose())));
+        script = script.write_file(&FileSpec::owned_by_root(file, 0o600, format!("{}\n", token.expose())));
     }
     script = flannel::write(script, flannel::interface_to_write(server, configuration, &seen.interfaces))
-        .write_file(&FileSpec::of_root(CONFIGURATION, 0o600, configuration))
-        .write_file(&FileSpec::of_root(
+        .write_file(&FileSpec::owned_by_root(CONFIGURATION, 0o600, configuration))
+        .write_file(&FileSpec::owned_by_root(
             crate::host::unit::unit_path("k3s.service"),
             0o644,
             unit::k3s(cluster, server.has_etcd()),
         ))
-        .write_file(&FileSpec::of_root(format!("{etc}/guard"), 0o755, unit::guard(cluster)))
-        .include(PLACE_OF)
+        .write_file(&FileSpec::owned_by_root(format!("{etc}/guard"), 0o755, unit::guard(cluster)))
+        .include(RESOLVE_BINARY_PATH_FUNCTION)
         .line("binary=$(place_of \"$binary\"); relabel \"$binary\"; label_k3s \"$binary\"; write_text \"$etc/binary\" \"$binary\"")
         .set("agent_file", agent_file.unwrap_or_default())
         .line(format!(
             "for file in {AGENT_TOKEN}*; do if [ -f \"$file\" ] && [ \"$file\" != \"$agent_file\" ]; then remove_files \"$file\"; fi; done"
         ));
     if let Some(token) = tokens.server {
-        script = script.write_file(&FileSpec::of_root(TOKEN, 0o600, format!("{}\n", token.expose())));
+        script = script.write_file(&FileSpec::owned_by_root(TOKEN, 0o600, format!("{}\n", token.expose())));
     } else {
         // If a power cut has emptied the file, k3s' own copy has the token that its data is encrypted with.
         script = script
@@ -292,27 +297,27 @@ pub(super) fn start(
         script = script.write_file(&object);
     }
     if let Some(expiring) = seen.expiring {
-        script = script.write_file(&FileSpec::of_root(
+        script = script.write_file(&FileSpec::owned_by_root(
             format!("{etc}/restarted-with"),
             0o644,
             format!("{}\n", expiring.at),
         ));
     }
     if !server.has_etcd() {
-        script = script.write_file(&FileSpec::of_root(format!("{etc}/external"), 0o644, ""));
+        script = script.write_file(&FileSpec::owned_by_root(format!("{etc}/external"), 0o644, ""));
     }
     script = match permit {
         Permit::None => script,
         Permit::Bootstrap => script
             .line("remove_files \"$etc/joining-permit\"")
-            .write_file(&FileSpec::of_root(
+            .write_file(&FileSpec::owned_by_root(
                 format!("{etc}/founding-permit"),
                 0o600,
                 format!("{}\n", server.cluster.id()),
             )),
         Permit::Join(url) => script
             .line("remove_files \"$etc/founding-permit\"")
-            .write_file(&FileSpec::of_root(
+            .write_file(&FileSpec::owned_by_root(
                 format!("{etc}/joining-permit"),
                 0o600,
                 format!("server: {url}\n"),

@@ -127,7 +127,7 @@ impl Steps for Leave<'_> {
         if output.value("runs").is_some() {
             return Ok(Departed::Runs);
         }
-        Ok(Departed::of_removal(&output))
+        Ok(Departed::from_output(&output))
     }
 
     /// Deletes the node from Kubernetes, since nothing else does. If that fails, the server still leaves.

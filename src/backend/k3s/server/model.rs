@@ -199,7 +199,7 @@ pub(crate) fn configuration(
     options.insert("tls-san".to_owned(), names);
     let advertises_another = match place.public_ip() {
         // k3s would advertise the public address to pods and agents, which are all in this network.
-        Some(_) => !Shared::of(&options).is("flannel-external-ip", "true"),
+        Some(_) => !Shared::from_config(&options).is("flannel-external-ip", "true"),
         // It would advertise the member address, which no network routes.
         None => !place.outbound_only && translation.is_some_and(|all| all.own_address(&name).is_some()),
     };
@@ -230,7 +230,7 @@ pub(super) const CONFIGURATION: &str = "/etc/rancher/k3s/config.yaml.d/50-etcd-k
 
 /// The shared options in a configuration file.
 pub(crate) fn shared(configuration: &str) -> Shared {
-    Shared::of(&read(configuration))
+    Shared::from_config(&read(configuration))
 }
 
 /// The names of the options in which two configuration files differ.

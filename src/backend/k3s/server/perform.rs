@@ -189,7 +189,7 @@ impl Admin for Reached<'_, '_> {
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
-        comparison::of_survey(survey, Distribution::K3s).await
+        comparison::compare_surveyed_voters(survey, Distribution::K3s).await
     }
 
     async fn move_leader(&self, survey: &Survey) {

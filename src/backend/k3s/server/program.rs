@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::errors::K3sApplyError;
-use super::install::{Installed, PLACE_OF, observe_installation, version_text};
+use super::install::{Installed, RESOLVE_BINARY_PATH_FUNCTION, observe_installation, version_text};
 use super::model::{Install, K3sServerModel, installed_at};
 use super::release;
 use crate::host::shell::quote;
@@ -143,7 +143,7 @@ pub(super) async fn upload_ahead(host: &Host, server: &K3sServerModel) -> Result
 
 /// Makes the folder for a program, and returns the program's path on this server.
 async fn make_place(host: &Host, usual: &str) -> Result<String, RunError> {
-    let script = Script::new("creating the directory for k3s").set("usual", usual).include(PLACE_OF)
+    let script = Script::new("creating the directory for k3s").set("usual", usual).include(RESOLVE_BINARY_PATH_FUNCTION)
         .line("place=$(place_of \"$usual\"); only_roots \"$place\"; umask 022; mkdir -p \"${place%/*}\"; tell place \"$place\"");
     Ok(match host.run_checked(&script).await?.value("place") == Some(usual) {
         true => usual.to_owned(),

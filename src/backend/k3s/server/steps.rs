@@ -86,7 +86,7 @@ impl<'a> K3sServerApply<'a> {
                         .line(include_str!("ready.sh")),
                 )
                 .await?;
-            if ServiceState::of(&output).is_active() {
+            if ServiceState::main_unit(&output).is_active() {
                 host.run_checked(&done).await?;
                 return Ok(());
             }

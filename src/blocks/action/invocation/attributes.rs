@@ -2,7 +2,7 @@
 
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::mocked::without_mocked_ports;
-use crate::config::schema::cluster::{inputs_of_clients, inputs_of_leadership};
+use crate::config::schema::cluster::{inputs_for_client_blocks, leader_choice_inputs};
 use crate::config::schema::timeouts;
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -13,7 +13,7 @@ attributes! {
     /// The attributes that actions share. Private keys have no place in `cluster`, so Terraform drops them.
     pub(in crate::blocks::action) struct Common as COMMON {
         /// The cluster: `etcd_cluster.<name>`.
-        cluster: ClusterModel [required, nested([inputs_of_clients(), inputs_of_leadership()].concat())],
+        cluster: ClusterModel [required, nested([inputs_for_client_blocks(), leader_choice_inputs()].concat())],
         // Only some actions have it, and each describes it.
         servers: Vec<String>,
         /// How long the whole action may take, from `1s` to `7d`. Default: `10m`.

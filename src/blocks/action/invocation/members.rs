@@ -70,7 +70,7 @@ impl Members<'_> {
         id: u64,
     ) -> Result<(), Diagnostic> {
         let (invocation, etcd_client) = (self.invocation, &self.etcd_client);
-        let (from, name) = (name_of(seen, seen.leader), name_of(seen, id));
+        let (from, name) = (server_name_or_id(seen, seen.leader), server_name_or_id(seen, id));
         let failed = |why: String| {
             invocation.trouble(
                 "did not get a new leader",
@@ -119,7 +119,7 @@ pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<Member> {
     };
     let one = |member: &crate::etcd::api::Member| Member {
         id: member.id,
-        name: name_of(survey, member.id),
+        name: server_name_or_id(survey, member.id),
         voter: !member.is_learner,
         status: survey.healthy.get(&member.id).and_then(says),
     };
@@ -127,6 +127,6 @@ pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<Member> {
 }
 
 /// The name of a member's server; its ID where it is on none.
-pub(in crate::blocks::action) fn name_of(survey: &Survey, id: u64) -> String {
+pub(in crate::blocks::action) fn server_name_or_id(survey: &Survey, id: u64) -> String {
     survey.names.get(&id).cloned().unwrap_or_else(|| format!("{id:x}"))
 }

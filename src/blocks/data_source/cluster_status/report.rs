@@ -22,7 +22,7 @@ use crate::etcd::api::{Alarm, Member, Status};
 use crate::etcd::certificates::parse;
 use crate::etcd::layout::unit_name;
 use crate::fleet::links;
-use crate::fleet::members::etcd_client::names_of;
+use crate::fleet::members::etcd_client::servers_by_member_id;
 use crate::host::by_hand;
 use crate::plugin::declare::object;
 use crate::plugin::field::Field;
@@ -148,7 +148,7 @@ impl<'a> ObservedCluster<'a> {
             measured,
             counters: false,
             observations,
-            names: names_of(topology, members.unwrap_or_default()),
+            names: servers_by_member_id(topology, members.unwrap_or_default()),
             members,
             agreed: agreed.and_then(|look| look.status.as_ref()),
             now,
@@ -469,7 +469,7 @@ impl<'a> ObservedCluster<'a> {
             dead: pair.connected == Some(false) || pair.unreachable.is_some(),
         });
         let title = format!("etcd cluster {}", self.topology.cluster());
-        Diagram::of(self.topology, &title).with_observations(&conditions, &pairs.collect::<Vec<_>>())
+        Diagram::from_topology(self.topology, &title).with_observations(&conditions, &pairs.collect::<Vec<_>>())
     }
 
     /// The round trip in ms, as the kernel measures it on the connections. etcd's probes are the fallback. Their average begins at 0, so it is too
@@ -501,7 +501,7 @@ fn expiry(look: &StatusObservation) -> Value {
         let end = certificate.and_then(|certificate| certificate.not_after.format(&Rfc3339).ok());
         (attribute, end.into())
     });
-    Value::of_fields(ends)
+    Value::from_fields(ends)
 }
 
 fn to_i64(count: usize) -> i64 {

@@ -54,7 +54,7 @@ attributes! {
         /// A lower bound for the difference between the servers' clocks, in ms, in steps of 500.
         clock_difference_ms: i64 [computed],
         /// The connections that the members need, as the function `peer_flows` returns them.
-        peer_flows: BTreeMap<String, FlowObject> [computed, of_type(flows_type())],
+        peer_flows: BTreeMap<String, FlowObject> [computed, with_type(flows_type())],
         /// A diagram of the cluster as a Mermaid flowchart.
         diagram_mermaid: String [computed],
         /// A diagram of the cluster as a self-contained SVG image, for light and dark pages.

@@ -16,10 +16,10 @@ use crate::plugin::codec::{attributes_type, encode};
 use crate::plugin::value::Value;
 
 fn topology() -> Topology {
-    topology_of(&[("a1", "10.0.0.11"), ("b1", "10.0.0.21")])
+    topology_with_servers(&[("a1", "10.0.0.11"), ("b1", "10.0.0.21")])
 }
 
-fn topology_of(servers: &[(&str, &str)]) -> Topology {
+fn topology_with_servers(servers: &[(&str, &str)]) -> Topology {
     let server = |name: &str, address: &str| Server {
         name: ServerName::parse(name).unwrap(),
         network: NetworkName::parse("net").unwrap(),
@@ -32,7 +32,7 @@ fn topology_of(servers: &[(&str, &str)]) -> Topology {
         client_port: 2379,
     };
     let cluster = ClusterName::parse("main").unwrap();
-    let domain = Domain::of_cluster(&cluster);
+    let domain = Domain::default_for_cluster(&cluster);
     let servers = servers.iter().map(|&(name, address)| server(name, address));
     Topology::new(cluster, domain, Scheme::Https, servers.collect::<Vec<_>>()).unwrap()
 }
@@ -76,7 +76,7 @@ fn status(number: &str, clock: &str) -> Value {
 }
 
 #[test]
-fn a_number_that_is_none_is_unknown_of_that_member_alone() {
+fn an_invalid_number_is_null_only_for_its_member() {
     for nonsense in ["NaN", "+Inf", "-1", "1e300"] {
         let state = status(nonsense, "NaN");
         let number = |server: &str, name: &str| state.at(&["members", server, name]).clone();
@@ -132,7 +132,7 @@ fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
 /// The status of three members with the IDs 1 to 3. Each names a leader, and has so many of them in its list.
 fn of_three(answers: [(u64, usize); 3]) -> Value {
     let servers = [("a1", "10.0.0.11"), ("b1", "10.0.0.21"), ("c1", "10.0.0.31")];
-    let topology = topology_of(&servers);
+    let topology = topology_with_servers(&servers);
     let member = |(id, (name, _)): (u64, (&str, &str))| Member {
         id,
         name: name.to_owned(),
@@ -192,7 +192,7 @@ fn a_lone_leader_does_not_make_the_cluster_healthy() {
 }
 
 #[test]
-fn a_list_of_another_moment_is_no_split() {
+fn an_outdated_member_list_is_no_split_brain() {
     // a1 catches up after c1 joined. Then c1 was removed between the two questions.
     for answers in [[(3, 2), (3, 3), (3, 3)], [(3, 2), (3, 2), (0, 2)]] {
         let state = of_three(answers);

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_is_in_a_folder_of_its_own_and_goes_with_it() {
+    async fn a_socket_has_a_private_directory_that_is_removed_with_it() {
         let listener = Listener::socket().expect("a socket");
         let address = PathBuf::from(listener.address().expect("a path"));
         assert!(address.is_absolute() && address.ends_with("localhost"), "{address:?}");

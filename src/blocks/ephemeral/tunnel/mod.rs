@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::mocked::without_mocked_ports;
-use crate::config::schema::cluster::inputs_of_clients;
+use crate::config::schema::cluster::inputs_for_client_blocks;
 use crate::config::schema::timeouts;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, Deferral, Ephemeral, Opened};
@@ -34,7 +34,7 @@ attributes! {
     /// The ephemeral resource.
     struct TunnelObject as TUNNEL {
         /// The cluster: `etcd_cluster.<name>`.
-        cluster: ClusterModel [required, nested(inputs_of_clients())],
+        cluster: ClusterModel [required, nested(inputs_for_client_blocks())],
         /// How long to wait for a healthy member, when the tunnel opens and for each connection, from `1s` to `7d`. Default: `30s`.
         timeout: String [check(timeouts::check)],
         /// Whether to listen on a Unix socket instead of a port on 127.0.0.1. Only the user who runs Terraform can use the socket, while every user of the

@@ -179,7 +179,7 @@ fn describe(given: &Given, service: &str, seen: &BTreeMap<String, ObservedForeig
         one.keys.pin(&mut with_key);
         servers.set_entry(server, with_key);
     }
-    let domain = ClusterName::parse(&given.cluster).map(|name| Domain::of_cluster(&name).to_string());
+    let domain = ClusterName::parse(&given.cluster).map(|name| Domain::default_for_cluster(&name).to_string());
     let first = seen.values().next().map(|one| &one.foreign_member);
     let tls = if first.is_some_and(|foreign_member| foreign_member.tls) {
         Value::Null

@@ -36,11 +36,13 @@ impl AuthResource {
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
+        let api = Cluster::from_block(&self.connections, state)?
+            .enter_to_refresh()
+            .await?;
         if !is_enabled(&api).await? {
             return Ok(None);
         }
-        let private = AccessEntity::of(KIND, state)
+        let private = AccessEntity::from_block(KIND, state)
             .refreshed_private_state(&api, &request.private)
             .await?;
         Ok(Some((state.clone(), private)))
@@ -68,12 +70,12 @@ impl AuthResource {
     }
 
     async fn switch_off(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let thing = AccessEntity::of(KIND, prior);
+        let thing = AccessEntity::from_block(KIND, prior);
         // The create after this finds it on.
         if thing.is_replaced(private) {
             return Ok(());
         }
-        let api = Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
+        let api = Cluster::from_block(&self.connections, prior)?.enter_to_delete().await?;
         if belongs_to_another(&self.connections, &thing, &api, private).await? {
             return Ok(());
         }
@@ -84,7 +86,7 @@ impl AuthResource {
     }
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
-        let only_claim = Cause::of(&request.prior, &request.planned, &request.private) == Cause::Claim;
+        let only_claim = Cause::from_plan(&request.prior, &request.planned, &request.private) == Cause::Claim;
         let work = async |cluster: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| match only_claim {
             true => Ok(claim.take(api, true).await?),
             false => self.switch_on(cluster, api, claim).await,
@@ -124,8 +126,8 @@ impl Resource for AuthResource {
         import::identity(None)
     }
 
-    fn identity_of(&self, state: &Value) -> Value {
-        import::identity_of(state, false)
+    fn identity_from_state(&self, state: &Value) -> Value {
+        import::identity_from_state(state, false)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {

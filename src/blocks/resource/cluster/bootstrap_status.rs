@@ -29,7 +29,7 @@ impl ClusterResource {
     }
 
     /// Refuses a new cluster with the token of a lost one. It would have the same IDs, and neither clients nor old members could tell them apart.
-    pub(super) fn refuse_token_of_lost(&self, prior: &Value, planned: &Value) -> Diagnostics {
+    pub(super) fn check_lost_token_not_reused(&self, prior: &Value, planned: &Value) -> Diagnostics {
         match prior.is_null() && is_lost(&self.connections, planned, CLUSTER.token()) {
             true => Diagnostic::from(ClusterRefusal::ClusterTokenReused).into(),
             false => Diagnostics::new(),

@@ -45,7 +45,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
             _ => Value::Unknown,
         };
         let authorities = KINDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
-        planned.set(CLUSTER.certificate_authorities(), Value::of_fields(authorities));
+        planned.set(CLUSTER.certificate_authorities(), Value::from_fields(authorities));
         planned.set(CLUSTER.rotation(), Value::Null);
         return;
     }
@@ -103,7 +103,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         None => (prior.known(CLUSTER.rotation()) == Some(ISSUED)).then_some(3),
     };
     diagnostics.extend(step.map(|step| Warning::CaRotationInProgress { step }.into()));
-    planned.set(CLUSTER.certificate_authorities(), Value::of_fields(authorities));
+    planned.set(CLUSTER.certificate_authorities(), Value::from_fields(authorities));
     planned.set(CLUSTER.rotation(), rotation);
 }
 

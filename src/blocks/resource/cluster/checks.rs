@@ -98,7 +98,7 @@ impl ClusterResource {
     }
 
     fn intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> Intent {
-        let recovery = recovering::of(prior, planned);
+        let recovery = recovering::pending_recovery(prior, planned);
         let asked = RequestedOperations {
             destroy: command::is_destroy(),
             recovery: recovery.is_some(),
@@ -122,7 +122,7 @@ impl ClusterResource {
         } else {
             Existence::Bootstrapped
         };
-        Intent::of(asked, cluster)
+        Intent::decide(asked, cluster)
     }
 
     /// No check changes the plan or depends on another one, and only those of the intent are run.
@@ -140,7 +140,7 @@ impl ClusterResource {
             (BOOTSTRAPPED_INTENTS,          async { plan::check_identity_unchanged(prior, planned, intent == NotYetKnown) }.boxed()),
             (KEEPS_DATA,       self.check_replaced_machines(prior, planned).boxed()),
             (&[Change],        async { size::check_plan(prior, planned).into_iter().collect() }.boxed()),
-            (NEW,              async { self.refuse_token_of_lost(prior, planned) }.boxed()),
+            (NEW,              async { self.check_lost_token_not_reused(prior, planned) }.boxed()),
             (ALL,              async { self.check_ca_keys(planned) }.boxed()),
             (ALL,              async { self.check_logins(prior, planned) }.boxed()),
             (ALL,              async { links::check_plan(connections, prior, planned) }.boxed()),
@@ -206,8 +206,8 @@ impl ClusterResource {
     fn check_logins(&self, prior: &Value, planned: &Value) -> Diagnostics {
         blind::refuse_refusing(
             &self.connections,
-            &blind::servers_of(prior),
-            &blind::servers_of(planned),
+            &blind::servers_in_block(prior),
+            &blind::servers_in_block(planned),
         )
     }
 }

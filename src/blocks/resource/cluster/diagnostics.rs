@@ -38,7 +38,7 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
     match &done.error {
         None | Some(ReconcileClusterError::Preflight | ReconcileClusterError::NotRetired(_)) => {}
         Some(ReconcileClusterError::Snapshot(why)) => diagnostics.push(unusable(why)),
-        Some(ReconcileClusterError::Misplaced(wrong)) => diagnostics.push(match of_other_clusters(wrong) {
+        Some(ReconcileClusterError::Misplaced(wrong)) => diagnostics.push(match other_cluster_tokens(wrong) {
             Some(tokens) => left_by_previous_cluster(change.topology.cluster(), &tokens),
             None => server_location::refuse_copies(cluster, wrong, &cleanup_command(change.topology.cluster()))
                 .unwrap_or_else(|| server_location::refusal(cluster, wrong, &change.cluster.servers)),
@@ -99,7 +99,7 @@ fn unwritten(name: &str, Failure { cause, why }: &Failure) -> Diagnostic {
 }
 
 /// The tokens of the clusters that servers belong to, if nothing else is wrong with any of them.
-fn of_other_clusters(wrong: &BTreeMap<String, Vec<Misplaced>>) -> Option<Vec<(&str, &str)>> {
+fn other_cluster_tokens(wrong: &BTreeMap<String, Vec<Misplaced>>) -> Option<Vec<(&str, &str)>> {
     let each = wrong.iter().map(|(name, wrong)| match wrong.as_slice() {
         [Misplaced::OtherCluster(token)] => Some((name.as_str(), token.as_str())),
         _ => None,

@@ -25,7 +25,7 @@ pub(super) fn identity() -> Vec<Attribute> {
 }
 
 /// The identity of a state. The servers are for the import only: they come and go.
-pub(super) fn identity_of(state: &Value) -> Value {
+pub(super) fn identity_from_state(state: &Value) -> Value {
     object!(IDENTITY {
         name: state.get(CLUSTER.name()).clone(),
         servers: Value::Null,
@@ -41,7 +41,7 @@ impl ClusterResource {
     async fn read_state_from_servers(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
         let given = given::cluster(request, "etcd_cluster")?;
         let found = find(&self.connections, &given).await?;
-        let mut diagnostics = of_adoption(&found);
+        let mut diagnostics = adoption_warnings(&found);
         let mut state = found.cluster;
         let topology = model::topology(&state, &Path::root(), &mut diagnostics);
         let Some(topology) = topology else {
@@ -67,9 +67,9 @@ impl ClusterResource {
 }
 
 /// Warns of what the members of a cluster that was made by other means do not keep.
-fn of_adoption(found: &ImportedCluster) -> Diagnostics {
-    let names = of_all(&found.members, |member| &member.lost_names);
-    let options = of_all(&found.members, |member| &member.dropped_options);
+fn adoption_warnings(found: &ImportedCluster) -> Diagnostics {
+    let names = sorted_union(&found.members, |member| &member.lost_names);
+    let options = sorted_union(&found.members, |member| &member.dropped_options);
     let urls = found.members.values().filter_map(|member| member.client_url.as_deref());
     let lines = differing_options(&found.members);
     let warnings = [
@@ -101,7 +101,7 @@ fn differing_options(members: &BTreeMap<String, ImportedMember>) -> Vec<String> 
 }
 
 /// Sorted, and each once.
-fn of_all(members: &BTreeMap<String, ImportedMember>, list: fn(&ImportedMember) -> &Vec<String>) -> Vec<&str> {
+fn sorted_union(members: &BTreeMap<String, ImportedMember>, list: fn(&ImportedMember) -> &Vec<String>) -> Vec<&str> {
     let all: BTreeSet<&str> = members.values().flat_map(list).map(String::as_str).collect();
     all.into_iter().collect()
 }

@@ -27,7 +27,7 @@ pub(super) fn refine(
     topology: Option<&Topology>,
     diagnostics: &mut Diagnostics,
 ) {
-    let checks = PreflightModel::of(planned);
+    let checks = PreflightModel::from_cluster(planned);
     let fresh = fresh(prior, planned);
     let alone = planned
         .known(CLUSTER.servers())
@@ -53,7 +53,7 @@ pub(super) fn refine(
         _ => {
             let growing = topology
                 .zip(fresh.as_ref())
-                .and_then(|(topology, fresh)| of_growth(prior, topology, fresh));
+                .and_then(|(topology, fresh)| plan_measured_for_growth(prior, topology, fresh));
             planned.set(CLUSTER.measured(), growing.unwrap_or(Value::Unknown));
             planned.set(CLUSTER.source_addresses(), Value::Unknown);
         }
@@ -126,7 +126,7 @@ fn short_timeout_warning(config: &Value, longest: Option<f64>) -> Option<Diagnos
 
 /// `measured` of a plan that only adds servers: the old pairs keep their places, and each new pair is one unknown element. Terraform would print
 /// every old value of a list that is unknown as a whole.
-fn of_growth(prior: &Value, topology: &Topology, fresh: &BTreeSet<String>) -> Option<Value> {
+fn plan_measured_for_growth(prior: &Value, topology: &Topology, fresh: &BTreeSet<String>) -> Option<Value> {
     let old = prior.known(CLUSTER.servers())?;
     let kept = pairs(prior, topology);
     let is_growth = fresh.iter().all(|name| !old.contains_key(name));

@@ -132,7 +132,7 @@ impl ClusterResource {
             diagnostics.push(Diagnostic::error("The plan of the cluster can't be read", text));
             return refused(diagnostics);
         };
-        let recovery = recovering::of(&prior, &planned);
+        let recovery = recovering::pending_recovery(&prior, &planned);
         let mut state = match complete(planned, &mut cluster) {
             Ok(state) => state,
             Err(diagnostic) => {
@@ -263,7 +263,7 @@ impl ClusterResource {
                 &remaining(&established.left),
             );
         }
-        let mut private = ClusterPrivateState::of(established.unwritten.into_keys().collect());
+        let mut private = ClusterPrivateState::with_unwritten_servers(established.unwritten.into_keys().collect());
         // `restore` may be removed from the configuration, and its `bump_revision` with it.
         private.raised_revision =
             raised_revision.or_else(|| restoring::revision(if prior.is_null() { &state } else { &prior }));
@@ -320,8 +320,8 @@ impl Resource for ClusterResource {
         import::identity()
     }
 
-    fn identity_of(&self, state: &Value) -> Value {
-        import::identity_of(state)
+    fn identity_from_state(&self, state: &Value) -> Value {
+        import::identity_from_state(state)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {

@@ -12,7 +12,7 @@ use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, PREPARED, STRANDED};
 use crate::config::model::cluster as model;
 use crate::config::model::renamed::renames;
 use crate::config::schema::cluster::{CLUSTER, VIEW};
-use crate::config::warnings::of_failure_domains;
+use crate::config::warnings::failure_domain_warning;
 use crate::core::topology::{ClusterName, Domain, ServerName, Topology, timing};
 use crate::fleet::links;
 use crate::plugin::declare::object;
@@ -75,7 +75,7 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
             .known(CLUSTER.name())
             .and_then(|name| ClusterName::parse(name).ok());
         if let Some(name) = name {
-            planned.set(CLUSTER.domain(), Domain::of_cluster(&name).as_str());
+            planned.set(CLUSTER.domain(), Domain::default_for_cluster(&name).as_str());
         }
     }
     let name = planned.get(CLUSTER.name()).clone();
@@ -88,7 +88,7 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     planned.set(CLUSTER.links(), topology.as_ref().map_or(Value::Unknown, links::value));
     if let Some(topology) = &topology {
         for warning in topology.failure_domains().warnings {
-            diagnostics.push(of_failure_domains(&warning).at(CLUSTER.servers()));
+            diagnostics.push(failure_domain_warning(&warning).at(CLUSTER.servers()));
         }
         let named = planned.known(CLUSTER.leader_networks()).unwrap_or_default();
         for network in named.iter().filter_map(Value::as_str) {
@@ -145,7 +145,7 @@ fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option
         // Terraform destroys before it creates, so the last old member would be gone before the first new one comes.
         if let (Some(before), Some(after)) = (&before, &after)
             && !before.iter().any(|name| after.contains(name))
-            && !recovering::of(prior, planned).is_some_and(|recovery| recovery.rolls_back())
+            && !recovering::pending_recovery(prior, planned).is_some_and(|recovery| recovery.rolls_back())
         {
             let renames = renames(prior, planned);
             diagnostics.push(ClusterRefusal::ClusterAllServersChanged { before, renames }.into());
@@ -188,7 +188,7 @@ pub(super) fn check_identity_unchanged(prior: &Value, planned: &Value, lost: boo
     let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
     let changed = |name: Field<String>| text(planned, name).is_some() && text(planned, name) != text(prior, name);
     // A recovery takes another token.
-    let recovers = recovering::of(prior, planned).is_some();
+    let recovers = recovering::pending_recovery(prior, planned).is_some();
     let mut attributes: Vec<Field> = [CLUSTER.name(), CLUSTER.token(), CLUSTER.domain()]
         .into_iter()
         .filter(|name| changed(*name) && !((recovers || lost) && *name == CLUSTER.token()))
@@ -345,7 +345,7 @@ mod tests {
         assert!(timing(&config(100, 1000)).is_none());
         assert_eq!(
             timing(&config(300, 1000)).unwrap().path,
-            Some(Path::of("election_timeout"))
+            Some(Path::from_attribute("election_timeout"))
         );
         assert!(timing(&config(100, 60_000)).unwrap().detail.contains("at most 50000"));
         assert!(timing(&config(0, 1000)).unwrap().detail.contains("too short"));

@@ -26,7 +26,7 @@ fn at() -> Path {
     CLUSTER.recovery().to_path()
 }
 
-fn model_of(block: &Value) -> Option<RecoveryModel> {
+fn decode_recovery_block(block: &Value) -> Option<RecoveryModel> {
     let recovery = block.get(CLUSTER.recovery());
     if recovery.is_null() || !recovery.is_wholly_known() {
         return None;
@@ -45,7 +45,7 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
             .at(lost),
         );
     }
-    let model = model_of(config)?;
+    let model = decode_recovery_block(config)?;
     let cluster = config.known(CLUSTER.name())?;
     let (survivor, lost) = (model.survivor.as_deref(), model.lost.unwrap_or_default());
     if survivor.is_some() == model.snapshot_file.is_some() {
@@ -112,8 +112,8 @@ pub(super) fn is_made(cluster: &str, recovery: &Planned, is_whole: bool) -> Diag
 }
 
 /// The recovery to plan or apply, if any. A survivor's is done if the state has it, and a rollback if the state has another token than its consent.
-pub(super) fn of(prior: &Value, planned: &Value) -> Option<Planned> {
-    let (model, before) = (model_of(planned)?, prior.known(CLUSTER.token())?);
+pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<Planned> {
+    let (model, before) = (decode_recovery_block(planned)?, prior.known(CLUSTER.token())?);
     let lost = model.lost.unwrap_or_default();
     let source = match (model.survivor, model.snapshot_file) {
         (Some(survivor), _) => {
@@ -121,7 +121,7 @@ pub(super) fn of(prior: &Value, planned: &Value) -> Option<Planned> {
             let is_done = |done: RecoveryModel| {
                 done.survivor.as_ref() == Some(&survivor) && done.lost.unwrap_or_default() == lost
             };
-            (!model_of(prior).is_some_and(is_done)).then_some(Source::Survivor(survivor))?
+            (!decode_recovery_block(prior).is_some_and(is_done)).then_some(Source::Survivor(survivor))?
         }
         (None, file) => {
             let given_up = token_given_up(&model.accept_data_loss, prior.known(CLUSTER.name())?);
@@ -158,7 +158,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
     if prior.is_null() && !planned.get(CLUSTER.recovery()).is_null() {
         diagnostics.push(ClusterRefusal::RecoveryNoCluster.into());
     }
-    let Some(recovery) = of(prior, planned) else {
+    let Some(recovery) = pending_recovery(prior, planned) else {
         return (None, diagnostics);
     };
     let names = |block: &Value| {
@@ -287,7 +287,10 @@ fn refusals(cluster: &str, planned: &Planned, reasons: &BTreeMap<String, Vec<Rec
             let _ = writeln!(text, "Server {server} {reason}.");
         }
         text.push_str("This step changed nothing on any server.");
-        if let Some(way) = reasons.iter().find_map(|reason| of_another(cluster, server, reason)) {
+        if let Some(way) = reasons
+            .iter()
+            .find_map(|reason| other_cluster_advice(cluster, server, reason))
+        {
             text.push_str(&way);
         }
         let attribute = match reasons.first() {
@@ -308,7 +311,7 @@ fn refusals(cluster: &str, planned: &Planned, reasons: &BTreeMap<String, Vec<Rec
 }
 
 /// The next step for a server that holds data of another cluster, or data without a token.
-fn of_another(cluster: &str, server: &str, reason: &RecoveryRefusal) -> Option<String> {
+fn other_cluster_advice(cluster: &str, server: &str, reason: &RecoveryRefusal) -> Option<String> {
     let RecoveryRefusal::OtherCluster(token) = reason else {
         return None;
     };
@@ -368,8 +371,8 @@ mod tests {
         );
         let plain = block("a", &["c", "b"], PHRASE, &["a"]);
         assert_eq!((validate(&released), validate(&plain)), (None, None));
-        assert!(of(&released, &plain).is_none() && of(&plain, &released).is_none());
-        assert!(of(&plain, &block("a", &["d"], "", &["a"])).is_some());
+        assert!(pending_recovery(&released, &plain).is_none() && pending_recovery(&plain, &released).is_none());
+        assert!(pending_recovery(&plain, &block("a", &["d"], "", &["a"])).is_some());
     }
 
     #[test]
@@ -406,15 +409,18 @@ mod tests {
         assert_eq!(first, planned());
         assert_ne!(first.get("token"), prior.get("token"));
         assert_eq!(first.get("founders"), &Value::List(vec!["a".into()]));
-        assert_eq!(of(&prior, &first).unwrap().after, first.get("token").as_str().unwrap());
-        assert!(of(&first, &first).is_none(), "it has been made");
+        assert_eq!(
+            pending_recovery(&prior, &first).unwrap().after,
+            first.get("token").as_str().unwrap()
+        );
+        assert!(pending_recovery(&first, &first).is_none(), "it has been made");
         let mut removed = first.clone();
         removed.set("recovery", Value::Null);
-        assert!(of(&first, &removed).is_none());
+        assert!(pending_recovery(&first, &removed).is_none());
     }
 
     #[test]
-    fn a_token_of_the_users_own_is_another_one_afterwards() {
+    fn a_configured_token_has_to_change_for_a_recovery() {
         let mut prior = block("a", &[], "", &["a", "b", "c"]);
         prior.set("recovery", Value::Null);
         for (token, complaints) in [("t", 1), ("u", 0)] {
@@ -433,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollback_runs_only_while_the_state_has_the_token_of_its_consent() {
+    fn a_rollback_runs_only_while_the_state_has_the_acknowledged_token() {
         let mut planned = block("a", &[], "", &["a"]);
         let consent = "Roll back main to the snapshot, and lose all later writes of the cluster with the token t";
         let recovery = Value::object([("snapshot_file", "a.db".into()), ("accept_data_loss", consent.into())]);
@@ -444,7 +450,7 @@ mod tests {
         assert!(recovery.is_some_and(|recovery| recovery.rolls_back() && recovery.after != "t"));
         let mut imported = planned.clone();
         imported.set("recovery", Value::Null);
-        assert!(of(&planned, &planned).is_none() && of(&imported, &planned).is_none());
+        assert!(pending_recovery(&planned, &planned).is_none() && pending_recovery(&imported, &planned).is_none());
         planned.set(CLUSTER.recovery().survivor(), "a");
         assert_eq!(validate(&planned).unwrap().code, Some("recovery-needs-one-source"));
     }

@@ -38,12 +38,15 @@ pub(super) async fn refine(
     diagnostics: &mut Diagnostics,
 ) -> (Option<Restore>, bool) {
     match prior.is_null() {
-        true => (of_new(&connections.stores(), intent, planned, diagnostics).await, false),
-        false => of_existing(connections, intent, prior, planned, diagnostics),
+        true => (
+            plan_for_new_cluster(&connections.stores(), intent, planned, diagnostics).await,
+            false,
+        ),
+        false => plan_for_existing_cluster(connections, intent, prior, planned, diagnostics),
     }
 }
 
-async fn of_new(
+async fn plan_for_new_cluster(
     stores: &Stores,
     intent: Intent,
     planned: &mut Value,
@@ -76,7 +79,7 @@ async fn of_new(
     })
 }
 
-fn of_existing(
+fn plan_for_existing_cluster(
     connections: &Connections,
     intent: Intent,
     prior: &Value,
@@ -164,7 +167,7 @@ mod tests {
         };
         let said = |founding, before, after| {
             let (prior, mut said) = (block(founding, before), Diagnostics::new());
-            of_existing(
+            plan_for_existing_cluster(
                 &Connections::default(),
                 Intent::Change,
                 &prior,

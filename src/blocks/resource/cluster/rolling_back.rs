@@ -47,7 +47,7 @@ pub(super) async fn refine(
         }
         _ => {}
     }
-    let (file, lost) = match recovering::of(prior, planned) {
+    let (file, lost) = match recovering::pending_recovery(prior, planned) {
         Some(Planned {
             source: Source::Snapshot(file),
             lost,
@@ -61,7 +61,7 @@ pub(super) async fn refine(
     let mut warnings = Diagnostics::from(Diagnostic::from(Warning::RollbackPlanned {
         cluster,
         file: &file,
-        time: time_of(cluster, &file),
+        time: describe_snapshot_time(cluster, &file),
         revision: facts.revision,
     }));
     let servers = |block: &Value| from_value(&block.get(CLUSTER.servers()).unknown_as_null()).ok();
@@ -83,7 +83,7 @@ pub(super) async fn refine(
 }
 
 /// When a snapshot was taken, as a phrase. The database has no time, so only the file can tell.
-fn time_of(cluster: &str, file: &str) -> String {
+fn describe_snapshot_time(cluster: &str, file: &str) -> String {
     if let Some(name) = file
         .rsplit(['/', '\\'])
         .next()

@@ -26,7 +26,7 @@ fn value(addresses: &BTreeMap<String, Ipv4Addr>) -> Value {
     Value::Map(entries.collect())
 }
 
-pub(super) fn of(decoded: &Decoded) -> Value {
+pub(super) fn attribute_value(decoded: &Decoded) -> Value {
     value(&members(decoded))
 }
 
@@ -44,7 +44,7 @@ fn moved(before: &Decoded, now: &Decoded) -> BTreeSet<String> {
 pub(super) fn plan(before: &Decoded, now: &Decoded, planned: &mut Value) -> Option<Diagnostic> {
     let moved = moved(before, now);
     if !moved.is_empty() {
-        let (stored, mut addresses) = (members(before), of(now));
+        let (stored, mut addresses) = (members(before), attribute_value(now));
         // A new server may get an address that becomes free.
         for name in now.cluster.servers.keys() {
             if moved.contains(name) || !stored.contains_key(name) {

@@ -41,7 +41,7 @@ pub(super) fn refusal(
                 .into_iter()
                 .collect()
         }
-        ReconcileClusterError::BootstrapRefused(refusals) => refusals_of(cluster, refusals),
+        ReconcileClusterError::BootstrapRefused(refusals) => bootstrap_errors(cluster, refusals),
         ReconcileClusterError::ServerRemovalRefused(refused) => {
             server_removal::refusal(cluster, refused).into_iter().collect()
         }
@@ -57,7 +57,7 @@ pub(super) fn refusal(
 }
 
 /// The errors and warnings about single servers, after a change.
-pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
+pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
     let at = |name: &str| K3S_CLUSTER.servers().entry(name);
     let mut all: Diagnostics = previous::set_aside(Distribution::K3s, &cluster.name, &done.aside)
         .into_iter()
@@ -78,7 +78,7 @@ pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>)
 }
 
 /// One error for each server that is in the way.
-fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<BootstrapRefusal>>) -> Diagnostics {
+fn bootstrap_errors(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<BootstrapRefusal>>) -> Diagnostics {
     let name = &cluster.name;
     let is_there = |refusal: &BootstrapRefusal| matches!(refusal, BootstrapRefusal::K3s(K3sRefusal::OtherCluster { name: of, .. }) if of == name);
     let mut is_there = refusals.values().flatten().any(is_there);

@@ -16,7 +16,7 @@ pub(super) fn identity() -> Vec<Attribute> {
 }
 
 /// The identity of a state. The servers are for the import only: they come and go.
-pub(super) fn identity_of(state: &Value) -> Value {
+pub(super) fn identity_from_state(state: &Value) -> Value {
     object!(IDENTITY {
         name: state.get(K3S_CLUSTER.name()).clone(),
         servers: Value::Null

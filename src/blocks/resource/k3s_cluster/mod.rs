@@ -36,7 +36,7 @@ use crate::config::model::random::random_text;
 use crate::config::model::unfinished;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::timeouts;
-use crate::config::warnings::of_failure_domains;
+use crate::config::warnings::failure_domain_warning;
 use crate::core::membership::k3s::tokens;
 use crate::core::reconcile::cleanup::{Left, clean_up_all_servers, remaining};
 use crate::core::reconcile::cluster::reconcile_cluster;
@@ -150,7 +150,7 @@ impl K3sClusterResource {
         for (name, why) in &without_rules {
             diagnostics.push(Warning::NoRulesForPods { name, why }.into());
         }
-        diagnostics.append(diagnostics::of_servers(&decoded.cluster, &done));
+        diagnostics.append(diagnostics::per_server_diagnostics(&decoded.cluster, &done));
         for name in done.unwritten.keys() {
             session.once.claim_message(&not_written(name));
         }
@@ -183,7 +183,7 @@ impl K3sClusterResource {
         }
         ApplyResponse {
             state: planned,
-            private: ClusterPrivateState::of(done.unwritten.into_keys().collect()).write(),
+            private: ClusterPrivateState::with_unwritten_servers(done.unwritten.into_keys().collect()).write(),
             diagnostics,
         }
     }
@@ -223,7 +223,7 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
 
 /// Sets the attributes that are computed from the servers.
 fn fill(block: &mut Value, decoded: &Decoded) {
-    block.set(K3S_CLUSTER.addresses(), addresses::of(decoded));
+    block.set(K3S_CLUSTER.addresses(), addresses::attribute_value(decoded));
     block.set(K3S_CLUSTER.rules(), rules::desired_digests(decoded));
     block.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
     let urls = decoded
@@ -259,8 +259,8 @@ impl Resource for K3sClusterResource {
         import::identity()
     }
 
-    fn identity_of(&self, state: &Value) -> Value {
-        import::identity_of(state)
+    fn identity_from_state(&self, state: &Value) -> Value {
+        import::identity_from_state(state)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -319,7 +319,7 @@ impl Resource for K3sClusterResource {
             }
             for warning in decoded.topology.failure_domains().warnings {
                 if let FailureDomainWarning::FewRelays { .. } = warning {
-                    diagnostics.push(of_failure_domains(&warning).at(K3S_CLUSTER.servers()));
+                    diagnostics.push(failure_domain_warning(&warning).at(K3S_CLUSTER.servers()));
                 }
             }
             let voters = decoded.cluster.servers.len();
@@ -358,9 +358,9 @@ impl Resource for K3sClusterResource {
             (founded && before.is_some() && before != after, after, to_model(&prior))
             && !tokens::is_stored(token, &peers(&self.connections, &cluster).await)
         {
-            diagnostics.push(refusals::of_token(&tokens::Mismatch::NotRotated));
+            diagnostics.push(refusals::token_change_error(&tokens::Mismatch::NotRotated));
         }
-        let (before, after) = (blind::servers_of(&prior), blind::servers_of(&planned));
+        let (before, after) = (blind::servers_in_block(&prior), blind::servers_in_block(&planned));
         diagnostics.append(blind::refuse_refusing(&self.connections, &before, &after));
         diagnostics.append(rebootstrap::comes_or_stays(
             &self.connections,

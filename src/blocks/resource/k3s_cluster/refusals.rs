@@ -101,7 +101,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
     }
 }
 
-pub(super) fn of_token(mismatch: &Mismatch) -> Diagnostic {
+pub(super) fn token_change_error(mismatch: &Mismatch) -> Diagnostic {
     Diagnostic::error("The token of a running cluster can't be changed", mismatch.to_string())
         .at(K3S_CLUSTER.token())
         .coded(Some(mismatch.into()))

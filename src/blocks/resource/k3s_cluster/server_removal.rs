@@ -111,7 +111,7 @@ pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Dia
             format!("Server {name} could not be cleaned up"),
             why.clone(),
         )],
-        Left::Untouched(why) => vec![remains_of(name, why)],
+        Left::Untouched(why) => vec![cleanup_skipped_error(name, why)],
     });
     all.collect()
 }
@@ -142,7 +142,7 @@ fn error(server: &str, summary: String, detail: String) -> Diagnostic {
     Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(server))
 }
 
-fn remains_of(name: &str, why: &Untouched) -> Diagnostic {
+fn cleanup_skipped_error(name: &str, why: &Untouched) -> Diagnostic {
     let detail = format!(
         "The leftover files of k3s on the server were not touched: {why}. Server {name} stays in the state. Apply again."
     );

@@ -25,7 +25,8 @@ pub(super) fn join_token(seen: &Installed) -> Option<String> {
 pub(super) fn token_differs(prior: &Value, config: &Value) -> bool {
     let wanted = config.get(K3S_SERVER.cluster().agent_token());
     wanted.is_unknown()
-        || wanted.as_str().map(Fingerprint::of) != prior.known(K3S_SERVER.agent_join_token()).map(Fingerprint::of)
+        || wanted.as_str().map(Fingerprint::from_token)
+            != prior.known(K3S_SERVER.agent_join_token()).map(Fingerprint::from_token)
 }
 
 /// Plans `agent_join_token`. Refuses a `cluster` that has lost one of the two attributes of its agent token, as in a module's variable with a type.

@@ -33,7 +33,7 @@ pub(super) fn not_up(server: &K3sServerModel, error: &K3sApplyError) -> Diagnost
         .coded(Some(error.code()))
 }
 
-pub(super) fn of_departed(model: &K3sServerModel, departed: Departed) -> Option<Diagnostic> {
+pub(super) fn removal_diagnostic(model: &K3sServerModel, departed: Departed) -> Option<Diagnostic> {
     let (server, cluster) = (&model.server, &model.cluster);
     match departed {
         Departed::Gone | Departed::Runs | Departed::Rests => None,

@@ -5,7 +5,7 @@ use time::OffsetDateTime;
 use super::warnings::Warning;
 use super::{Decoded, ETCD_QUERY_TIMEOUT, K3sServerResource};
 use crate::backend::k3s::etcd_client::{borrowed, certificate};
-use crate::backend::k3s::server::damage::of_cluster;
+use crate::backend::k3s::server::damage::cluster_health_checks;
 use crate::backend::k3s::server::flannel;
 use crate::backend::k3s::server::install::Installed;
 use crate::backend::k3s::server::model::{K3sServerModel, shared};
@@ -29,7 +29,7 @@ impl K3sServerResource {
         host: &Host,
         seen: &Installed,
     ) -> Diagnostics {
-        let mut diagnostics: Diagnostics = of_program(decoded, seen).into_iter().collect();
+        let mut diagnostics: Diagnostics = writable_binary_warning(decoded, seen).into_iter().collect();
         let encrypts = seen.configuration.as_deref().map(shared);
         if seen.encryption_without_key
             && encrypts.is_some_and(|options| options.is("secrets-encryption", "true"))
@@ -54,7 +54,7 @@ impl K3sServerResource {
         };
         let etcd_client =
             EtcdClient::new(&self.connections, &decoded.etcd, &decoded.topology, Some(tls)).by_address(all);
-        let of_cluster = of_cluster(
+        let of_cluster = cluster_health_checks(
             &self.connections,
             (&decoded.etcd, &decoded.server.cluster.name),
             &etcd_client,
@@ -65,19 +65,19 @@ impl K3sServerResource {
                 .then(|| Finding::MemberWalDeleted { server }.into()),
         );
         if seen.ends_again {
-            diagnostics.push(of_cluster.of_end(host, server).await);
+            diagnostics.push(of_cluster.crash_loop_warning(host, server).await);
         }
         if seen.runs() && !seen.ended.is_empty() {
             // Whether there is a quorum no client can tell.
             if ServiceState::Running.is_in(state) {
                 ServiceState::Expired.set(state);
             }
-            diagnostics.extend(of_cluster.of_ended(server, &seen.ended));
+            diagnostics.extend(of_cluster.expired_certificates_warning(server, &seen.ended));
             return diagnostics;
         }
         let answered = async {
             let api = etcd_client.to(server, ETCD_QUERY_TIMEOUT).await.ok()?;
-            InitialResponses::of(&self.connections.session(decoded.etcd.token()), api, ETCD_QUERY_TIMEOUT).await
+            InitialResponses::query(&self.connections.session(decoded.etcd.token()), api, ETCD_QUERY_TIMEOUT).await
         };
         let answered = match seen.runs() {
             true => answered.await,
@@ -91,14 +91,14 @@ impl K3sServerResource {
                 members,
                 probing,
             }) => {
-                damage = copied(server, status.member_id, &etcd_client.names_of(&members));
+                damage = copied(server, status.member_id, &etcd_client.servers_by_member_id(&members));
                 if status.is_learner && ServiceState::Running.is_in(state) {
                     ServiceState::Learner.set(state);
                 }
-                diagnostics.append(of_cluster.of_status(server, &api, &status).await);
-                diagnostics.extend(of_cluster.of_strangers(&members));
-                diagnostics.extend(of_cluster.of_split(&api, &members).await);
-                diagnostics.extend(of_cluster.of_writes(probing, &status, &members).await);
+                diagnostics.append(of_cluster.warnings_for_status(server, &api, &status).await);
+                diagnostics.extend(of_cluster.unknown_members_warning(&members));
+                diagnostics.extend(of_cluster.split_brain_warning(&api, &members).await);
+                diagnostics.extend(of_cluster.stalled_writes_warning(probing, &status, &members).await);
             }
             None => {
                 if !seen.runs() && seen.data_id.is_some() {
@@ -120,7 +120,7 @@ impl K3sServerResource {
 }
 
 /// Whether k3s has to restart for `flannel-iface`, and the warning about that option.
-pub(super) fn of_flannel(decoded: &Decoded, seen: &Installed) -> (bool, Option<Diagnostic>) {
+pub(super) fn check_flannel_interface(decoded: &Decoded, seen: &Installed) -> (bool, Option<Diagnostic>) {
     let (server, interfaces) = (&decoded.server.server, &seen.interfaces);
     let configuration = seen.configuration.as_deref().unwrap_or(&decoded.configuration);
     let wanted = flannel::interface_to_write(&decoded.server, configuration, interfaces);
@@ -136,7 +136,7 @@ pub(super) fn of_flannel(decoded: &Decoded, seen: &Installed) -> (bool, Option<D
 }
 
 /// A warning if certificates expire soon. Those of etcd that have expired have their own.
-pub(super) fn of_expiry(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
+pub(super) fn certificate_expiry_warning(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
     let expiring = seen.expiring.filter(|_| seen.runs() && seen.ended.is_empty())?;
     let (server, date) = (
         &decoded.server.server,
@@ -149,14 +149,14 @@ pub(super) fn of_expiry(decoded: &Decoded, seen: &Installed) -> Option<Diagnosti
 }
 
 /// A warning if another user can have root run something else than k3s.
-fn of_program(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
+fn writable_binary_warning(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
     let loose = seen.loose.as_ref()?;
     let server = &decoded.server.server;
     Some(Warning::ProgramWritable { server, loose }.into())
 }
 
 /// A warning that the program was replaced by other means.
-pub(super) fn of_other_program(server: &K3sServerModel) -> Diagnostic {
+pub(super) fn replaced_binary_warning(server: &K3sServerModel) -> Diagnostic {
     let (name, binary) = (&server.server, server.binary.as_deref().unwrap_or("k3s"));
     let from_host = server
         .install
@@ -171,7 +171,7 @@ pub(super) fn of_other_program(server: &K3sServerModel) -> Diagnostic {
 }
 
 /// A warning before k3s goes to another minor version.
-pub(super) fn of_no_way_back(planned: &Value, from: &str, to: &str) -> Option<Diagnostic> {
+pub(super) fn irreversible_upgrade_warning(planned: &Value, from: &str, to: &str) -> Option<Diagnostic> {
     let (before, after) = no_way_back(from, to)?;
     let cluster = planned.known(K3S_SERVER.cluster().name()).unwrap_or_default();
     Some(Warning::NoWayBack { cluster, before, after }.into())

@@ -57,7 +57,7 @@ use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
 use object::MEMBERS;
 use plan::refine;
-use state::{observed, state_of};
+use state::{observed, state_after_apply};
 use warnings::Warning;
 
 const CREATE: Duration = Duration::from_secs(600);
@@ -142,7 +142,10 @@ impl K3sServerResource {
             Ok(up) => {
                 let servers = &up.unverified;
                 let warning = (!servers.is_empty()).then(|| Finding::ConnectionsNotVerified { servers }.into());
-                (state_of(planned.clone(), &decoded, &up), warning.into_iter().collect())
+                (
+                    state_after_apply(planned.clone(), &decoded, &up),
+                    warning.into_iter().collect(),
+                )
             }
             Err(error) => {
                 let may_wait = error.is_unreached() && !self.connections.stopped();
@@ -185,7 +188,10 @@ impl K3sServerResource {
             Err(error) => {
                 let cluster = &decoded.server.cluster;
                 let named = (cluster.name.as_str(), cluster.id(), &cluster.servers);
-                return (state, blind::of_member(&self.connections, named, name, &error).await);
+                return (
+                    state,
+                    blind::member_unreachable_diagnostics(&self.connections, named, name, &error).await,
+                );
             }
         };
         let binary = decoded.server.binary.clone().unwrap_or_default();
@@ -199,7 +205,7 @@ impl K3sServerResource {
         observed(&mut state, &decoded, &seen);
         if seen.runs() && seen.has_another_program(decoded.server.binary_sha256.as_deref()) {
             ServiceState::RestartPending.set(&mut state);
-            diagnostics.push(health_checks::of_other_program(&decoded.server));
+            diagnostics.push(health_checks::replaced_binary_warning(&decoded.server));
         } else if let Some(sum) = &seen.sum {
             // The next start takes the program that is there.
             state.set(K3S_SERVER.binary_sha256(), sum.as_str());
@@ -220,9 +226,9 @@ impl K3sServerResource {
         {
             diagnostics.push(Warning::TokenRotated.into());
         }
-        let (flannel_differs, of_flannel) = health_checks::of_flannel(&decoded, &seen);
+        let (flannel_differs, of_flannel) = health_checks::check_flannel_interface(&decoded, &seen);
         diagnostics.extend(
-            [of_flannel, health_checks::of_expiry(&decoded, &seen)]
+            [of_flannel, health_checks::certificate_expiry_warning(&decoded, &seen)]
                 .into_iter()
                 .flatten(),
         );
@@ -313,8 +319,8 @@ impl Resource for K3sServerResource {
         given::on_server_identity()
     }
 
-    fn identity_of(&self, state: &Value) -> Value {
-        given::on_server_identity_of(state)
+    fn identity_from_state(&self, state: &Value) -> Value {
+        given::member_identity_from_state(state)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -335,8 +341,8 @@ impl Resource for K3sServerResource {
         let token_not_stored = cluster.as_map().is_some() && cluster.get(K3S_CLUSTER.token()).is_null();
         if token_not_stored || !config.get(K3S_SERVER.token_wo()).is_null() {
             planned.set(K3S_SERVER.join_token(), Value::Null);
-        } else if cluster.known(K3S_CLUSTER.token()).map(Fingerprint::of)
-            != planned.known(K3S_SERVER.join_token()).map(Fingerprint::of)
+        } else if cluster.known(K3S_CLUSTER.token()).map(Fingerprint::from_token)
+            != planned.known(K3S_SERVER.join_token()).map(Fingerprint::from_token)
         {
             planned.set(K3S_SERVER.join_token(), Value::Unknown);
         }
@@ -357,11 +363,11 @@ impl Resource for K3sServerResource {
             version(&planned, K3S_SERVER.version()),
         ) {
             if let Err(misstep) = upgrades(&from, &to, cluster.get(K3S_CLUSTER.datastore()).is_null()) {
-                diagnostics.push(refusals::of_version(&from, &to, &misstep));
+                diagnostics.push(refusals::version_change_error(&from, &to, &misstep));
             }
             if let (Some(id), Some(warning)) = (
                 request.prior.known(K3S_SERVER.cluster().id()),
-                health_checks::of_no_way_back(&planned, &from, &to),
+                health_checks::irreversible_upgrade_warning(&planned, &from, &to),
             ) && self.connections.session(id).once.claim_message("no way back")
             {
                 diagnostics.push(warning);
@@ -380,11 +386,11 @@ impl Resource for K3sServerResource {
                 diagnostics.extend(ordering::refuse_swap(&session, &request.prior, &planned, change));
             }
             let new_token = agents::token_differs(&request.prior, config);
-            let of_restart = plan::of_restart(&request.prior, &planned, &now, new_token);
-            let of_families = plan::of_families(before.as_ref(), &now);
+            let of_restart = plan::derived_options_restart_warning(&request.prior, &planned, &now, new_token);
+            let of_families = plan::dual_stack_error(before.as_ref(), &now);
             diagnostics.extend([of_restart, of_families].into_iter().flatten());
         }
-        diagnostics.append(volumes::of_plan(&request.prior, &planned));
+        diagnostics.append(volumes::plan_warning(&request.prior, &planned));
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);
         let private = volumes::noted(&request.prior, &planned, private);
@@ -398,7 +404,7 @@ impl Resource for K3sServerResource {
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         let (private, mut diagnostics) = MEMBERS.goes(&self.connections, prior, &private).await;
-        diagnostics.append(volumes::of_delete(prior));
+        diagnostics.append(volumes::delete_warning(prior));
         (private.write(), diagnostics)
     }
 
@@ -470,7 +476,7 @@ impl Resource for K3sServerResource {
                 object: private.object.clone(),
                 within,
             };
-            let of_departed = |departed| diagnostics::of_departed(&decoded.server, departed);
+            let of_departed = |departed| diagnostics::removal_diagnostic(&decoded.server, departed);
             let run = Box::pin(delete.run(&steps, of_departed));
             diagnostics.append(
                 crate::fleet::members::leaving::in_time(Distribution::K3s, &decoded.server.server, within, run).await,
@@ -485,6 +491,6 @@ impl Resource for K3sServerResource {
             // The plan for one that is tainted does not get its private state.
             object = self.belongs_to(&decoded).await;
         }
-        ApplyResponse::deleted(request.prior, PrivateState::of(object).write(), diagnostics)
+        ApplyResponse::deleted(request.prior, PrivateState::for_object(object).write(), diagnostics)
     }
 }

@@ -23,7 +23,7 @@ impl Decoded {
             resource_key: server_resource_key(cluster.id(), name),
             server: cluster.servers.get(name)?,
             folder,
-            of: ("id", cluster.id()),
+            cluster_marker: ("id", cluster.id()),
         })
     }
 }

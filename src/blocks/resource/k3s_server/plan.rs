@@ -130,7 +130,7 @@ pub(super) fn restart(prior: &Value, planned: &Value) -> Restart {
 }
 
 /// Refuses ranges of two address families, unless k3s has run with them.
-pub(super) fn of_families(before: Option<&Decoded>, now: &Decoded) -> Option<Diagnostic> {
+pub(super) fn dual_stack_error(before: Option<&Decoded>, now: &Decoded) -> Option<Diagnostic> {
     let of = |decoded: &Decoded, option: &str| decoded.server.config.as_ref()?.get(option).cloned();
     let option = ["cluster-cidr", "service-cidr"].into_iter().find(|option| {
         let ranges = of(now, option).filter(|ranges| ranges.contains('.') && ranges.contains(':'));
@@ -140,7 +140,7 @@ pub(super) fn of_families(before: Option<&Decoded>, now: &Decoded) -> Option<Dia
 }
 
 /// Warns of a restart for options that the user has not written into `config`: they follow from the cluster.
-pub(super) fn of_restart(
+pub(super) fn derived_options_restart_warning(
     prior: &Value,
     planned: &Value,
     now: &Decoded,

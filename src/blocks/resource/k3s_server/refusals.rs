@@ -53,7 +53,7 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
     }
 }
 
-pub(super) fn of_version(from: &str, to: &str, misstep: &VersionRefusal) -> Diagnostic {
+pub(super) fn version_change_error(from: &str, to: &str, misstep: &VersionRefusal) -> Diagnostic {
     Diagnostic::error(format!("k3s can't be changed from {from} to {to}"), misstep.to_string())
         .at(K3S_SERVER.version())
         .coded(Some(misstep.into()))

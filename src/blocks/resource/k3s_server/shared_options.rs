@@ -99,7 +99,7 @@ mod tests {
         let config = |option: &str, value: &str| BTreeMap::from([(option.to_owned(), value.to_owned())]);
         let of = |config: &BTreeMap<String, String>| {
             let options = config.iter().map(|(name, value)| (name.clone(), vec![value.clone()]));
-            Shared::of(&options.collect())
+            Shared::from_config(&options.collect())
         };
         let nothing = of(&BTreeMap::new());
         let others = BTreeMap::from([("a1".to_owned(), nothing.clone())]);
@@ -108,7 +108,7 @@ mod tests {
         let said = compare("b1", Some(&changed), &of(&changed), Some(&nothing), &BTreeMap::new());
         let said: Vec<&Diagnostic> = said.iter().collect();
         assert_eq!(said.len(), 1, "{said:?}");
-        assert_eq!(said[0].path, Some(Path::of("config").key("service-cidr")));
+        assert_eq!(said[0].path, Some(Path::from_attribute("config").key("service-cidr")));
         assert_eq!(said[0].code, Some("k3s-fixed-option-changed"));
 
         let differs = config("flannel-backend", "host-gw");
@@ -122,7 +122,7 @@ mod tests {
             None,
             &BTreeMap::from([("a1".to_owned(), of(&differs))]),
         );
-        assert!(said.has_errors() && said.iter().all(|one| one.path == Some(Path::of("config"))));
+        assert!(said.has_errors() && said.iter().all(|one| one.path == Some(Path::from_attribute("config"))));
 
         let said = compare("b1", Some(&differs), &of(&differs), Some(&nothing), &BTreeMap::new());
         assert!(!said.has_errors() && said.iter().count() == 1, "a warning");

@@ -37,7 +37,7 @@ pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
 }
 
 /// The state of a server that was brought up.
-pub(super) fn state_of(planned: Value, decoded: &Decoded, up: &Up) -> Value {
+pub(super) fn state_after_apply(planned: Value, decoded: &Decoded, up: &Up) -> Value {
     let mut state = planned;
     let token = state.get(K3S_SERVER.join_token()).clone();
     let agent_token = state.get(K3S_SERVER.agent_join_token()).clone();

@@ -13,7 +13,7 @@ fn deleting(state: &Value) -> Option<&str> {
     state.known(K3S_SERVER.server()).filter(|_| deletes)
 }
 
-pub(super) fn of_delete(prior: &Value) -> Diagnostics {
+pub(super) fn delete_warning(prior: &Value) -> Diagnostics {
     let warning = deleting(prior).map(|server| Warning::VolumesDeleted { server }.into());
     warning.into_iter().collect()
 }
@@ -32,10 +32,10 @@ pub(super) fn noted(prior: &Value, planned: &Value, private: Vec<u8>) -> Vec<u8>
 
 /// Terraform plans a replacement twice, and shows only the warnings of the first plan. That one can't see `replace_triggered_by`, so the plan that sets
 /// `delete_data` warns too.
-pub(super) fn of_plan(prior: &Value, planned: &Value) -> Diagnostics {
+pub(super) fn plan_warning(prior: &Value, planned: &Value) -> Diagnostics {
     match deleting(prior) {
-        None => of_delete(planned),
-        Some(_) if !keeps(planned) && replaces_k3s_server() => of_delete(prior),
+        None => delete_warning(planned),
+        Some(_) if !keeps(planned) && replaces_k3s_server() => delete_warning(prior),
         Some(_) => Diagnostics::new(),
     }
 }

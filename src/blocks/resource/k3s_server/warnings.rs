@@ -171,12 +171,12 @@ impl From<Warning<'_>> for Diagnostic {
                      on nodes with different backends can't reach each other. Agents need the same: after the apply, stop k3s on each agent, run `ip link \
                      delete flannel.1` after VXLAN or `ip link delete flannel-wg` after WireGuard, and start k3s again. With WireGuard across networks, \
                      each agent also needs its public address as `node-external-ip`.";
-                of_option(code, server, one, advice)
+                option_change_warning(code, server, one, advice)
             }
             Warning::SecretsEncryptionEnded { server, one } => {
                 let advice = "Without this option, k3s can't read secrets that are still encrypted. First run `k3s secrets-encrypt disable`. \
                      Follow the further steps in the documentation of k3s. Then apply this change.";
-                of_option(code, server, one, advice)
+                option_change_warning(code, server, one, advice)
             }
             Warning::MemberNotObserved { name, error } => {
                 let detail = format!("Keeping the last known state. {error}");
@@ -242,7 +242,7 @@ impl From<Warning<'_>> for Diagnostic {
     }
 }
 
-fn of_option(code: &'static str, server: &str, one: &Difference, advice: &str) -> Diagnostic {
+fn option_change_warning(code: &'static str, server: &str, one: &Difference, advice: &str) -> Diagnostic {
     let detail = format!("After this apply, on server {server}, {one} as it is now. {advice}");
     Diagnostic::warning(code, format!("The k3s option {} changes", one.option), detail)
 }

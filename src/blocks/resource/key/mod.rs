@@ -41,8 +41,10 @@ impl KeyResource {
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
-        let thing = AccessEntity::of(KIND, state);
+        let api = Cluster::from_block(&self.connections, state)?
+            .enter_to_refresh()
+            .await?;
+        let thing = AccessEntity::from_block(KIND, state);
         let (there, private) = tokio::try_join!(
             api.entry(key(state), READ),
             thing.refreshed_private_state(&api, &request.private)
@@ -87,8 +89,8 @@ impl KeyResource {
     }
 
     async fn delete_key(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
-        let thing = AccessEntity::of(KIND, prior);
+        let api = &Cluster::from_block(&self.connections, prior)?.enter_to_delete().await?;
+        let thing = AccessEntity::from_block(KIND, prior);
         for _ in 0..ATTEMPTS {
             let noted = thing.note(api).await?.map_or(0, |note| note.revision);
             if belongs_to_another(&self.connections, &thing, api, private).await? {
@@ -132,8 +134,8 @@ impl Resource for KeyResource {
         import::identity(Some("The name of the key."))
     }
 
-    fn identity_of(&self, state: &Value) -> Value {
-        import::identity_of(state, true)
+    fn identity_from_state(&self, state: &Value) -> Value {
+        import::identity_from_state(state, true)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -147,7 +149,7 @@ impl Resource for KeyResource {
     async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
         let prior = request.prior.clone();
         value::plan(&prior, &request.config, &mut request.planned);
-        let revision = match Cause::of(&prior, &request.planned, &request.private) {
+        let revision = match Cause::from_plan(&prior, &request.planned, &request.private) {
             Cause::Cluster | Cause::Claim => prior.get(KEY.revision()).clone(),
             Cause::Create | Cause::Arguments | Cause::OtherData => Value::Unknown,
         };

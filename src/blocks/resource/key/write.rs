@@ -88,7 +88,7 @@ fn occasion(request: &ApplyRequest) -> Occasion {
     let (prior, planned) = (&request.prior, &request.planned);
     let is_new = value::shown(prior) != value::shown(planned)
         || prior.get(KEY.value_wo_version()) != planned.get(KEY.value_wo_version());
-    match Cause::of(prior, planned, &request.private) {
+    match Cause::from_plan(prior, planned, &request.private) {
         Cause::Create => Occasion::Create,
         _ if is_new => Occasion::NewValue,
         _ if has_other_data(prior, planned) => Occasion::OtherData,

@@ -9,7 +9,7 @@ use super::refusals::MemberBlockRefusal;
 use super::{MemberResource, READ, drift};
 use crate::backend::etcd::member::model::{METRICS_OPTION, default_data_dir};
 use crate::backend::etcd::member::parts::configuration::client_listeners;
-use crate::backend::etcd::member::parts::old_service::data_dir_of_successor;
+use crate::backend::etcd::member::parts::old_service::data_dir_after_adopted_member;
 use crate::config::model::cluster::topology_in;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::{CLUSTER, TLS};
@@ -41,7 +41,7 @@ impl MemberResource {
             return Diagnostics::new();
         };
         if is_new {
-            if let Ok(place) = data_dir_of_successor(&host, name).await {
+            if let Ok(place) = data_dir_after_adopted_member(&host, name).await {
                 planned.set(MEMBER.data_dir(), place.unwrap_or_else(|| default_data_dir(name)));
             }
             return Diagnostics::new();
@@ -86,8 +86,8 @@ fn hand_over(
     }
     let commands = sight.etc.as_ref().and_then(|etc| etc.commands(cluster.as_str()));
     findings.extend(commands.map(|commands| MemberBlockRefusal::AdoptionFolderUnfit { server, commands }.into()));
-    findings.extend(of_options(server, &old.config, planned));
-    findings.extend(of_revocations(server, old, planned));
+    findings.extend(check_lost_options(server, &old.config, planned));
+    findings.extend(lost_revocations_error(server, old, planned));
     let paths = sight.data.path.as_deref().zip(planned.known(MEMBER.data_dir()));
     let (moves, settings) = (paths.filter(|(from, to)| from != to), &sight.extras);
     findings.push(
@@ -100,19 +100,19 @@ fn hand_over(
     );
     let now = topology_in(planned, MEMBER.cluster(), &mut Diagnostics::new());
     if let Some((now, (_, own))) = now.as_ref().and_then(|now| Some((now, now.find(server).ok()?))) {
-        findings.extend(of_listeners(old, now, own));
-        findings.extend(of_closed_listeners(old, own));
+        findings.extend(check_opened_listeners(old, now, own));
+        findings.extend(closed_listeners_warning(old, own));
     }
     let installation = OtherInstallation {
         package: sight.package,
         data_dir: sight.data.path,
     };
-    findings.extend(of_installation(&installation, planned, false));
+    findings.extend(other_installation_warnings(&installation, planned, false));
     findings.into_iter().collect()
 }
 
 /// The old options that `config` lacks. Without `config`, the user has not decided about them yet.
-fn of_options(server: &str, old: &BTreeMap<String, String>, planned: &Value) -> Option<Diagnostic> {
+fn check_lost_options(server: &str, old: &BTreeMap<String, String>, planned: &Value) -> Option<Diagnostic> {
     let config = planned.get(MEMBER.config());
     let is_kept =
         |key: &str| !config.entry(key).is_null() || (key == METRICS_OPTION && !planned.get(MEMBER.metrics()).is_null());
@@ -135,7 +135,7 @@ fn quoted(text: &str) -> String {
 }
 
 /// Without TLS, everybody who reaches a port has all data. So no member may come to listen at more addresses without a word.
-fn of_listeners(old: &ForeignMember, topology: &Topology, server: &Server) -> Option<Diagnostic> {
+fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Server) -> Option<Diagnostic> {
     let listened = |urls: &[Endpoint], at: Option<IpAddr>| {
         urls.iter()
             .filter_map(Endpoint::address)
@@ -179,7 +179,7 @@ fn of_listeners(old: &ForeignMember, topology: &Topology, server: &Server) -> Op
 }
 
 /// The addresses at which clients reach the old service, and will not reach the member.
-fn of_closed_listeners(old: &ForeignMember, server: &Server) -> Option<Diagnostic> {
+fn closed_listeners_warning(old: &ForeignMember, server: &Server) -> Option<Diagnostic> {
     let new = client_listeners(server, old.tls);
     let stays = |url: &&Endpoint| {
         let address = url.address().unwrap_or(server.loopback());
@@ -203,7 +203,7 @@ fn of_closed_listeners(old: &ForeignMember, server: &Server) -> Option<Diagnosti
 }
 
 /// The old lists stay in force until the hand-over, and `tls.revoked` from then on.
-fn of_revocations(server: &str, old: &ForeignMember, planned: &Value) -> Option<Diagnostic> {
+fn lost_revocations_error(server: &str, old: &ForeignMember, planned: &Value) -> Option<Diagnostic> {
     let tls = planned.get(MEMBER.cluster().tls());
     let is_decided = tls.is_unknown() || !tls.get(TLS.revoked()).is_null();
     let files = &old.revocation_lists;
@@ -211,13 +211,17 @@ fn of_revocations(server: &str, old: &ForeignMember, planned: &Value) -> Option<
 }
 
 /// Warns of what another installation of etcd can do to the data and the binary of a member. `is_there`: the data is in `data_dir` already.
-pub(super) fn of_installation(installation: &OtherInstallation, block: &Value, is_there: bool) -> Vec<Diagnostic> {
+pub(super) fn other_installation_warnings(
+    installation: &OtherInstallation,
+    block: &Value,
+    is_there: bool,
+) -> Vec<Diagnostic> {
     let server = block.known(MEMBER.server()).unwrap_or_default();
     let cluster = block.known(MEMBER.cluster().name()).unwrap_or_default();
     let folder = block
         .known(MEMBER.data_dir())
         .and_then(|data_dir| installation.owning(data_dir));
-    let of_data = folder.map(|folder| Warning::DataOfOtherInstallation {
+    let of_data = folder.map(|folder| Warning::DataInOtherInstallationDir {
         server,
         cluster,
         folder,
@@ -227,7 +231,7 @@ pub(super) fn of_installation(installation: &OtherInstallation, block: &Value, i
     let path = block.known(MEMBER.binary().host_path());
     let of_binary = path
         .filter(|path| installation.has_binary(path))
-        .map(|_| Warning::BinaryOfPackage { server });
+        .map(|_| Warning::BinaryBelongsToPackage { server });
     of_data.into_iter().chain(of_binary).map(Diagnostic::from).collect()
 }
 
@@ -240,7 +244,7 @@ mod tests {
     #[test]
     fn lost_options_are_refused_unless_config_is_set() {
         let old = BTreeMap::from([("quota-backend-bytes".to_owned(), "${8}".to_owned())]);
-        let said = |config: Value| of_options("a1", &old, &Value::object([("config", config)]));
+        let said = |config: Value| check_lost_options("a1", &old, &Value::object([("config", config)]));
         let refused = said(Value::Null).unwrap();
         assert_eq!(refused.code, Some("adoption-options-lost"));
         assert!(
@@ -258,9 +262,10 @@ mod tests {
     #[test]
     fn revoked_certificates_are_not_accepted_again() {
         let options = [("client-crl-file".to_owned(), "/etc/crl.der".to_owned())];
-        let old = ForeignMember::of(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
-        let said =
-            |tls: Value| of_revocations("a1", &old, &Value::object([("cluster", Value::object([("tls", tls)]))]));
+        let old = ForeignMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
+        let said = |tls: Value| {
+            lost_revocations_error("a1", &old, &Value::object([("cluster", Value::object([("tls", tls)]))]))
+        };
         assert_eq!(said(Value::Null).unwrap().code, Some("adoption-revocations-lost"));
         assert!(said(Value::object([("revoked", Value::List(vec!["0a".into()]))])).is_none());
     }
@@ -281,12 +286,17 @@ mod tests {
             };
             let servers = vec![server("a1", networks[0], 11), server("a2", networks[1], 12)];
             let name = ClusterName::parse("main").unwrap();
-            let topology =
-                Topology::new(name.clone(), Domain::of_cluster(&name), Scheme::Http, servers.clone()).unwrap();
+            let topology = Topology::new(
+                name.clone(),
+                Domain::default_for_cluster(&name),
+                Scheme::Http,
+                servers.clone(),
+            )
+            .unwrap();
             let urls = [("listen-peer-urls", 2380), ("listen-client-urls", 2379)];
             let options = urls.map(|(key, port)| (key.to_owned(), format!("http://{listens}:{port}")));
-            let old = ForeignMember::of(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
-            of_listeners(&old, &topology, &servers[0]).and_then(|found| found.code)
+            let old = ForeignMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
+            check_opened_listeners(&old, &topology, &servers[0]).and_then(|found| found.code)
         };
         assert_eq!(code("10.0.0.11", ["a", "a"], true), Some("adoption-opens-peer-port"));
         assert_eq!(code("10.0.0.11", ["a", "b"], true), Some("adoption-opens-ports"));

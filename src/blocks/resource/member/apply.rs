@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::diagnostics::{explain, not_dialled, unverified};
 use super::model::MemberModel;
-use super::state::state_of;
-use super::warnings::{Warning, of_remarks};
+use super::state::state_after_apply;
+use super::warnings::{Warning, degraded_health_warning};
 use super::{MemberResource, decoded, drift, moved, own_data, plan, program, side_services, snapshots};
 use crate::backend::etcd::member::apply_context::MemberApply;
 use crate::backend::etcd::member::errors::MemberApplyError;
@@ -166,7 +166,7 @@ impl<'a> Change<'a> {
             diagnostics.push(Warning::BootstrappedEmptyDespiteSnapshots { cluster, file }.into());
         }
         diagnostics.append(unverified(&member.server, &up.verified.outside));
-        diagnostics.append(of_remarks(&member.server, &up.verified.remarks));
+        diagnostics.append(degraded_health_warning(&member.server, &up.verified.remarks));
         // Otherwise the refresh or the plan of this run has warned.
         if self.request.prior.is_null() || drift::has_reconnect(&self.request.prior) {
             diagnostics.append(side_services::warnings(
@@ -182,7 +182,7 @@ impl<'a> Change<'a> {
             diagnostics.extend(plan::unknown_release(&self.request.prior, &self.request.planned, arch));
         }
         ApplyResponse {
-            state: state_of(&self.request.prior, self.request.planned.clone(), up),
+            state: state_after_apply(&self.request.prior, self.request.planned.clone(), up),
             private: self.private_after(up.responded_with_quorum).write(),
             diagnostics,
         }
@@ -202,7 +202,7 @@ impl<'a> Change<'a> {
     }
 
     fn can_be_postponed(&self, error: &MemberApplyError) -> bool {
-        error.is_of_the_connection()
+        error.is_connection_failure()
             && !self.request.connections.stopped()
             && plan::only_views_differ(&self.request.prior, &self.request.planned)
     }

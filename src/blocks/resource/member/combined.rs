@@ -7,7 +7,7 @@ use super::{Decoded, ETCD_QUERY_TIMEOUT, READ, decoded};
 use crate::backend::etcd::member::parts::configuration::COMPACTION;
 use crate::backend::etcd::member::versions::version_report;
 use crate::blocks::ownership::ordering::{leaves_too_few, refuse_join, refuse_swap};
-use crate::blocks::snapshot::planned::restore_of;
+use crate::blocks::snapshot::planned::planned_restore;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::member::{MemberVersionReport, joins_without_restart};
@@ -21,14 +21,14 @@ use crate::plugin::value::Value;
 
 pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
     let found = [
-        of_order(connections, prior, planned).await,
-        of_restore(connections, prior, planned),
-        of_rollback(connections, planned),
+        check_restart_and_join_order(connections, prior, planned).await,
+        no_compaction_warning(connections, prior, planned),
+        rollback_not_bumped_warning(connections, planned),
     ];
     found.into_iter().flatten().collect()
 }
 
-async fn of_order(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+async fn check_restart_and_join_order(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let minor = |block: &Value, field: Field<String>| Some(Version::parse(block.known(field)?).ok()?.number().1);
     let token = planned.known(MEMBER.cluster().token())?;
     // After a recovery or a restore, the cluster has other members than the state.
@@ -90,10 +90,10 @@ async fn query_remaining_members(
 }
 
 /// Only a cluster that was bootstrapped empty compacts by default: the history in a snapshot may be needed.
-fn of_restore(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let (cluster, options) = (planned.get(MEMBER.cluster()), planned.get(MEMBER.config()));
     let is_restored = planned.get(MEMBER.cluster().founded_empty_at()).is_null()
-        && (planned.get(MEMBER.cluster().token()).is_unknown() || restore_of(connections, cluster).is_some());
+        && (planned.get(MEMBER.cluster().token()).is_unknown() || planned_restore(connections, cluster).is_some());
     let is_set = options.is_unknown() || COMPACTION.iter().any(|(option, _)| !options.entry(option).is_null());
     let name = planned.known(MEMBER.cluster().name())?;
     let is_first = || connections.session(name).once.claim_message("no compaction");
@@ -101,8 +101,8 @@ fn of_restore(connections: &Connections, prior: &Value, planned: &Value) -> Opti
         .then(|| Warning::RestoredWithoutCompaction { cluster: name }.into())
 }
 
-fn of_rollback(connections: &Connections, planned: &Value) -> Option<Diagnostic> {
+fn rollback_not_bumped_warning(connections: &Connections, planned: &Value) -> Option<Diagnostic> {
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
-    let rolls_back = restore_of(connections, planned.get(MEMBER.cluster()))?.rolls_back;
+    let rolls_back = planned_restore(connections, planned.get(MEMBER.cluster()))?.rolls_back;
     (rolls_back && !can_bump(&version)).then(|| Warning::RollbackNotBumped { version }.into())
 }

@@ -50,14 +50,14 @@ pub(super) fn note_peer_url(state: &mut Value, listed: &[String], wanted: &str) 
 }
 
 /// The drift of an unreachable server that lacks the last changes.
-pub(super) fn of_unreached() -> Value {
+pub(super) fn unreachable_server_drift() -> Value {
     let mut drift = Drift::default();
     drift.note(SERVER, Kind::Unreached);
     value(drift)
 }
 
 /// The drift of an imported member that still runs as this service.
-pub(super) fn of_import(service: &str) -> Value {
+pub(super) fn not_adopted_drift(service: &str) -> Value {
     let mut drift = Drift::default();
     drift.note(service, Kind::NotAdopted);
     value(drift)

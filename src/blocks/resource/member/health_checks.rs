@@ -43,24 +43,28 @@ pub(super) struct MemberHealthChecks<'a> {
 
 impl MemberHealthChecks<'_> {
     /// A warning if certificates of the member have ended.
-    pub(super) fn of_ended(&self, ended: &BTreeMap<&'static str, OffsetDateTime>) -> Option<Diagnostic> {
-        self.of_cluster().of_ended(&self.decoded.member.server, ended)
+    pub(super) fn expired_certificates_warning(
+        &self,
+        ended: &BTreeMap<&'static str, OffsetDateTime>,
+    ) -> Option<Diagnostic> {
+        self.cluster_health_checks()
+            .expired_certificates_warning(&self.decoded.member.server, ended)
     }
 
     /// Of a member whose service does not run.
-    pub(super) async fn of_stopped(&self) -> Diagnostics {
-        self.of_cluster().quorum().await.into_iter().collect()
+    pub(super) async fn stopped_member_warnings(&self) -> Diagnostics {
+        self.cluster_health_checks().quorum().await.into_iter().collect()
     }
 
-    pub(super) async fn of_status(&self, api: &Api, status: &Status) -> Diagnostics {
-        self.of_cluster()
-            .of_status(&self.decoded.member.server, api, status)
+    pub(super) async fn warnings_for_status(&self, api: &Api, status: &Status) -> Diagnostics {
+        self.cluster_health_checks()
+            .warnings_for_status(&self.decoded.member.server, api, status)
             .await
     }
 
     /// Examines a running member that does not answer. Returns its service's state, unless a lost quorum is the cause.
-    pub(super) async fn of_unresponsive(&self, host: &Host) -> (Option<ServiceState>, Diagnostics) {
-        let of_cluster = self.of_cluster();
+    pub(super) async fn diagnose_unresponsive(&self, host: &Host) -> (Option<ServiceState>, Diagnostics) {
+        let of_cluster = self.cluster_health_checks();
         let standing = of_cluster.observe_member_states().await;
         let has_quorum = standing.has_quorum();
         if has_quorum == Some(false) {
@@ -80,7 +84,7 @@ impl MemberHealthChecks<'_> {
     }
 
     /// Whether a running member that does not answer has another member's data. Only its log can tell.
-    pub(super) async fn damage_of_unresponsive(&self, host: &Host) -> Option<Damage> {
+    pub(super) async fn detect_damage_from_log(&self, host: &Host) -> Option<Damage> {
         let Decoded {
             member,
             topology,
@@ -93,14 +97,14 @@ impl MemberHealthChecks<'_> {
         };
         let seen = observe::observe(host, member, layout, look).await.ok()?;
         // A survey would wait for this member again. If the others have a quorum, the plan shows it as silent anyway.
-        copied::of_data(member, topology, &seen, None)
+        copied::detect_copy_on_server(member, topology, &seen, None)
     }
 
     /// Connecting and asking may each take `within`.
     pub(super) async fn query_member(&self, within: Duration) -> Option<Box<InitialResponses>> {
         let api = self.etcd_client.to(&self.decoded.member.server, within).await.ok()?;
         let session = self.connections.session(self.decoded.member.cluster.token());
-        InitialResponses::of(&session, api, within).await.map(Box::new)
+        InitialResponses::query(&session, api, within).await.map(Box::new)
     }
 
     /// Waits for the answer of a process that was started a moment ago. One that ends meanwhile is met in the middle of ending again and again.
@@ -124,7 +128,7 @@ impl MemberHealthChecks<'_> {
         }
     }
 
-    pub(super) fn of_cluster(&self) -> ClusterHealthChecks<'_> {
+    pub(super) fn cluster_health_checks(&self) -> ClusterHealthChecks<'_> {
         let cluster = &self.decoded.member.cluster;
         ClusterHealthChecks {
             connections: self.connections,
@@ -137,23 +141,25 @@ impl MemberHealthChecks<'_> {
     }
 
     /// A warning if the member's process ends again and again.
-    pub(super) async fn of_loop(&self, host: &Host, seen: &ObservedMemberServer) -> Option<Diagnostic> {
+    pub(super) async fn detect_crash_loop(&self, host: &Host, seen: &ObservedMemberServer) -> Option<Diagnostic> {
         let server = &self.decoded.member.server;
         if !seen.ends_again || self.responds_with_leader(server).await {
             return None;
         }
-        Some(self.of_end(host).await)
+        Some(self.crash_loop_warning(host).await)
     }
 
     /// Of a member whose process has ended, or ends again and again.
-    pub(super) async fn of_end(&self, host: &Host) -> Diagnostic {
-        self.of_cluster().of_end(host, &self.decoded.member.server).await
+    pub(super) async fn crash_loop_warning(&self, host: &Host) -> Diagnostic {
+        self.cluster_health_checks()
+            .crash_loop_warning(host, &self.decoded.member.server)
+            .await
     }
 
     /// A warning if the member's data is wrong, with what to do.
-    pub(super) async fn of_damage(&self, damage: &Damage) -> Diagnostic {
+    pub(super) async fn damaged_data_warning(&self, damage: &Damage) -> Diagnostic {
         let server = &self.decoded.member.server;
-        let advice = self.of_cluster().replacing(server, damage).await;
+        let advice = self.cluster_health_checks().replacing(server, damage).await;
         Warning::MemberNotItself { server, advice }.into()
     }
 

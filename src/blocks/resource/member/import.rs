@@ -25,8 +25,8 @@ pub(super) fn identity() -> Vec<Attribute> {
     identity
 }
 
-pub(super) fn identity_of(state: &Value) -> Value {
-    let mut identity = given::on_server_identity_of(state);
+pub(super) fn identity_from_state(state: &Value) -> Value {
+    let mut identity = given::member_identity_from_state(state);
     identity.set(IDENTITY.adopted_from(), Value::Null);
     identity
 }
@@ -80,7 +80,7 @@ fn as_it_is(state: &mut Value, member: &ImportedMember, service: &str) {
     ] {
         state.set(name, Value::Null);
     }
-    state.set(MEMBER.drift(), drift::of_import(service));
+    state.set(MEMBER.drift(), drift::not_adopted_drift(service));
 }
 
 /// No server tells what the configuration has by default.

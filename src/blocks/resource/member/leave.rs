@@ -61,11 +61,13 @@ impl MemberResource {
             object: private.object.clone(),
             within,
         };
-        delete.run(&steps, |departed| of_departed(&steps, departed)).await
+        delete
+            .run(&steps, |departed| removal_diagnostic(&steps, departed))
+            .await
     }
 }
 
-fn of_departed(leave: &Leave<'_>, departed: Departed) -> Option<Diagnostic> {
+fn removal_diagnostic(leave: &Leave<'_>, departed: Departed) -> Option<Diagnostic> {
     let (member, data) = (leave.member, leave.layout.data_dir().to_string());
     let (name, cluster) = (&member.server, &member.cluster.name);
     match departed {

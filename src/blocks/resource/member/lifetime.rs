@@ -6,7 +6,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::warnings::Warning;
 use crate::ambient::clock;
-use crate::config::model::cluster::{certificate_lifetime, time_of};
+use crate::config::model::cluster::{certificate_lifetime, parse_rfc3339};
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::etcd::certificates::{CLOCK_SKEW, parse};
@@ -28,7 +28,10 @@ pub(super) fn is_other(prior: &Value, planned: &Value) -> bool {
     kinds.into_iter().any(|(kind, authority)| {
         let authority = planned.get(MEMBER.cluster().certificate_authorities()).get(authority);
         let authority = authority.known(AUTHORITY.certificate()).and_then(|pem| parse(pem).ok());
-        let end = prior.get(MEMBER.certificate_expiry()).known(kind).and_then(time_of);
+        let end = prior
+            .get(MEMBER.certificate_expiry())
+            .known(kind)
+            .and_then(parse_rfc3339);
         end.zip(authority).is_some_and(|(end, authority)| match wanted {
             Some(lifetime) => end > clock::now() + lifetime + CLOCK_SKEW,
             None => end < authority.not_after,
@@ -65,6 +68,6 @@ pub(super) fn recorded(before: &Value, certificates: &BTreeMap<String, String>) 
         }));
     }
     let now = clock::now();
-    all.retain(|_, end| end.as_str().and_then(time_of).is_some_and(|end| end > now));
+    all.retain(|_, end| end.as_str().and_then(parse_rfc3339).is_some_and(|end| end > now));
     if all.is_empty() { Value::Null } else { Value::Map(all) }
 }

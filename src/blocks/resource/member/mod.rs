@@ -147,8 +147,8 @@ impl Resource for MemberResource {
         import::identity()
     }
 
-    fn identity_of(&self, state: &Value) -> Value {
-        import::identity_of(state)
+    fn identity_from_state(&self, state: &Value) -> Value {
+        import::identity_from_state(state)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -268,7 +268,7 @@ impl Resource for MemberResource {
         };
         // The mark of a replacement belongs to the plan, and must not be stored.
         let mut private = if replaced {
-            PrivateState::of(private.object)
+            PrivateState::for_object(private.object)
         } else {
             private
         };
@@ -279,7 +279,7 @@ impl Resource for MemberResource {
         {
             // The plan for one that is tainted does not get its private state.
             let owner = tokio::time::timeout(READ, self.belongs_to(&decoded)).await;
-            private = PrivateState::of(owner.ok().flatten());
+            private = PrivateState::for_object(owner.ok().flatten());
         }
         ApplyResponse::deleted(request.prior, private.write(), diagnostics)
     }

@@ -1,6 +1,6 @@
 //! The schema of a member, and the validation of its configuration.
 
-use super::warnings::of_version;
+use super::warnings::version_warning;
 use super::{metrics, snapshots};
 use crate::backend::etcd::member::model::window;
 use crate::config::model::reference::remember_cluster;
@@ -35,7 +35,7 @@ pub fn validate(config: &Value) -> Diagnostics {
     let version = match config.known(MEMBER.version()).map(Version::parse) {
         Some(Ok(version)) => {
             if let Some(warning) = version.warning() {
-                diagnostics.push(of_version(&warning));
+                diagnostics.push(version_warning(&warning));
             }
             Some(version)
         }

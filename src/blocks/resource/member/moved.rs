@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn only_existing_peers_count_as_moved() {
         let name = ClusterName::parse("main").unwrap();
-        let domain = Domain::of_cluster(&name);
+        let domain = Domain::default_for_cluster(&name);
         let servers = vec![
             server("a1", "a", [10, 0, 0, 1], [203, 0, 113, 1]),
             server("a2", "a", [10, 0, 0, 2], [203, 0, 113, 2]),

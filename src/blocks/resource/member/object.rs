@@ -25,7 +25,7 @@ impl Decoded {
             resource_key: member_resource_key(token, &member.server),
             server: member.server()?,
             folder: self.layout.etc_dir().as_str(),
-            of: ("token", token),
+            cluster_marker: ("token", token),
         })
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::model::{self, MemberModel};
-use super::refusals::{MemberBlockRefusal, of_version};
+use super::refusals::{MemberBlockRefusal, version_change_error};
 use super::warnings::Warning;
 use super::{drift, etcd_3_4, metrics};
 use crate::backend::etcd::member::Decoded;
@@ -214,7 +214,7 @@ pub(super) fn unknown_release(prior: &Value, planned: &Value, arch: Arch) -> Opt
     if !comes || !fetched || carried_sum(&version, arch).is_some() {
         return None;
     }
-    Some(Warning::ChecksumOfSameSource { version, arch }.into())
+    Some(Warning::ChecksumNotPinned { version, arch }.into())
 }
 
 /// The keys that the member is given, and that are not those of its cluster's authorities.
@@ -312,7 +312,7 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
     if let (Some(before), Some(after)) = (before, version(planned, MEMBER.version()))
         && let Err(refusal) = before.change_to(&after)
     {
-        diagnostics.push(of_version(&refusal));
+        diagnostics.push(version_change_error(&refusal));
     }
     if let (Some(before), Some(after), true) = (
         version(prior, MEMBER.running_version()),

@@ -8,7 +8,7 @@ use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::blocks::snapshot::planned;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::api::{Alarm, Status};
-use crate::etcd::config::{QUOTA_OPTION, quota_of};
+use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
 use crate::etcd::version::Version;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -19,7 +19,7 @@ use crate::plugin::value::Value;
 pub(super) fn quota(block: &Value) -> Option<u64> {
     let options = block.get(MEMBER.config());
     let option = options.entry(QUOTA_OPTION);
-    (!options.is_unknown() && !option.is_unknown()).then(|| quota_of(option.as_str()))
+    (!options.is_unknown() && !option.is_unknown()).then(|| effective_quota_bytes(option.as_str()))
 }
 
 impl MemberResource {
@@ -34,7 +34,7 @@ impl MemberResource {
     }
 
     fn for_snapshot(&self, block: &Value) -> Vec<MemberBlockRefusal<'static>> {
-        let Some(snapshot) = planned::restore_of(&self.connections, block.get(MEMBER.cluster())) else {
+        let Some(snapshot) = planned::planned_restore(&self.connections, block.get(MEMBER.cluster())) else {
             return Vec::new();
         };
         let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
@@ -48,7 +48,7 @@ impl MemberResource {
                 .map(|quota| MemberBlockRefusal::QuotaBelowSize {
                     quota,
                     size: snapshot.size,
-                    of_snapshot: true,
+                    is_snapshot_size: true,
                 });
         too_old.into_iter().chain(too_small).collect()
     }
@@ -66,11 +66,11 @@ impl MemberResource {
             Ok((_, status)) => status.db_size?,
             Err(_) => member.survey(&etcd_client, topology).await?.largest_database()?,
         };
-        let of_snapshot = false;
+        let is_snapshot_size = false;
         (quota <= size).then_some(MemberBlockRefusal::QuotaBelowSize {
             quota,
             size,
-            of_snapshot,
+            is_snapshot_size,
         })
     }
 
@@ -107,6 +107,6 @@ impl MemberResource {
             decoded,
             etcd_client,
         };
-        complaints.of_status(&api, &status).await
+        complaints.warnings_for_status(&api, &status).await
     }
 }

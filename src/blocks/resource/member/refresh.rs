@@ -64,11 +64,14 @@ impl MemberResource {
             Err(error) => {
                 if private.has(Note::Unreached) {
                     // Nothing else would make the next plan show that changes are still to be made there.
-                    state.set(MEMBER.drift(), drift::of_unreached());
+                    state.set(MEMBER.drift(), drift::unreachable_server_drift());
                 }
                 let cluster = &decoded.member.cluster;
                 let named = (cluster.name.as_str(), cluster.token(), &cluster.servers);
-                return (state, blind::of_member(&self.connections, named, server, &error).await);
+                return (
+                    state,
+                    blind::member_unreachable_diagnostics(&self.connections, named, server, &error).await,
+                );
             }
         };
         let binary = binary::path(&decoded.member, &decoded.version);
@@ -131,7 +134,7 @@ impl MemberResource {
         diagnostics.extend(locked_out);
         diagnostics.append(of_side_services);
         if !drift::is_to_be_adopted(&state) {
-            diagnostics.extend(adoption::of_installation(&installation, &state, true));
+            diagnostics.extend(adoption::other_installation_warnings(&installation, &state, true));
         }
         if let Some(reset) = reset {
             diagnostics.push(Warning::FolderResetAtBoot { server, reset }.into());
@@ -177,7 +180,7 @@ impl MemberResource {
                 (CERTIFICATES.client(), "server"),
             ]
             .map(|(kind, file)| (kind, Value::from(end(file))));
-            state.set(MEMBER.certificate_expiry(), Value::of_fields(expiry));
+            state.set(MEMBER.certificate_expiry(), Value::from_fields(expiry));
             state.set(MEMBER.certificate_serials(), state::serials(&seen.certificates));
             let issued = super::lifetime::recorded(&state, &seen.certificates);
             state.set(MEMBER.certificates_issued(), issued);
@@ -207,16 +210,16 @@ impl MemberResource {
             decoded,
             etcd_client: &etcd_client,
         };
-        let mut diagnostics: Diagnostics = looked.of_loop(host, &seen).await.into_iter().collect();
+        let mut diagnostics: Diagnostics = looked.detect_crash_loop(host, &seen).await.into_iter().collect();
         if !diagnostics.is_empty() {
             ServiceState::Restarting.set(&mut state);
             return (state, diagnostics);
         }
-        diagnostics.extend(looked.of_ended(&ended));
+        diagnostics.extend(looked.expired_certificates_warning(&ended));
         if seen.service != Service::Running {
             if seen.data == Data::Member && !awaits_adoption {
                 let survey = looked
-                    .of_cluster()
+                    .cluster_health_checks()
                     .survey_after_election(&decoded.member.server, decoded.member.id())
                     .await;
                 // A member that was taken out of the cluster ends by itself, and can't come back with its data.
@@ -224,12 +227,14 @@ impl MemberResource {
                 if survey.as_ref().is_some_and(|survey| removed(&survey.list)) {
                     drift::note_removed(&mut state);
                 }
-                if let Some(damage) = copied::of_data(&decoded.member, &decoded.topology, &seen, survey.as_ref()) {
+                if let Some(damage) =
+                    copied::detect_copy_on_server(&decoded.member, &decoded.topology, &seen, survey.as_ref())
+                {
                     drift::note_damage(&mut state, &damage);
-                    diagnostics.push(looked.of_damage(&damage).await);
+                    diagnostics.push(looked.damaged_data_warning(&damage).await);
                 }
             }
-            diagnostics.append(looked.of_stopped().await);
+            diagnostics.append(looked.stopped_member_warnings().await);
             return (state, diagnostics);
         }
         let answer = match asked {
@@ -244,26 +249,26 @@ impl MemberResource {
         match settled {
             Settled::Ended => {
                 ServiceState::Restarting.set(&mut state);
-                diagnostics.push(looked.of_end(host).await);
+                diagnostics.push(looked.crash_loop_warning(host).await);
             }
             // It may well be part of a quorum: a client that checks its certificate can't tell.
             Settled::Unresponsive if !ended.is_empty() => {}
             Settled::Unresponsive => {
-                let (service, said) = looked.of_unresponsive(host).await;
+                let (service, said) = looked.diagnose_unresponsive(host).await;
                 if let Some(service) = service {
                     service.set(&mut state);
                 }
                 diagnostics.append(said);
-                if !awaits_adoption && let Some(damage) = looked.damage_of_unresponsive(host).await {
+                if !awaits_adoption && let Some(damage) = looked.detect_damage_from_log(host).await {
                     drift::note_damage(&mut state, &damage);
-                    diagnostics.push(looked.of_damage(&damage).await);
+                    diagnostics.push(looked.damaged_data_warning(&damage).await);
                 }
             }
             Settled::Responded(answer) => {
                 if seen.is_undialled && answer.status.has_leader() && !awaits_adoption {
                     let closed = looked
-                        .of_cluster()
-                        .of_undialled(&decoded.member.server, &answer.members)
+                        .cluster_health_checks()
+                        .closed_peer_port_warning(&decoded.member.server, &answer.members)
                         .await;
                     diagnostics.extend(closed);
                 }
@@ -282,7 +287,7 @@ impl MemberResource {
         answer: InitialResponses,
     ) -> Diagnostics {
         let (api, status) = (&answer.api, answer.status);
-        let mut diagnostics = looked.of_status(api, &status).await;
+        let mut diagnostics = looked.warnings_for_status(api, &status).await;
         let cluster = &decoded.member.cluster;
         let quota = decoded.member.quota();
         if let Some(size) = status
@@ -331,16 +336,21 @@ impl MemberResource {
             true => Vec::new(),
             false => answer.members,
         };
-        let names = looked.etcd_client.names_of(&members);
+        let names = looked.etcd_client.servers_by_member_id(&members);
         if let Some(damage) = copied(&decoded.member.server, status.member_id, &names) {
             drift::note_damage(state, &damage);
-            diagnostics.push(looked.of_damage(&damage).await);
+            diagnostics.push(looked.damaged_data_warning(&damage).await);
             return diagnostics;
         }
-        let split = looked.of_cluster().of_split(api, &members).await;
+        let split = looked.cluster_health_checks().split_brain_warning(api, &members).await;
         diagnostics.extend(split);
-        diagnostics.extend(looked.of_cluster().of_writes(answer.probing, &status, &members).await);
-        diagnostics.extend(looked.of_cluster().of_strangers(&members));
+        diagnostics.extend(
+            looked
+                .cluster_health_checks()
+                .stalled_writes_warning(answer.probing, &status, &members)
+                .await,
+        );
+        diagnostics.extend(looked.cluster_health_checks().unknown_members_warning(&members));
         let session = looked.connections.session(cluster.token());
         diagnostics.extend(far_leader::warning(&session, &decoded.member, &status, &names));
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));

@@ -55,7 +55,7 @@ pub(crate) enum MemberBlockRefusal<'a> {
     QuotaBelowSize {
         quota: u64,
         size: u64,
-        of_snapshot: bool,
+        is_snapshot_size: bool,
     },
     VersionRejectsSourceAddress {
         server: &'a str,
@@ -157,9 +157,9 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             MemberBlockRefusal::QuotaBelowSize {
                 quota,
                 size,
-                of_snapshot,
+                is_snapshot_size,
             } => {
-                let (what, other_way) = match of_snapshot {
+                let (what, other_way) = match is_snapshot_size {
                     true => ("snapshot to restore", ""),
                     false => (
                         "member's database",
@@ -219,7 +219,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
     }
 }
 
-pub(super) fn of_version(refusal: &VersionRefusal) -> Diagnostic {
+pub(super) fn version_change_error(refusal: &VersionRefusal) -> Diagnostic {
     let detail = format!("{refusal}. This step changed nothing.");
     Diagnostic::error("The member can't be changed to this version", detail)
         .at(MEMBER.version())

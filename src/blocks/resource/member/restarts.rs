@@ -19,46 +19,56 @@ enum Effect {
     Starts,
     /// It runs, and restarts for these reasons. There may be none.
     Runs {
-        of_changes: BTreeSet<RestartReason>,
-        of_drift: BTreeSet<RestartReason>,
+        reasons_from_changes: BTreeSet<RestartReason>,
+        reasons_from_drift: BTreeSet<RestartReason>,
     },
 }
 
 impl Effect {
-    fn of(prior: &Value, planned: &Value) -> Self {
+    fn from_plan(prior: &Value, planned: &Value) -> Self {
         if drift::joins_again(prior) {
             return Self::JoinsAgain;
         }
         if ServiceState::Stopped.is_in(prior) || ServiceState::Failed.is_in(prior) {
             return Self::Starts;
         }
-        let [of_changes, of_drift] = match (decoded(prior), decoded(planned)) {
+        let [reasons_from_changes, reasons_from_drift] = match (decoded(prior), decoded(planned)) {
             (Ok(before), Ok(after)) => planned_restarts(&before, &after),
             _ => [[RestartReason::Configuration].into(), BTreeSet::new()],
         };
-        Self::Runs { of_changes, of_drift }
+        Self::Runs {
+            reasons_from_changes,
+            reasons_from_drift,
+        }
     }
 
     /// `None` for a member that does not run.
     fn reasons(&self) -> Option<BTreeSet<RestartReason>> {
         match self {
-            Self::Runs { of_changes, of_drift } => Some(of_changes | of_drift),
+            Self::Runs {
+                reasons_from_changes,
+                reasons_from_drift,
+            } => Some(reasons_from_changes | reasons_from_drift),
             Self::JoinsAgain | Self::Starts => None,
         }
     }
 
     /// The names of the reasons that are certain.
     fn labels(&self) -> Vec<&'static str> {
-        let Self::Runs { of_changes, of_drift } = self else {
+        let Self::Runs {
+            reasons_from_changes,
+            reasons_from_drift,
+        } = self
+        else {
             return Vec::new();
         };
         let is_certain = |reason: &&RestartReason| **reason != RestartReason::Binary;
-        let of_drift = of_drift.iter().find(is_certain).map(|_| "drift");
-        let mut labels: Vec<&str> = of_changes
+        let reasons_from_drift = reasons_from_drift.iter().find(is_certain).map(|_| "drift");
+        let mut labels: Vec<&str> = reasons_from_changes
             .iter()
             .filter(is_certain)
             .map(|reason| reason.label())
-            .chain(of_drift)
+            .chain(reasons_from_drift)
             .collect();
         labels.dedup();
         labels
@@ -101,7 +111,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private
         planned.set(MEMBER.last_change(), Value::Unknown);
         return;
     }
-    let effect = Effect::of(prior, planned);
+    let effect = Effect::from_plan(prior, planned);
     let doubt = if planned.get(MEMBER.member_id()).is_unknown() {
         Some("no restart, unless the machine is new")
     } else if lacks_cluster {
@@ -141,7 +151,7 @@ pub(super) fn announce(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let mut servers = assumed.known(MEMBER.cluster().servers())?.clone();
     servers.retain(|name, _| !prior.get(MEMBER.cluster().servers()).entry(name).is_null());
     assumed.set(MEMBER.cluster().servers(), Value::Map(servers));
-    let reasons = Effect::of(prior, &plan::refine(prior, assumed).0).labels();
+    let reasons = Effect::from_plan(prior, &plan::refine(prior, assumed).0).labels();
     let server = planned.known(MEMBER.server())?;
     (!reasons.is_empty()).then(|| Warning::MemberRestarts { server, reasons }.into())
 }
@@ -166,7 +176,7 @@ mod tests {
     use crate::plugin::schema::Presence;
 
     /// These change nothing on the server by themselves.
-    const OF_NO_PART: [&str; 3] = ["allow_downgrade", "on_destroy", "timeouts"];
+    const ATTRIBUTES_WITHOUT_EFFECT: [&str; 3] = ["allow_downgrade", "on_destroy", "timeouts"];
 
     #[test]
     fn each_attribute_belongs_to_a_part_or_changes_nothing_on_the_server() {
@@ -178,7 +188,7 @@ mod tests {
         let of_none = &arguments - &parts::attributes();
         assert_eq!(
             of_none,
-            OF_NO_PART.into(),
+            ATTRIBUTES_WITHOUT_EFFECT.into(),
             "name a new attribute in `attributes` of its part"
         );
     }

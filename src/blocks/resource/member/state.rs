@@ -16,7 +16,7 @@ use crate::plugin::declare::object;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-pub(super) fn state_of(prior: &Value, planned: Value, up: &Up) -> Value {
+pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &Up) -> Value {
     let mut state = planned;
     for (name, id) in [
         (MEMBER.member_id(), up.member_id.map(|id| id.to_string())),
@@ -66,7 +66,7 @@ fn expiry(ends: &BTreeMap<&'static str, OffsetDateTime>) -> Value {
         return Value::Null;
     }
     let end = |kind: Field<String>| (kind, ends.get(kind.as_str()).map(|end| rfc3339(*end)).into());
-    Value::of_fields([CERTIFICATES.peer(), CERTIFICATES.peer_client(), CERTIFICATES.client()].map(end))
+    Value::from_fields([CERTIFICATES.peer(), CERTIFICATES.peer_client(), CERTIFICATES.client()].map(end))
 }
 
 pub(super) fn rfc3339(time: OffsetDateTime) -> String {

@@ -1,6 +1,6 @@
 //! The plan's checks of another minor version that need the cluster's answers.
 
-use super::refusals::of_version;
+use super::refusals::version_change_error;
 use super::warnings::Warning;
 use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::backend::etcd::member::versions::{Examined, OldApi};
@@ -34,7 +34,7 @@ impl MemberResource {
         let allowed = allowed.is_unknown() || allowed.as_bool() == Some(true);
         let mut said = match self.examine(&decoded, (&from, &to), allowed).await {
             Some(said) => said,
-            None if goes_back && !allowed => of_version(&VersionRefusal::Downgrade {
+            None if goes_back && !allowed => version_change_error(&VersionRefusal::Downgrade {
                 from: from.clone(),
                 to: to.clone(),
             })
@@ -86,13 +86,13 @@ impl MemberResource {
             let way = |allowed| versions.way_back(to.number().1, allowed);
             let (from, to) = (from.clone(), to.clone());
             match (way(allowed), way(false)) {
-                (WayBack::Closed, _) => Some(of_version(&VersionRefusal::Downgrade { from, to })),
+                (WayBack::Closed, _) => Some(version_change_error(&VersionRefusal::Downgrade { from, to })),
                 (_, WayBack::Closed) => is_first("downgrade").then(|| Warning::Downgrade { cluster, to }.into()),
                 _ => None,
             }
         } else if to.minor() == Minor::V3_6 {
             match examined.old_api(false).await.ok()? {
-                OldApi::Keys => Some(of_version(&member.v2_refusal(layout))),
+                OldApi::Keys => Some(version_change_error(&member.v2_refusal(layout))),
                 OldApi::Traces => is_first("v2").then(|| Warning::UpgradeRestartsTwice { cluster }.into()),
                 OldApi::Unused => None,
             }

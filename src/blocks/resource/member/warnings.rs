@@ -56,7 +56,7 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
     },
     #[strum(serialize = "checksum-not-pinned")]
-    ChecksumOfSameSource {
+    ChecksumNotPinned {
         version: Version,
         arch: Arch,
     },
@@ -263,7 +263,7 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.config())
             }
-            Warning::ChecksumOfSameSource { version, arch } => {
+            Warning::ChecksumNotPinned { version, arch } => {
                 let summary = "The checksum of this release has the same source as the release";
                 let detail = format!(
                     "This provider contains no checksum of etcd {version} for {arch}. The server compares the archive with the SHA256SUMS of that \
@@ -556,7 +556,7 @@ impl From<Warning<'_>> for Diagnostic {
     }
 }
 
-pub(super) fn of_version(warning: &VersionWarning) -> Diagnostic {
+pub(super) fn version_warning(warning: &VersionWarning) -> Diagnostic {
     let (code, detail) = (warning.into(), warning.to_string());
     let diagnostic = match warning {
         VersionWarning::NewerThanKnown { .. } => {
@@ -570,7 +570,7 @@ pub(super) fn of_version(warning: &VersionWarning) -> Diagnostic {
 }
 
 /// One warning for a member whose disk, clock or lines have become poor since the preflight. It has the code of the first remark.
-pub(super) fn of_remarks(server: &str, remarks: &[Remark]) -> Diagnostics {
+pub(super) fn degraded_health_warning(server: &str, remarks: &[Remark]) -> Diagnostics {
     let Some(first) = remarks.first() else {
         return Diagnostics::new();
     };

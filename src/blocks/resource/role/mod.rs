@@ -39,8 +39,10 @@ impl RoleResource {
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
-        let (name, thing) = (name(state), AccessEntity::of(KIND, state));
+        let api = Cluster::from_block(&self.connections, state)?
+            .enter_to_refresh()
+            .await?;
+        let (name, thing) = (name(state), AccessEntity::from_block(KIND, state));
         let (observed, private) = tokio::join!(
             observe(&api, &name),
             thing.refreshed_private_state(&api, &request.private)
@@ -59,18 +61,18 @@ impl RoleResource {
     async fn make(api: &Api, request: &ApplyRequest, claim: &mut Claim<'_>) -> Result<(), AccessError> {
         let (prior, planned) = (&request.prior, &request.planned);
         claim.take(api, true).await?;
-        if Cause::of(prior, planned, &request.private) == Cause::Claim {
+        if Cause::from_plan(prior, planned, &request.private) == Cause::Claim {
             return Ok(());
         }
         let name = &name(planned);
         let observed = observe(api, name).await?;
-        let wanted = permissions::of(planned.get(ROLE.permissions()), &mut Diagnostics::new());
+        let wanted = permissions::parse(planned.get(ROLE.permissions()), &mut Diagnostics::new());
         let ours = !prior.is_null() || claim.is_inherited();
         let mut calls = access::role(name, &wanted, observed.as_ref(), ours)?;
         let is_all_shown = !permissions::has_withheld(prior.get(ROLE.permissions()));
         if !prior.is_null() && is_all_shown && !updating::has_other_data(prior, planned) {
             // The plan did not show a permission that was granted after it.
-            let shown = permissions::of(prior.get(ROLE.permissions()), &mut Diagnostics::new());
+            let shown = permissions::parse(prior.get(ROLE.permissions()), &mut Diagnostics::new());
             calls.retain(|call| !matches!(call, access::Call::Revoke(_, range) if !shown.contains_key(range)));
         }
         perform(api, calls, None).await
@@ -89,9 +91,9 @@ impl RoleResource {
     }
 
     async fn delete_role(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
+        let api = &Cluster::from_block(&self.connections, prior)?.enter_to_delete().await?;
         let name = &name(prior);
-        let thing = AccessEntity::of(KIND, prior);
+        let thing = AccessEntity::from_block(KIND, prior);
         if belongs_to_another(&self.connections, &thing, api, private).await? {
             return Ok(());
         }
@@ -132,8 +134,8 @@ impl Resource for RoleResource {
         import::identity(Some("The name of the role."))
     }
 
-    fn identity_of(&self, state: &Value) -> Value {
-        import::identity_of(state, true)
+    fn identity_from_state(&self, state: &Value) -> Value {
+        import::identity_from_state(state, true)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -142,7 +144,7 @@ impl Resource for RoleResource {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        permissions::of(config.get(ROLE.permissions()), &mut diagnostics);
+        permissions::parse(config.get(ROLE.permissions()), &mut diagnostics);
         diagnostics
     }
 

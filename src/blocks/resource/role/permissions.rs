@@ -9,7 +9,7 @@ use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_text;
 
 /// Parses the known entries of the attribute `permissions`.
-pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissions {
+pub(super) fn parse(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissions {
     let mut all = Permissions::new();
     for one in permissions.as_list().unwrap_or_default() {
         if !one.is_wholly_known() {
@@ -114,9 +114,9 @@ mod tests {
         let mut range = permission("read", "key", "a");
         range.set("range_end", "b");
         let before = Value::List(vec![range.clone(), permission("write", "key", "x")]);
-        let observed = of(&before, &mut Diagnostics::new());
+        let observed = parse(&before, &mut Diagnostics::new());
         assert_eq!(as_configured(&before, &observed), before);
-        let after = of(
+        let after = parse(
             &Value::List(vec![range.clone(), permission("readwrite", "prefix", "/")]),
             &mut Diagnostics::new(),
         );
@@ -126,8 +126,9 @@ mod tests {
 
     #[test]
     fn a_range_is_exact_or_withheld() {
-        let found =
-            |key: &[u8], end: &[u8]| as_configured(&Value::Null, &[(KeyRange::of(key, end), Access::Read)].into());
+        let found = |key: &[u8], end: &[u8]| {
+            as_configured(&Value::Null, &[(KeyRange::from_bytes(key, end), Access::Read)].into())
+        };
         let exact = found("a\u{a0}\r\n".as_bytes(), b"");
         assert_eq!(exact, Value::List(vec![permission("read", "key", "a\u{a0}\r\n")]));
         assert!(!has_withheld(&exact) && has_withheld(&found(b"a", b"\xff")));
@@ -137,7 +138,7 @@ mod tests {
     fn invalid_permissions_are_reported() {
         let said = |permissions: Vec<Value>| {
             let mut diagnostics = Diagnostics::new();
-            of(&Value::List(permissions), &mut diagnostics);
+            parse(&Value::List(permissions), &mut diagnostics);
             diagnostics.iter().map(|one| one.detail.clone()).collect::<String>()
         };
         assert!(said(vec![permission("all", "key", "a")]).contains("\"all\""));

@@ -211,7 +211,7 @@ impl ServerResource {
             return Ok(None);
         }
         diagnostics.append(observed.unused_lines(&server));
-        let machine = Machine::of(&observed.facts);
+        let machine = Machine::from_facts(&observed.facts);
         let before = Machine::read(&request.private).filter(|_| !prior.is_null());
         let is_new = before.as_ref() != Some(&machine) || model::has_another_instance_id(prior, planned);
         if is_new {
@@ -272,7 +272,7 @@ impl Observed {
     fn into_state(self, mut state: Value, server: &ServerModel) -> Value {
         let facts = self.facts;
         state.set(FACTS.id(), server.name.as_str());
-        ShownKeys::of(&self.host).pin(&mut state);
+        ShownKeys::from_host(&self.host).pin(&mut state);
         state.set(FACTS.os(), facts.os_name.as_str());
         state.set(FACTS.arch(), facts.arch.as_str());
         state.set(FACTS.init_system(), facts.init_system.name());
@@ -415,7 +415,7 @@ impl Resource for ServerResource {
                             diagnostics.push(Warning::NoTunnels(error).into());
                         }
                     }
-                    private = Machine::of(&observed.facts).write();
+                    private = Machine::from_facts(&observed.facts).write();
                     observed.into_state(request.state, &server)
                 }
                 Err(found) => {

@@ -99,7 +99,7 @@ impl ServerResource {
             .connect(&server, patience.unwrap_or(READ), patience.is_some());
         let error = match connected.await {
             Ok(host) => match host.facts().await {
-                Ok(facts) => return Machine::of(&facts) != before,
+                Ok(facts) => return Machine::from_facts(&facts) != before,
                 Err(error) => error.to_string(),
             },
             // The update says what to run.

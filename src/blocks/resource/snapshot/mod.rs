@@ -43,13 +43,13 @@ impl SnapshotResource {
         if let Some(newest) = self.connections.newest() {
             newest.note(&taken.file, taken.written.clone());
         }
-        PrivateState::of(taken.written.clone()).write()
+        PrivateState::for_object(taken.written.clone()).write()
     }
 
     /// Deletes the file, unless it is a newer snapshot. A warning says so, unless this run has taken that one.
     async fn delete_file(&self, file: &str, request: &ApplyRequest) -> std::io::Result<Diagnostics> {
         let (store, own) = (
-            self.connections.stores().of(file),
+            self.connections.stores().for_path(file),
             PrivateState::read(&request.private).object,
         );
         let newest = self.connections.newest();
@@ -71,7 +71,7 @@ impl SnapshotResource {
     /// Protects the file of a state from the retention of others, or no longer. Only files in a folder need that.
     async fn protect(&self, state: &Value, protected: bool) -> std::io::Result<()> {
         match (state.known(SNAPSHOT.file()), state.known(SNAPSHOT.directory())) {
-            (Some(file), Some(_)) => self.connections.stores().of(file).protect(file, protected).await,
+            (Some(file), Some(_)) => self.connections.stores().for_path(file).protect(file, protected).await,
             _ => Ok(()),
         }
     }
@@ -110,13 +110,13 @@ impl SnapshotResource {
         };
         match tokio::time::timeout(within, taking.take()).await {
             Ok(Ok(taken)) => {
-                let state = state_of(request.planned, &taken);
+                let state = state_with_snapshot(request.planned, &taken);
                 let released = self.protect(&request.prior, false).await;
                 if let Err(error) = self.protect(&state, true).await {
                     let file = &taken.file;
                     diagnostics.push(Warning::NotProtected { file, error }.into());
                 }
-                let store = self.connections.stores().of(&taken.file);
+                let store = self.connections.stores().for_path(&taken.file);
                 let pruned = store
                     .prune(&place, model.cluster.own_snapshots(), model.retention(), &taken.file)
                     .await;
@@ -151,7 +151,7 @@ fn unreadable(what: &str) -> Diagnostic {
     Diagnostic::error("The snapshot's configuration can't be read", what)
 }
 
-fn state_of(mut state: Value, taken: &Taken) -> Value {
+fn state_with_snapshot(mut state: Value, taken: &Taken) -> Value {
     let file = taken.file.clone();
     state.set(SNAPSHOT.id(), file.as_str());
     state.set(SNAPSHOT.file(), file);
@@ -192,7 +192,7 @@ impl Resource for SnapshotResource {
             true => Some(found) == size,
             false => Some(found) > size,
         };
-        let (there, diagnostics) = match self.connections.stores().of(file).metadata(file).await {
+        let (there, diagnostics) = match self.connections.stores().for_path(file).metadata(file).await {
             Ok(found) => (found.is_some_and(|found| is_complete(found.size)), Diagnostics::new()),
             // An outage of the store must not block the repair of a cluster.
             Err(error) => (true, Diagnostic::from(Warning::NotChecked { file, error }).into()),
@@ -243,7 +243,7 @@ impl Resource for SnapshotResource {
             .iter()
             .any(|name| request.prior.get(name) != request.planned.get(name));
         let own = request.planned.known(SNAPSHOT.file()).unwrap_or_default();
-        let store = self.connections.stores().of(own);
+        let store = self.connections.stores().for_path(own);
         let mut diagnostics = Diagnostics::new();
         if changed
             && let Ok(model) = from_value::<SnapshotModel>(&request.planned.unknown_as_null())

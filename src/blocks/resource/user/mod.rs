@@ -40,8 +40,10 @@ impl UserResource {
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
-        let (name, thing) = (name(state), AccessEntity::of(KIND, state));
+        let api = Cluster::from_block(&self.connections, state)?
+            .enter_to_refresh()
+            .await?;
+        let (name, thing) = (name(state), AccessEntity::from_block(KIND, state));
         let (observed, private) = tokio::try_join!(
             api.user(&name, READ),
             thing.refreshed_private_state(&api, &request.private)
@@ -63,7 +65,7 @@ impl UserResource {
     ) -> Result<(), AccessError> {
         let (prior, planned) = (&request.prior, &request.planned);
         claim.take(api, true).await?;
-        if Cause::of(prior, planned, &request.private) == Cause::Claim {
+        if Cause::from_plan(prior, planned, &request.private) == Cause::Claim {
             return Ok(());
         }
         let observed = api.user(&name(planned), READ).await?;
@@ -108,9 +110,9 @@ impl UserResource {
     }
 
     async fn delete_user(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
+        let api = &Cluster::from_block(&self.connections, prior)?.enter_to_delete().await?;
         let name = &name(prior);
-        let thing = AccessEntity::of(KIND, prior);
+        let thing = AccessEntity::from_block(KIND, prior);
         if belongs_to_another(&self.connections, &thing, api, private).await? {
             return Ok(());
         }
@@ -160,8 +162,8 @@ impl Resource for UserResource {
         import::identity(Some("The name of the user."))
     }
 
-    fn identity_of(&self, state: &Value) -> Value {
-        import::identity_of(state, true)
+    fn identity_from_state(&self, state: &Value) -> Value {
+        import::identity_from_state(state, true)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {

@@ -16,7 +16,7 @@ pub enum Occupancy {
 }
 
 impl Occupancy {
-    pub fn of(holding: &Holding, node_ip: Option<Ipv4Addr>) -> Self {
+    pub fn from_contents(holding: &Holding, node_ip: Option<Ipv4Addr>) -> Self {
         match holding.data == Data::Empty && !holding.runs && holding.unmounted.is_none() {
             true => Self::Empty,
             false => Self::Member(node_ip),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     /// The address of `a2` after its private address has changed.
-    fn of_moved(a1: Occupancy, a2: Option<Occupancy>) -> Option<Ipv4Addr> {
+    fn address_after_move(a1: Occupancy, a2: Option<Occupancy>) -> Option<Ipv4Addr> {
         let stored = BTreeMap::from([("a1".to_owned(), address(11)), ("a2".to_owned(), address(12))]);
         let mut reached = BTreeMap::from([("a1".to_owned(), a1)]);
         reached.extend(a2.map(|a2| ("a2".to_owned(), a2)));
@@ -107,17 +107,23 @@ mod tests {
     #[test]
     fn only_a_reached_machine_without_data_gets_a_new_address() {
         let member = |last| Occupancy::Member(Some(address(last)));
-        assert_eq!(of_moved(member(11), Some(Occupancy::Empty)), None);
+        assert_eq!(address_after_move(member(11), Some(Occupancy::Empty)), None);
         for kept in [None, Some(Occupancy::Member(None)), Some(member(12)), Some(member(11))] {
-            assert_eq!(of_moved(member(11), kept), Some(address(12)), "{kept:?}");
+            assert_eq!(address_after_move(member(11), kept), Some(address(12)), "{kept:?}");
         }
-        assert_eq!(of_moved(Occupancy::Empty, Some(Occupancy::Empty)), Some(address(12)));
+        assert_eq!(
+            address_after_move(Occupancy::Empty, Some(Occupancy::Empty)),
+            Some(address(12))
+        );
     }
 
     #[test]
     fn a_machine_that_has_joined_is_believed_over_an_older_state() {
         let joined = Occupancy::Member(Some(address(13)));
-        assert_eq!(of_moved(Occupancy::Member(None), Some(joined)), Some(address(13)));
+        assert_eq!(
+            address_after_move(Occupancy::Member(None), Some(joined)),
+            Some(address(13))
+        );
     }
 
     #[test]

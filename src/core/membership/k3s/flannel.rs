@@ -3,7 +3,7 @@
 use super::shared::Shared;
 
 /// The interfaces of each backend. flannel never deletes those of another backend, and their routes win over the new ones.
-const OF_BACKENDS: [(&str, [&str; 2]); 2] = [
+const INTERFACES_BY_BACKEND: [(&str, [&str; 2]); 2] = [
     ("vxlan", ["flannel.1", "flannel-v6.1"]),
     ("wireguard-native", ["flannel-wg", "flannel-wg-v6"]),
 ];
@@ -42,7 +42,7 @@ pub fn outdated_interfaces(wanted: &Shared, before: Option<&Shared>) -> Vec<&'st
     let uses = |options: &Shared, backend: &str| options.is("flannel-backend", backend);
     // An earlier release may have changed to WireGuard, and left the interfaces of VXLAN.
     let is_left = |backend| before.is_some_and(|before| uses(before, backend) || uses(before, "wireguard-native"));
-    OF_BACKENDS
+    INTERFACES_BY_BACKEND
         .into_iter()
         .filter(|(backend, _)| !uses(wanted, backend) && is_left(backend))
         .flat_map(|(_, interfaces)| interfaces)
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     fn options(name: &str, value: &str) -> Shared {
-        Shared::of(&[(name.to_owned(), vec![value.to_owned()])].into())
+        Shared::from_config(&[(name.to_owned(), vec![value.to_owned()])].into())
     }
 
     #[test]

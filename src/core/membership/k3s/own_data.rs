@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     /// Of three servers. Each that was reached has an ID or none, and the data of an authority.
-    fn of(reached: &[(Option<&str>, &str)]) -> Vec<&'static str> {
+    fn recognized_among(reached: &[(Option<&str>, &str)]) -> Vec<&'static str> {
         let holding = |id: Option<&str>| Holding {
             id: id.map(str::to_owned),
             data: Data::Etcd,
@@ -51,14 +51,17 @@ mod tests {
 
     #[test]
     fn data_with_the_same_ca_as_a_known_server_is_recognized() {
-        assert_eq!(of(&[(Some("own"), "x"), (None, "x"), (None, "y")]), ["b"]);
-        assert!(of(&[(Some("other"), "x"), (None, "x")]).is_empty());
+        assert_eq!(recognized_among(&[(Some("own"), "x"), (None, "x"), (None, "y")]), ["b"]);
+        assert!(recognized_among(&[(Some("other"), "x"), (None, "x")]).is_empty());
     }
 
     #[test]
     fn without_such_a_server_all_have_to_agree() {
-        assert_eq!(of(&[(None, "x"), (None, "x"), (None, "x")]), ["a", "b", "c"]);
-        assert!(of(&[(None, "x"), (None, "x"), (None, "y")]).is_empty());
-        assert!(of(&[(None, "x"), (None, "x")]).is_empty());
+        assert_eq!(
+            recognized_among(&[(None, "x"), (None, "x"), (None, "x")]),
+            ["a", "b", "c"]
+        );
+        assert!(recognized_among(&[(None, "x"), (None, "x"), (None, "y")]).is_empty());
+        assert!(recognized_among(&[(None, "x"), (None, "x")]).is_empty());
     }
 }

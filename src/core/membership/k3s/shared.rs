@@ -53,7 +53,7 @@ impl fmt::Display for Difference {
 
 impl Shared {
     #[must_use]
-    pub fn of(options: &BTreeMap<String, Vec<String>>) -> Self {
+    pub fn from_config(options: &BTreeMap<String, Vec<String>>) -> Self {
         let given = |name: &str| {
             let values = options.get(name).into_iter().flatten();
             values
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     fn shared(options: &[(&str, &str)]) -> Shared {
-        Shared::of(
+        Shared::from_config(
             &options
                 .iter()
                 .map(|(name, value)| ((*name).to_owned(), vec![(*value).to_owned()]))
@@ -190,8 +190,8 @@ mod tests {
             assert_eq!(shared(&[same]), none, "{same:?}");
         }
         let two: BTreeMap<_, _> = [("disable".to_owned(), vec!["traefik".to_owned(), "servicelb".to_owned()])].into();
-        assert_eq!(Shared::of(&two), shared(&[("disable", "servicelb")]));
-        assert_ne!(Shared::of(&two), none);
+        assert_eq!(Shared::from_config(&two), shared(&[("disable", "servicelb")]));
+        assert_ne!(Shared::from_config(&two), none);
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub struct Fingerprint([u8; 32]);
 
 impl Fingerprint {
     /// The same for the short form and for `K10<sum>::server:<secret>`.
-    pub fn of(token: &str) -> Self {
+    pub fn from_token(token: &str) -> Self {
         let token = token.trim();
         let long = token
             .strip_prefix("K10")
@@ -68,7 +68,9 @@ pub enum Mismatch {
 
 /// Whether k3s has stored this token on some server.
 pub fn is_stored(token: &str, peers: &BTreeMap<String, Peer>) -> bool {
-    peers.values().any(|peer| peer.stored == Some(Fingerprint::of(token)))
+    peers
+        .values()
+        .any(|peer| peer.stored == Some(Fingerprint::from_token(token)))
 }
 
 /// Whether a server was given another token than k3s has stored somewhere.
@@ -82,7 +84,7 @@ pub fn differs(server: &str, peers: &BTreeMap<String, Peer>) -> bool {
 /// # Errors
 /// If k3s would not start with that token.
 pub fn is_new(token: Option<&str>, server: &str, peers: &BTreeMap<String, Peer>) -> Result<bool, Mismatch> {
-    let wanted = token.map(Fingerprint::of);
+    let wanted = token.map(Fingerprint::from_token);
     let mut rotated = peers
         .iter()
         .filter(|(_, peer)| peer.stored_later && peer.stored != peer.given && peer.stored != wanted);
@@ -113,8 +115,8 @@ mod tests {
         let peer = |(given, stored, stored_later)| Peer {
             version: None,
             previous: None,
-            given: Some(Fingerprint::of(given)),
-            stored: Some(Fingerprint::of(&format!("K10abc::server:{stored}\n"))),
+            given: Some(Fingerprint::from_token(given)),
+            stored: Some(Fingerprint::from_token(&format!("K10abc::server:{stored}\n"))),
             stored_later,
             has_encryption_file: false,
         };
@@ -136,7 +138,7 @@ mod tests {
         let interrupted = peers([("old", "new", true), ("new", "old", false)]);
         assert_eq!(is_new(Some("new"), "a1", &interrupted), Ok(true));
         let mut reverted = peers([("new", "new", true), ("new", "old", false)]);
-        reverted.get_mut("a1").unwrap().previous = Some(Fingerprint::of("old"));
+        reverted.get_mut("a1").unwrap().previous = Some(Fingerprint::from_token("old"));
         assert_eq!(
             is_new(Some("old"), "b1", &reverted),
             Err(Mismatch::Replaced("a1".to_owned()))

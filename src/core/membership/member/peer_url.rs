@@ -16,7 +16,7 @@ pub enum PeerUrl {
 
 impl PeerUrl {
     /// Compares the listed peer URLs with the desired one.
-    pub fn of(listed: &[String], wanted: &str) -> Self {
+    pub fn compare(listed: &[String], wanted: &str) -> Self {
         match listed.iter().any(|url| url == wanted) {
             true if listed.len() == 1 => Self::OnlyDesired,
             true => Self::Both,

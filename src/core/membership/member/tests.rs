@@ -81,8 +81,8 @@ fn next_step(case: &Case, desired: &Desired) -> Step {
     super::next_step(&case.observed(), &case.memory(), &case.desired(desired))
 }
 
-fn goes_on_out_of_turn(case: &Case, desired: &Desired, cluster: Cluster) -> bool {
-    super::goes_on_out_of_turn(&case.observed(), &case.memory(), &case.desired(desired), cluster)
+fn may_start_without_turn(case: &Case, desired: &Desired, cluster: Cluster) -> bool {
+    super::may_start_without_turn(&case.observed(), &case.memory(), &case.desired(desired), cluster)
 }
 
 fn permitted() -> Case {
@@ -307,7 +307,7 @@ fn a_stopped_member_keeps_its_port_until_a_quorum_runs() {
         ..permitted()
     };
     assert_eq!(next_step(&stopped, &desired), Step::Install(Start::AsItIs));
-    assert!(goes_on_out_of_turn(&stopped, &desired, Cluster::NoQuorum));
+    assert!(may_start_without_turn(&stopped, &desired, Cluster::NoQuorum));
     // The list has the wanted one too, if the files do.
     let tried = Case {
         other_peer_url: false,
@@ -354,7 +354,7 @@ fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
             peer_url: PeerUrl::OnlyDesired,
         })
     };
-    let goes_on = |observed: &Case, cluster| goes_on_out_of_turn(observed, &desired(), cluster);
+    let goes_on = |observed: &Case, cluster| may_start_without_turn(observed, &desired(), cluster);
     let stopped = observed(Service::Stopped, false);
     assert!(goes_on(&stopped, lives(Listed::Voter)));
     assert!(goes_on(&observed(Service::Failed, true), Cluster::NoQuorum));

@@ -23,7 +23,7 @@ impl Firewall {
     pub const SCRIPT: &str = include_str!("firewall.sh");
 
     /// Reads the answers of [`Self::SCRIPT`].
-    pub fn of(answers: &dyn ProbeOutput) -> Option<Self> {
+    pub fn from_output(answers: &dyn ProbeOutput) -> Option<Self> {
         Self::parse(answers.one("firewall")?)
     }
 
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_adds_no_command_of_its_own() {
+    fn a_server_cannot_inject_commands_into_the_advice() {
         assert!(Firewall::parse("nftables inet filter input").is_some());
         for hostile in [
             "nftables inet filter input;id",

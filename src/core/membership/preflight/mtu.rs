@@ -37,7 +37,7 @@ impl From<Finding<'_>> for Note {
             Finding::Blocked(pair, from) => {
                 let what = format!("open, but larger messages from {from} don't arrive");
                 let remedy = format!("ICMP \"fragmentation needed\" to {from}, or a smaller MTU there");
-                Self::row(CODE, Row::of(pair, what, remedy))
+                Self::row(CODE, Row::from_pair(pair, what, remedy))
             }
             Finding::Partial(from, to, bulk) => {
                 let (arrived, sent) = (bulk.arrived / 1024, bulk.sent / 1024);

@@ -38,19 +38,19 @@ fn note(pair: &Pair) -> Option<Note> {
     let (from, to) = (&pair.from, &pair.to);
     let leads_elsewhere = |answering: &str| {
         let remedy = format!("make {} lead to {to}", pair.address);
-        Row::of(pair, format!("{answering} answers there"), remedy)
+        Row::from_pair(pair, format!("{answering} answers there"), remedy)
     };
     Some(match &pair.outcome {
         Outcome::Closed(why) if pair.lacks_family() => {
             let (one, other) = (from.min(to), from.max(to));
             let remedy = format!("{one} and {other} share no address family: one has only IPv4, the other only IPv6");
-            Note::row("no-common-address-family", Row::of(pair, why.clone(), remedy))
+            Note::row("no-common-address-family", Row::from_pair(pair, why.clone(), remedy))
         }
         Outcome::Closed(why) => {
             let source = pair.source().map(|source| format!(" ({source})"));
             let source = source.unwrap_or_default();
             let remedy = format!("TCP from {from}{source} to {to} port {}", pair.port);
-            Note::row("peer-port-closed", Row::of(pair, why.clone(), remedy))
+            Note::row("peer-port-closed", Row::from_pair(pair, why.clone(), remedy))
         }
         Outcome::Unlinked {
             keeper,

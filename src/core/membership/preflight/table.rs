@@ -11,7 +11,7 @@ const HEAD: [&str; 5] = ["from", "to", "at", "what happened", "what to open or f
 pub(super) struct Row(pub [String; 5]);
 
 impl Row {
-    pub(super) fn of(pair: &Pair, what: String, remedy: String) -> Self {
+    pub(super) fn from_pair(pair: &Pair, what: String, remedy: String) -> Self {
         Self([pair.from.clone(), pair.to.clone(), pair.address.clone(), what, remedy])
     }
 }

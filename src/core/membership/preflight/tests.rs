@@ -75,7 +75,7 @@ fn a_round_trip_is_the_shorter_one_of_both_ends() {
 }
 
 #[test]
-fn the_round_trip_of_a_link_is_that_of_the_way_behind_it() {
+fn a_links_round_trip_is_estimated_from_the_underlying_path() {
     let linked = |from: &str, to: &str| {
         let mut pair = pair(from, to, Outcome::Open(Trip::default()));
         pair.linked = true;
@@ -292,6 +292,6 @@ fn servers_without_a_common_ip_family_get_no_firewall_advice() {
 }
 
 #[test]
-fn the_private_address_of_a_home_is_not_named_as_a_source() {
+fn a_private_address_behind_nat_is_not_suggested_as_a_source() {
     assert!(table(&closed_from("192.168.1.5")).contains("TCP from a1 to b1 port 2380"));
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{AGAIN, DesiredState, Effect, Kind, ReconcileMemberError, Run, Up};
 use crate::core::membership::member::{
     Adoption, Cluster, Data, Inquiry, MemberRefusal, Memory, Observed, Operation, Service, Step, Versions,
-    goes_on_out_of_turn, next_step,
+    may_start_without_turn, next_step,
 };
 use crate::core::membership::quorum;
 use crate::core::reconcile::limits::{Limits, PATIENCE};
@@ -281,7 +281,8 @@ impl<B: Backend> Run<'_, B> {
 
     /// Looks at the cluster while another member may have the turn, if that is enough for what comes next.
     async fn glance(&mut self, observed: &Observed) -> Result<bool, ReconcileMemberError<B::Error>> {
-        let goes_on = |memory: &Memory, cluster| goes_on_out_of_turn(observed, memory, &self.desired.member, cluster);
+        let goes_on =
+            |memory: &Memory, cluster| may_start_without_turn(observed, memory, &self.desired.member, cluster);
         if self.turn.is_some() || !goes_on(&self.memory, Cluster::NoQuorum) {
             return Ok(false);
         }

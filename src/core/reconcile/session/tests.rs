@@ -29,7 +29,7 @@ fn all_leave_once_the_last_one_was_announced() {
 }
 
 #[test]
-fn another_run_knows_nothing_of_the_last_one_but_what_was_measured() {
+fn a_new_run_forgets_everything_except_measurements() {
     let session = Arc::new(Session::default());
     session.departures.announce_leaving("a1");
     session.departures.announce_coming("c1");

@@ -156,7 +156,7 @@ pub(super) fn names(servers: &Servers) -> BTreeSet<String> {
 
 impl ClusterCall {
     pub(super) async fn run(&self, simulation: &Shared, process: &Process, token: u32) -> (Made, Outcome) {
-        let on = |previous| Cluster::of(previous, simulation, process);
+        let on = |previous| Cluster::from_prior_state(previous, simulation, process);
         match self {
             Self::Delete(previous) => (Made::default(), on(previous).delete().await),
             Self::Create { ports, tainted_cluster } => {
@@ -200,7 +200,7 @@ struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    fn of(previous: &'a Previous, simulation: &'a Shared, process: &'a Process) -> Self {
+    fn from_prior_state(previous: &'a Previous, simulation: &'a Shared, process: &'a Process) -> Self {
         Self {
             simulation,
             process,

@@ -393,18 +393,18 @@ impl Stage {
 
     /// Whether nothing but the provider is needed for the cluster to live.
     fn can_live(&self) -> bool {
-        self.has_quorum_of(|_| true)
+        self.has_quorum_where(|_| true)
     }
 
     /// Whether a quorum runs, and has the present addresses of the others.
     fn has_running_quorum(&self) -> bool {
         let now = self.simulation().addresses(&(0..SERVERS).collect());
-        self.has_quorum_of(|machine| {
+        self.has_quorum_where(|machine| {
             machine.runs() && machine.view.iter().all(|(other, address)| now[other] == *address)
         })
     }
 
-    fn has_quorum_of(&self, counts: impl Fn(&Machine) -> bool) -> bool {
+    fn has_quorum_where(&self, counts: impl Fn(&Machine) -> bool) -> bool {
         let world = self.simulation();
         let mut led = world.histories.iter().enumerate().filter(|(_, of)| of.led && !of.over);
         led.next().is_some_and(|(history, of)| {

@@ -396,7 +396,7 @@ impl Run {
         });
     }
 
-    fn process_of(&self, server: Option<Server>) -> usize {
+    fn process_index_for(&self, server: Option<Server>) -> usize {
         server.map_or(0, |server| server % self.processes.len())
     }
 

@@ -52,7 +52,7 @@ pub(super) struct Layout<'a> {
 }
 
 impl<'a> Layout<'a> {
-    pub(super) fn of(diagram: &'a Diagram) -> Self {
+    pub(super) fn from_diagram(diagram: &'a Diagram) -> Self {
         let card = card_width(diagram);
         let mut sides: BTreeMap<usize, Vec<(&str, &[Place])>> = BTreeMap::new();
         for (number, (name, places)) in diagram.networks.iter().enumerate() {

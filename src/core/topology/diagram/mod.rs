@@ -71,7 +71,7 @@ pub struct ObservedConnection {
 impl Diagram {
     /// The picture of a topology as it is meant to be.
     #[must_use]
-    pub fn of(topology: &Topology, title: &str) -> Self {
+    pub fn from_topology(topology: &Topology, title: &str) -> Self {
         let relays = relays(topology);
         let mut networks: BTreeMap<String, Vec<Place>> = BTreeMap::new();
         for (name, server) in topology.servers() {

@@ -21,7 +21,7 @@ const STYLE: &str = "\
 .down{stroke:#ff6470}.pill{fill:#12171d;stroke:#5b6875}}";
 
 pub(super) fn draw(diagram: &Diagram) -> String {
-    let layout = Layout::of(diagram);
+    let layout = Layout::from_diagram(diagram);
     let present = diagram.edges.iter().filter(|edge| !diagram.is_gone(edge));
     let dead: Vec<&(String, String)> = present.flat_map(|edge| &edge.dead).collect();
     let listed = dead.len().min(LISTED) + usize::from(dead.len() > LISTED);

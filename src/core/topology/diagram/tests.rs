@@ -28,7 +28,7 @@ fn topology(layout: &[usize]) -> Topology {
             })
         });
     let cluster = ClusterName::parse("main").unwrap();
-    let domain = Domain::of_cluster(&cluster);
+    let domain = Domain::default_for_cluster(&cluster);
     Topology::new(cluster, domain, Scheme::Https, servers.collect()).unwrap()
 }
 
@@ -59,12 +59,12 @@ fn observed_diagram(topology: &Topology, dead: &[(&str, &str)], down: &[&str]) -
             dead: lost,
         }
     });
-    Diagram::of(topology, "etcd cluster main").with_observations(&conditions, &pairs.collect::<Vec<_>>())
+    Diagram::from_topology(topology, "etcd cluster main").with_observations(&conditions, &pairs.collect::<Vec<_>>())
 }
 
 #[test]
 fn three_servers_in_three_networks_as_they_are_meant_to_be() {
-    let diagram = Diagram::of(&topology(&[1, 1, 1]), "etcd cluster main");
+    let diagram = Diagram::from_topology(&topology(&[1, 1, 1]), "etcd cluster main");
     insta::assert_snapshot!("three-mermaid", diagram.mermaid());
     insta::assert_snapshot!("three-svg", diagram.svg());
 }
@@ -77,7 +77,7 @@ fn five_servers_with_a_dead_direction() {
 }
 
 #[test]
-fn seven_servers_one_of_them_down() {
+fn draws_seven_servers_with_one_down() {
     let diagram = observed_diagram(&topology(&[3, 2, 2]), &[], &["o2"]);
     insta::assert_snapshot!("seven-mermaid", diagram.mermaid());
     insta::assert_snapshot!("seven-svg", diagram.svg());
@@ -94,8 +94,8 @@ fn no_two_cards_overlap_and_all_are_within_the_picture() {
         vec![2, 2, 2, 1],
         vec![1; 5],
     ] {
-        let diagram = Diagram::of(&topology(&layout), "etcd");
-        let drawn = super::layout::Layout::of(&diagram);
+        let diagram = Diagram::from_topology(&topology(&layout), "etcd");
+        let drawn = super::layout::Layout::from_diagram(&diagram);
         let areas: Vec<_> = drawn.boxes.iter().map(|network| network.area).collect();
         for (at, one) in areas.iter().enumerate() {
             assert!(one.x >= 0.0 && one.x + one.width <= drawn.width, "{layout:?}");
@@ -115,7 +115,7 @@ fn no_two_cards_overlap_and_all_are_within_the_picture() {
 
 #[test]
 fn the_users_text_breaks_neither_form() {
-    let diagram = Diagram::of(&topology(&[1, 1]), "a \"title\" & <more>");
+    let diagram = Diagram::from_topology(&topology(&[1, 1]), "a \"title\" & <more>");
     let svg = diagram.svg();
     assert!(svg.contains("a &quot;title&quot; &amp; &lt;more&gt;") && !svg.contains("<more>"));
     assert!(
@@ -123,7 +123,7 @@ fn the_users_text_breaks_neither_form() {
             .mermaid()
             .starts_with("---\ntitle: \"a \\\"title\\\" & <more>\"\n---\nflowchart LR\n")
     );
-    let mut diagram = Diagram::of(&topology(&[1, 1]), "not in XML: \u{fffe}\u{1b}\u{ffff}");
+    let mut diagram = Diagram::from_topology(&topology(&[1, 1]), "not in XML: \u{fffe}\u{1b}\u{ffff}");
     assert!(diagram.svg().contains("not in XML: \u{fffd}\u{fffd}\u{fffd}<"));
     let (_, places) = diagram.networks.pop_first().unwrap();
     diagram.networks.insert("#quot; `code` & more".to_owned(), places);

@@ -41,12 +41,7 @@ impl Translation {
             (
                 "postrouting",
                 "nat hook postrouting priority 90",
-                [
-                    self.sources(viewer),
-                    hairpin.sources,
-                    self.sources_of_interfaces(viewer),
-                ]
-                .concat(),
+                [self.sources(viewer), hairpin.sources, self.interface_snat_rules(viewer)].concat(),
             ),
             ("own_source", "nat hook input priority 90", hairpin.own_source),
             ("pods", "filter hook prerouting priority -90", hairpin.requests.clone()),
@@ -153,7 +148,7 @@ impl Translation {
 
     /// The kernel chooses a source before the destination is translated. On a server with a public and a private interface the connection then leaves
     /// by the other interface, and clouds drop packets with a source that is not the interface's.
-    fn sources_of_interfaces(&self, viewer: &ServerName) -> Vec<String> {
+    fn interface_snat_rules(&self, viewer: &ServerName) -> Vec<String> {
         let Some(own) = self.servers.get(viewer).and_then(|one| Some(place(one)?.private)) else {
             return Vec::new();
         };

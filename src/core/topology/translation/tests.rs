@@ -6,7 +6,7 @@ use crate::core::topology::{Domain, Scheme};
 
 fn topology(servers: Vec<Server>) -> Topology {
     let main = ClusterName::parse("main").unwrap();
-    let domain = Domain::of_cluster(&main);
+    let domain = Domain::default_for_cluster(&main);
     Topology::new(main, domain, Scheme::Https, servers).unwrap()
 }
 

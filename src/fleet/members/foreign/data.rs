@@ -12,7 +12,7 @@ pub struct Data {
     /// The directory, links followed, if it has a member's data.
     pub path: Option<String>,
     /// Whether the data belongs to another user than the process that names it.
-    of_others: bool,
+    is_owned_by_other_user: bool,
     /// Folders above it that another user can't pass through, and that are not the member's to open.
     closed: Vec<String>,
     /// The directories to which it can be renamed. Those outside of the old installation come first.
@@ -20,10 +20,10 @@ pub struct Data {
 }
 
 impl Data {
-    pub(super) fn of(output: &Output) -> Self {
+    pub(super) fn from_output(output: &Output) -> Self {
         Self {
             path: output.value("data").map(str::to_owned),
-            of_others: output.value("others").is_some(),
+            is_owned_by_other_user: output.value("others").is_some(),
             closed: output.values("closed").map(str::to_owned).collect(),
             movable: output.values("movable").map(str::to_owned).collect(),
         }
@@ -73,7 +73,7 @@ impl Data {
 
     /// The present directory, or why the member's service could not use it. The outer error says that there is no data to adopt.
     fn stays(&self, cluster: &ClusterName) -> Result<Result<String, String>, String> {
-        if self.of_others {
+        if self.is_owned_by_other_user {
             return Err("the member's data directory is not owned by the user that runs etcd. Correct the directory's owner first".to_owned());
         }
         let data = self

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_folder_of_roots_that_all_may_enter_needs_no_command() {
+    fn only_a_root_owned_directory_that_all_may_enter_needs_no_command() {
         let count = |stat: &str| {
             EtcFolder::parse(stat)
                 .unwrap()

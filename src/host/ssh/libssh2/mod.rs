@@ -96,7 +96,7 @@ fn attempt(method: &str, result: Result<(), ssh2::Error>) -> Attempt {
     match result {
         Ok(()) => Attempt::In,
         Err(error) => match error.code() {
-            ErrorCode::Session(PUBLIC_KEY_UNVERIFIED) => match reason::of_key(error.message()) {
+            ErrorCode::Session(PUBLIC_KEY_UNVERIFIED) => match reason::classify_key_failure(error.message()) {
                 Unverified::Signed => Attempt::Known(method.to_owned()),
                 Unverified::NotSigned => Attempt::Refused(format!(
                     "{method}: the server accepts the key, but the key produced no signature"
@@ -140,7 +140,7 @@ fn with_key(
             "private key: it has PuTTY's format. Convert it: puttygen KEY.ppk -O private-openssh-new -o KEY".to_owned(),
         );
     }
-    if Identity::of_private(key.expose()).is_some_and(|identity| identity.is_of_security_key()) {
+    if Identity::from_private_key(key.expose()).is_some_and(|identity| identity.is_security_key()) {
         return Attempt::Unusable(
             "private key: the key needs its hardware security key. Run `ssh-add` for the key, with `agent` not set to false"
                 .to_owned(),
@@ -228,7 +228,7 @@ fn with_agent(
     for identity in offered {
         let result = attempt(
             &format!("agent's key \"{}\"", identity.comment()),
-            match HostKey::from_blob(identity.blob()).is_some_and(|key| key.is_of_security_key()) {
+            match HostKey::from_blob(identity.blob()).is_some_and(|key| key.is_security_key()) {
                 true => security_keys::log_in(session, user, socket, identity),
                 false => agent.userauth(user, identity),
             },

@@ -10,7 +10,7 @@ pub(super) enum Unverified {
     Unanswered,
 }
 
-pub(super) fn of_key(message: &str) -> Unverified {
+pub(super) fn classify_key_failure(message: &str) -> Unverified {
     if message.starts_with("Waiting for") {
         Unverified::Unanswered
     } else if message.starts_with("Callback returned") {

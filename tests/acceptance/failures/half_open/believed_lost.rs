@@ -67,7 +67,7 @@ pub(crate) struct Pair<'a> {
 }
 
 impl<'a> Pair<'a> {
-    fn of_main(lab: &'a Lab) -> Self {
+    fn for_main_cluster(lab: &'a Lab) -> Self {
         Self {
             lab,
             a1: "203.0.113.11",
@@ -278,7 +278,7 @@ fn a_change_goes_on_where_etcd_believes_a_peer_lost() -> Result<()> {
     lab.wan_everywhere(Delay::ms(25.0))?;
     let plain = Configuration::new(&lab, &THREE, VERSION)?;
     let scene = Scene::bootstrap_with_config(&lab, &THREE, &plain)?;
-    let pair = Pair::of_main(&lab);
+    let pair = Pair::for_main_cluster(&lab);
     pair.believe_lost()?;
 
     // The status tells what is there. Streams show what they are when they are some seconds old.
@@ -310,7 +310,7 @@ fn a_member_is_added_where_etcd_believes_a_peer_lost() -> Result<()> {
     let lab = Builder::standard(&prefix("believed-add")).only(&four).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
     let mut scene = Scene::bootstrap_with_version(&lab, &THREE, "3.4.23")?;
-    Pair::of_main(&lab).believe_lost()?;
+    Pair::for_main_cluster(&lab).believe_lost()?;
     let members = started(&lab, &THREE)?;
     let more = Configuration::new(&lab, &four, "3.4.23")?;
     scene.terraform.write("main.tf", &more.render())?;

@@ -45,7 +45,7 @@ impl Change {
     /// One to three changes for one apply.
     pub(super) fn draw_some(chance: &mut Chance, wanted: &DesiredCluster, has_snapshot: bool) -> Vec<Self> {
         let mut changes: Vec<Self> = Vec::new();
-        for _ in 0..chance.one_of(&[1, 2, 3]).unwrap_or(1) {
+        for _ in 0..chance.choose(&[1, 2, 3]).unwrap_or(1) {
             let next = Self::draw(chance, wanted, has_snapshot);
             if changes
                 .iter()
@@ -92,7 +92,7 @@ impl Change {
     fn draw(chance: &mut Chance, wanted: &DesiredCluster, has_snapshot: bool) -> Self {
         let mut one_of = |fits: &dyn Fn(&str) -> bool| {
             let hosts: Vec<&'static str> = HOSTS.into_iter().filter(|host| fits(host)).collect();
-            chance.one_of(&hosts)
+            chance.choose(&hosts)
         };
         let is_member = |host: &str| wanted.hosts.contains(host);
         // c1 has its router's address, and the router forwards only the usual ports.
@@ -102,8 +102,8 @@ impl Change {
             one_of(&is_member),
             one_of(&has_own_address),
         );
-        let key = chance.one_of(&[HostKey::Kept, HostKey::New]);
-        let networks = chance.one_of(&[&["A", "B"][..], &["A"], &["C"]]);
+        let key = chance.choose(&[HostKey::Kept, HostKey::New]);
+        let networks = chance.choose(&[&["A", "B"][..], &["A"], &["C"]]);
         let possible = [
             absent.map(Self::Grow),
             member.filter(|_| wanted.hosts.len() > 3).map(Self::Shrink),
@@ -125,7 +125,7 @@ impl Change {
             )),
         ];
         let possible: Vec<Self> = possible.into_iter().flatten().collect();
-        chance.one_of(&possible).unwrap_or(Self::Option)
+        chance.choose(&possible).unwrap_or(Self::Option)
     }
 
     /// The time over which the moments of faults are spread.

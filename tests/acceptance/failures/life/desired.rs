@@ -40,7 +40,7 @@ impl DesiredCluster {
     pub(super) fn first(chance: &mut Chance) -> Self {
         Self {
             hosts: ["a1", "b1", "c1"].into(),
-            version: chance.one_of(&[0, 1, 2, 3]).unwrap_or_default(),
+            version: chance.choose(&[0, 1, 2, 3]).unwrap_or_default(),
             ..Self::default()
         }
     }

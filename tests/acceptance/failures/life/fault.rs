@@ -51,8 +51,8 @@ impl Fault {
                 hosts.push(host);
             }
         }
-        let (host, site) = (chance.one_of(&hosts)?, chance.one_of(&SITES)?);
-        chance.one_of(&[
+        let (host, site) = (chance.choose(&hosts)?, chance.choose(&SITES)?);
+        chance.choose(&[
             None,
             Some(Self::ProviderKilled),
             Some(Self::PowerCut(host)),

@@ -149,11 +149,11 @@ impl Clients {
             if !self.shared.hosts.lock().is_ok_and(|hosts| hosts.contains(host)) {
                 continue;
             }
-            let key = format!("{}{}", self.keys, chance.one_of(&KEYS).context("no key")?);
+            let key = format!("{}{}", self.keys, chance.choose(&KEYS).context("no key")?);
             let mut operation = Operation {
                 client: number,
                 host,
-                kind: chance.one_of(&KINDS).context("no kind")?,
+                kind: chance.choose(&KINDS).context("no kind")?,
                 value: format!("{host}-{count}"),
                 expected: self.last_known_values.borrow().get(&key).cloned().unwrap_or_default(),
                 key,

@@ -25,11 +25,11 @@ server=$(cat "$etc/server")
 set -- --endpoints=https://127.0.0.1:2379 --cacert=$tls/server-ca.crt --cert=$tls/client.crt --key=$tls/client.key
 "#;
 /// Files of another cluster of the same name are not the judge's business.
-const LEFT_OF_ETCD: &str = r#"[ ! -f "/etc/etcd/$name/token" ] || [ "$(cat "/etc/etcd/$name/token")" = "$token" ] || exit 0
+const ETCD_LEFTOVERS_SCRIPT: &str = r#"[ ! -f "/etc/etcd/$name/token" ] || [ "$(cat "/etc/etcd/$name/token")" = "$token" ] || exit 0
 ls -d "/etc/etcd/$name" "/etc/etcd-links/$name" /etc/systemd/system/etcd*[-@]"$name".* /etc/systemd/system/*/etcd*[-@]"$name".* /etc/init.d/etcd*-"$name"
 grep "^etcd-$name:" /etc/passwd /etc/group; grep -F ".$name.etcd.internal" /etc/hosts; pgrep -af "/run/[e]tcd-$name/"
 "#;
-const LEFT_OF_K3S: &str = r#"[ ! -f "/etc/etcd-k3s/$name/id" ] || [ "$(cat "/etc/etcd-k3s/$name/id")" = "$token" ] || exit 0
+const K3S_LEFTOVERS_SCRIPT: &str = r#"[ ! -f "/etc/etcd-k3s/$name/id" ] || [ "$(cat "/etc/etcd-k3s/$name/id")" = "$token" ] || exit 0
 ls -d "/etc/etcd-k3s/$name" /etc/systemd/system/etcd-k3s*"$name".*; nft list tables | grep -w "etcd_k3s_$name"
 "#;
 
@@ -103,7 +103,7 @@ fn through(
     let commands = format!("ctl member list -w json; ctl put {key} yes -w json; ctl get --prefix --keys-only {PREFIX}");
     let lines = with_client(lab, host, cluster, &commands);
     let list = json(&lines, "\"members\"").unwrap_or_default();
-    let mut faults = verdict::of_members(&cluster.members, statuses, &list);
+    let mut faults = verdict::membership_faults(&cluster.members, statuses, &list);
     let keys: BTreeSet<String> = lines.iter().filter(|line| line.starts_with(PREFIX)).cloned().collect();
     let put = lines.iter().filter(|line| !line.contains("\"members\""));
     let mut put = put.filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -113,7 +113,7 @@ fn through(
         faults.push(format!("no write succeeds through {host}: {last:?}"));
         return faults;
     };
-    let of_data = verdict::of_data(past, header, &keys);
+    let of_data = verdict::data_faults(past, header, &keys);
     if of_data.is_empty() {
         past.cluster_id = header["cluster_id"].as_u64();
         past.revision = header["revision"].as_u64().unwrap_or(0);
@@ -126,9 +126,9 @@ fn through(
 /// What a destroyed cluster has left on its hosts.
 pub(super) fn leftovers(lab: &Lab, cluster: &Cluster, hosts: &BTreeSet<String>) -> Vec<String> {
     let script = if cluster.kind == Kind::Etcd {
-        LEFT_OF_ETCD
+        ETCD_LEFTOVERS_SCRIPT
     } else {
-        LEFT_OF_K3S
+        K3S_LEFTOVERS_SCRIPT
     };
     let was_its = |host: &&str| hosts.contains(*host) || (hosts.is_empty() && cluster.servers.contains(*host));
     let left = lab.hosts().into_iter().filter(was_its).filter_map(|host| {

@@ -16,7 +16,11 @@ pub(super) struct Past {
 }
 
 /// `statuses`: what `etcdctl endpoint status` said of the member on each server. `list`: what `etcdctl member list` said.
-pub(super) fn of_members(members: &BTreeSet<String>, statuses: &BTreeMap<String, Value>, list: &Value) -> Vec<String> {
+pub(super) fn membership_faults(
+    members: &BTreeSet<String>,
+    statuses: &BTreeMap<String, Value>,
+    list: &Value,
+) -> Vec<String> {
     let mut listed: BTreeMap<Option<u64>, &Value> = list["members"]
         .as_array()
         .into_iter()
@@ -45,7 +49,7 @@ pub(super) fn of_members(members: &BTreeSet<String>, statuses: &BTreeMap<String,
 }
 
 /// `header`: that of the answer to a new write. `keys`: the judge's keys that the cluster has.
-pub(super) fn of_data(past: &Past, header: &Value, keys: &BTreeSet<String>) -> Vec<String> {
+pub(super) fn data_faults(past: &Past, header: &Value, keys: &BTreeSet<String>) -> Vec<String> {
     let (id, revision) = (header["cluster_id"].as_u64(), header["revision"].as_u64().unwrap_or(0));
     let mut faults = Vec::new();
     if past.cluster_id.is_some() && past.cluster_id != id {
@@ -67,7 +71,7 @@ fn a_missing_member_a_learner_and_a_stranger_are_faults() {
     let faults = |statuses: Vec<Value>, members: Value| {
         let servers = || ["a", "b"].map(str::to_owned);
         let list = json!({"header": {"cluster_id": 7}, "members": members});
-        of_members(&servers().into(), &servers().into_iter().zip(statuses).collect(), &list).len()
+        membership_faults(&servers().into(), &servers().into_iter().zip(statuses).collect(), &list).len()
     };
     let (both, two) = (|| vec![status(7, 1), status(7, 2)], || json!([{"ID": 1}, {"ID": 2}]));
     assert_eq!(faults(both(), two()), 0);
@@ -87,7 +91,7 @@ fn another_id_a_lower_revision_and_a_lost_write_are_faults() {
         ..Past::default()
     };
     let faults = |id: u64, revision: u64, keys: &BTreeSet<String>| {
-        of_data(
+        data_faults(
             &past,
             &serde_json::json!({"cluster_id": id, "revision": revision}),
             keys,

@@ -6,7 +6,7 @@ use super::*;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
-fn lab_of(name: &str) -> Result<Lab> {
+fn lab_with_outbound_host(name: &str) -> Result<Lab> {
     Builder::standard(&prefix(name))
         .only(&["a1"])
         .host(home("b1", "B", 11))
@@ -17,7 +17,7 @@ fn lab_of(name: &str) -> Result<Lab> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_outbound_server_is_reached_through_its_link_until_it_is_cleaned_up() -> Result<()> {
-    let mut lab = lab_of("way-in")?;
+    let mut lab = lab_with_outbound_host("way-in")?;
     // sshd_config names a port at which nothing listens, as if ssh.socket had another one.
     on(&lab, "b1", "sed -i '1i Port 2299' /etc/ssh/sshd_config")?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -66,7 +66,7 @@ fn an_outbound_server_is_reached_through_its_link_until_it_is_cleaned_up() -> Re
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_command_for_a_home_that_was_off_leaves_nothing() -> Result<()> {
-    let lab = lab_of("home-off")?;
+    let lab = lab_with_outbound_host("home-off")?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let three = cluster(&lab, &HOSTS, &["b1"])?.member("snapshots", "{ schedule = \"hourly\" }");
     terraform.configure(&three.render())?;
@@ -109,7 +109,7 @@ fn the_command_for_a_home_that_was_off_leaves_nothing() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_link_that_the_ssh_configuration_uses_is_not_removed() -> Result<()> {
-    let lab = lab_of("way-in-file")?;
+    let lab = lab_with_outbound_host("way-in-file")?;
     let listen = "1i Port 2299\\nListenAddress 127.0.0.1\\nListenAddress 10.0.0.11:22";
     on(
         &lab,

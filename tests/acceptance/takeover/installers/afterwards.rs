@@ -47,7 +47,7 @@ fn a_cluster_with_one_ca_is_recovered_and_grows_under_its_old_client() -> Result
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_guides_restore_keeps_the_old_client() -> Result<()> {
-    let lab = lab_of_one("adopted-restore")?;
+    let lab = lab_with_member_and_client("adopted-restore")?;
     let mut user = User::with(&lab, &HARD_WAY_WITH_TLS, &ONE)?;
     user.plan()?;
     user.adopt()?;
@@ -81,7 +81,7 @@ fn the_guides_restore_keeps_the_old_client() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn plans_see_closed_directories_and_ports_that_open() -> Result<()> {
-    let lab = lab_of_one("adopted-later")?;
+    let lab = lab_with_member_and_client("adopted-later")?;
     let mut user = User::with(&lab, &HARD_WAY, &ONE)?;
     user.plan()?;
     user.adopt()?;

@@ -30,7 +30,7 @@ pub(crate) fn old_unit_stays_off(lab: &Lab, host: &str) -> Result<()> {
     Ok(())
 }
 
-fn lab_of_one(name: &str) -> Result<Lab> {
+fn lab_with_member_and_client(name: &str) -> Result<Lab> {
     Builder::standard(&prefix(name)).only(&["a1", CLIENT]).up()
 }
 
@@ -66,7 +66,7 @@ fn is_adopted(user: &mut User<'_>, hosts: &[&str], refused: &[&str], restarts: u
 }
 
 fn one_member_is_adopted(layout: &Layout, refused: &[&str], restarts: u32) -> Result<Coded> {
-    let lab = lab_of_one(layout.name)?;
+    let lab = lab_with_member_and_client(layout.name)?;
     is_adopted(&mut User::with(&lab, layout, &ONE)?, &ONE, refused, restarts)
 }
 
@@ -86,7 +86,7 @@ fn a_cluster_of_autobase_is_adopted() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_of_pigsty_is_adopted() -> Result<()> {
-    let lab = lab_of_one("pigsty")?;
+    let lab = lab_with_member_and_client("pigsty")?;
     let mut user = User::with(&lab, &PIGSTY, &ONE)?;
     user.turn_access_control_on()?;
     let refused = ["adoption-access-control", "adoption-folder-unfit adoption-options-lost"];
@@ -190,7 +190,7 @@ fn debians_package_is_adopted_under_patroni_and_purged() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_plan_sees_what_the_import_could_not() -> Result<()> {
-    let lab = lab_of_one("before-hand-over")?;
+    let lab = lab_with_member_and_client("before-hand-over")?;
     on(&lab, "a1", "mkdir -p /data /srv/disk && mount --bind /srv/disk /data")?;
     let mut user = User::with(&lab, &PIGSTY, &ONE)?;
     user.plan()?;
@@ -238,7 +238,7 @@ fn the_plan_sees_what_the_import_could_not() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_unit_with_a_dynamic_user_and_relative_paths_is_adopted() -> Result<()> {
-    let lab = lab_of_one("by-hand")?;
+    let lab = lab_with_member_and_client("by-hand")?;
     let mut user = User::with(&lab, &ETCDADM, &ONE)?;
     let settings = "[Service]\nDynamicUser=yes\nUser=dynamic\nStateDirectory=etcd\nWorkingDirectory=/etc/etcd/pki\nExecStopPost=/bin/true\n\
         Environment=GOMEMLIMIT=1GiB\n[Unit]\nRequires=dbus.socket\nOnFailure=alarm.service\n";

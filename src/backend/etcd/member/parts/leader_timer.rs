@@ -35,7 +35,7 @@ impl Part for LeaderTimer {
     }
 
     fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        Ok(Differences::of_drift(differences(
+        Ok(Differences::from_drift(differences(
             &decoded.member,
             &decoded.layout,
             observed,

@@ -10,7 +10,7 @@ use crate::backend::etcd::member::{Decoded, file};
 use crate::config::schema::member::MEMBER;
 use crate::etcd::certificates::parse;
 use crate::etcd::layout::Layout;
-use crate::etcd::textfile::{FOLDER, member_file, of_member};
+use crate::etcd::textfile::{FOLDER, member_file, render_member_metrics};
 use crate::host::{PRIVILEGE, Script};
 
 pub(super) struct Metrics;
@@ -26,7 +26,7 @@ impl Part for Metrics {
 
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
         let wanted = desired_metrics_file(on);
-        let mut found = Differences::of_drift(file::drift(wanted.as_slice(), on.observed));
+        let mut found = Differences::from_drift(file::drift(wanted.as_slice(), on.observed));
         found.needs_steps |= wanted.is_none()
             && on
                 .observed
@@ -73,6 +73,6 @@ fn desired_metrics_file(on: OnServer<'_>) -> Option<DesiredFile> {
     Some(DesiredFile {
         path: member_file(layout.cluster()),
         mode: 0o644,
-        contents: of_member(layout.cluster(), &ends.collect::<Vec<_>>(), places).into(),
+        contents: render_member_metrics(layout.cluster(), &ends.collect::<Vec<_>>(), places).into(),
     })
 }

@@ -120,7 +120,7 @@ pub(super) struct Differences {
 
 impl Differences {
     /// Of a part that has only these files.
-    fn of_files(files: Vec<DesiredFile>, seen: &ObservedMemberServer) -> Self {
+    fn from_files(files: Vec<DesiredFile>, seen: &ObservedMemberServer) -> Self {
         Self {
             drift: super::file::drift(&files, seen),
             files,
@@ -129,7 +129,7 @@ impl Differences {
     }
 
     /// Of a part whose steps repair all of its drift.
-    fn of_drift(drift: Drift) -> Self {
+    fn from_drift(drift: Drift) -> Self {
         Self {
             needs_steps: !drift.is_empty(),
             drift,

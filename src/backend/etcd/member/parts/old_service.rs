@@ -22,14 +22,17 @@ impl Part for OldService {
     }
 
     fn paths(&self, member: &MemberModel, _: &Layout) -> Vec<String> {
-        DropIn::of(member).into_iter().map(|drop_in| drop_in.0.path).collect()
+        DropIn::for_member(member)
+            .into_iter()
+            .map(|drop_in| drop_in.0.path)
+            .collect()
     }
 
     /// A server that joined later may use a service of that name for something else.
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        let drop_in = DropIn::of(&on.decoded.member).filter(|_| on.observed.was_adopted);
+        let drop_in = DropIn::for_member(&on.decoded.member).filter(|_| on.observed.was_adopted);
         let drift = drop_in.map_or_else(Drift::default, |drop_in| file::drift(&[drop_in.0], on.observed));
-        Ok(Differences::of_drift(drift))
+        Ok(Differences::from_drift(drift))
     }
 
     fn restart_for_drift(&self, _: &Layout, _: &str, kind: Kind) -> Option<RestartReason> {
@@ -37,7 +40,7 @@ impl Part for OldService {
     }
 
     fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
-        Ok(DropIn::of(&on.decoded.member)
+        Ok(DropIn::for_member(&on.decoded.member)
             .iter()
             .fold(script, |script, drop_in| drop_in.put(script)))
     }
@@ -48,7 +51,7 @@ pub(in crate::backend::etcd::member) struct DropIn(DesiredFile);
 
 impl DropIn {
     /// `None` for a cluster that was not adopted.
-    pub(in crate::backend::etcd::member) fn of(member: &MemberModel) -> Option<Self> {
+    pub(in crate::backend::etcd::member) fn for_member(member: &MemberModel) -> Option<Self> {
         let (service, cluster) = (member.cluster.adopted_from.as_ref()?, &member.cluster.name);
         Some(Self(DesiredFile {
             path: drop_in_file(service, cluster),
@@ -63,7 +66,7 @@ impl DropIn {
         script
             .set("drop_in", &path)
             .line("(umask 022; mkdir -p \"${drop_in%/*}\"); relabel \"${drop_in%/*}\"")
-            .write_file(&FileSpec::of_root(path, mode, contents))
+            .write_file(&FileSpec::owned_by_root(path, mode, contents))
             .line("services_reload")
     }
 }
@@ -72,7 +75,7 @@ impl DropIn {
 ///
 /// # Errors
 /// If the script can't run.
-pub(crate) async fn data_dir_of_successor(host: &Host, cluster: &str) -> Result<Option<String>, RunError> {
+pub(crate) async fn data_dir_after_adopted_member(host: &Host, cluster: &str) -> Result<Option<String>, RunError> {
     let script = Script::new("choosing the data directory on a server whose member was adopted")
         .set("cluster", cluster)
         .include(SUCCESSOR);

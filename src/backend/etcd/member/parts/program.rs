@@ -20,7 +20,7 @@ impl Part for Program {
         let (Decoded { member, version, .. }, seen) = (on.decoded, on.observed);
         let executable = binary::executable(member, version, seen)?;
         let Some(apply) = on.apply else {
-            return Ok(Differences::of_drift(drift(on, executable.as_str())));
+            return Ok(Differences::from_drift(drift(on, executable.as_str())));
         };
         // An apply compares with the planned binary, where a refresh has the one of the state.
         let other_version = seen.running.as_ref().is_some_and(|runs| *runs != version.to_string());

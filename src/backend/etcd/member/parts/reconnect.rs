@@ -29,7 +29,7 @@ impl Part for ReconnectService {
         if let Some(drift) = service.drift(&on.observed.reconnect) {
             found.note(reconnect::unit_name(&service.name), Kind::from(drift));
         }
-        Ok(Differences::of_drift(found))
+        Ok(Differences::from_drift(found))
     }
 
     fn stage(&self) -> Stage {

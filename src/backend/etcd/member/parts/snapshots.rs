@@ -47,7 +47,7 @@ impl Part for Snapshots {
     }
 
     fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        Ok(Differences::of_drift(differences(
+        Ok(Differences::from_drift(differences(
             desired_setup(decoded, observed)?.as_ref(),
             &decoded.layout,
             observed,
@@ -113,7 +113,7 @@ fn desired_setup(
         version: version.clone(),
         endpoint: format!("{}://{loopback}:{}", topology.scheme(), server.client_port),
         tls: member.cluster.tls_enabled(),
-        bucket: model.s3.as_ref().map(|s3| s3.of_server(&member.server)),
+        bucket: model.s3.as_ref().map(|s3| s3.settings_for_server(&member.server)),
         metrics: member.metrics.is_some(),
     };
     let cluster = layout.cluster();

@@ -47,7 +47,7 @@ impl Part for Unit {
     }
 
     fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        let mut found = Differences::of_files(files(decoded, observed)?, observed);
+        let mut found = Differences::from_files(files(decoded, observed)?, observed);
         if observed.lacks_command {
             found
                 .drift

@@ -155,7 +155,7 @@ fn the_users_choice_is_known_in_the_plan() {
 }
 
 #[test]
-fn servers_of_a_known_network_change_no_timing_and_those_of_a_new_one_only_raise_it() {
+fn only_a_new_network_changes_the_timing_and_only_upward() {
     let two = cluster(&[("a1", "A"), ("b1", "B")]);
     let state = with(
         applied(&Value::Null, &two, 212.0, ""),

@@ -108,7 +108,7 @@ fn without_install_the_version_names_a_release() {
 }
 
 #[test]
-fn ranges_of_two_families_are_refused_unless_k3s_has_them() {
+fn dual_stack_ranges_are_refused_unless_k3s_has_them() {
     let with = |ranges: &str| {
         let (server, topology) = server(&[("cluster-cidr", ranges)]);
         super::super::Decoded {
@@ -122,7 +122,7 @@ fn ranges_of_two_families_are_refused_unless_k3s_has_them() {
         }
     };
     let (one, two) = (with("10.42.0.0/16"), with("10.42.0.0/16,fd00:42::/56"));
-    let refuses = |before, now| super::super::plan::of_families(before, now).is_some();
+    let refuses = |before, now| super::super::plan::dual_stack_error(before, now).is_some();
     assert!(refuses(None, &two));
     assert!(!refuses(None, &one) && !refuses(Some(&two), &two));
 }

@@ -17,7 +17,7 @@ pub(crate) enum Warning<'a> {
     },
     /// `is_there`: the member runs with that data directory, and is not about to be adopted.
     #[strum(serialize = "data-of-other-installation")]
-    DataOfOtherInstallation {
+    DataInOtherInstallationDir {
         server: &'a str,
         cluster: &'a str,
         folder: &'a str,
@@ -25,7 +25,7 @@ pub(crate) enum Warning<'a> {
         is_there: bool,
     },
     #[strum(serialize = "binary-of-package")]
-    BinaryOfPackage { server: &'a str },
+    BinaryBelongsToPackage { server: &'a str },
     AdoptionClosesListeners {
         server: &'a str,
         closed: Vec<SocketAddr>,
@@ -68,7 +68,7 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.server())
             }
-            Warning::DataOfOtherInstallation {
+            Warning::DataInOtherInstallationDir {
                 server,
                 cluster,
                 folder,
@@ -105,7 +105,7 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.data_dir())
             }
-            Warning::BinaryOfPackage { server } => {
+            Warning::BinaryBelongsToPackage { server } => {
                 let detail = format!(
                     "On server {server}, `binary.host_path` names the etcd of the system's package. An upgrade of the package replaces it with \
                      another version, and after a removal the member can't start. Leave `binary` out for the official release, or set it to a copy \

@@ -19,7 +19,7 @@ fn coded(part: &str, text: &str) -> String {
     if Kind::read(text).is_some_and(|kind| kind != Kind::Differs || !is_certificate(part)) {
         return text.to_owned();
     }
-    match kind_of(part, text) {
+    match kind_from_sentence(part, text) {
         Some(kind) => Difference::with(kind, text).to_string(),
         // The entry stays. So the plan has an update, and that update fails if the server can't be reached.
         None => format!("unknown: {text}"),
@@ -31,7 +31,7 @@ fn is_certificate(part: &str) -> bool {
 }
 
 /// These texts are in the states of users, and never change.
-fn kind_of(part: &str, text: &str) -> Option<Kind> {
+fn kind_from_sentence(part: &str, text: &str) -> Option<Kind> {
     Some(match (part, text) {
         (_, "runs the member; it was not taken over yet") => Kind::NotAdopted,
         (_, "ran the member; it is being taken over") => Kind::AdoptionBegun,

@@ -97,7 +97,7 @@ fn a_wrong_bucket_is_refused_at_its_attribute() {
         let mut s3 = Value::object(good.clone());
         s3.set(name, value);
         let mut diagnostics = check(&BUCKET.attributes(), &s3);
-        validate_bucket(&s3, &Path::of("s3"), &mut diagnostics);
+        validate_bucket(&s3, &Path::from_attribute("s3"), &mut diagnostics);
         diagnostics.iter().map(|one| format!("{one:?}")).collect::<Vec<_>>()
     };
     assert!(said("keep", Value::Null).is_empty());

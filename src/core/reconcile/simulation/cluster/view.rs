@@ -264,7 +264,7 @@ impl Backend for View<'_> {
                     world.machines[server]
                         .view
                         .iter()
-                        .filter(|(other, _)| world.keeps_name_of(**other, &known)),
+                        .filter(|(other, _)| world.keeps_hosts_file_entry(**other, &known)),
                 );
             }
             let machine = &mut world.machines[server];

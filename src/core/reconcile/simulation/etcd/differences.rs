@@ -74,7 +74,7 @@ impl Simulation {
     }
 
     /// `backend/etcd/cluster/strangers.rs`: whether the name of this server stays in the views. `known` are the servers of state and plan.
-    pub(crate) fn keeps_name_of(&self, server: Server, known: &Servers) -> bool {
+    pub(crate) fn keeps_hosts_file_entry(&self, server: Server, known: &Servers) -> bool {
         if self.k3s || known.contains(&server) {
             return false;
         }

@@ -81,7 +81,7 @@ impl member::k3s::Backend for Member<'_> {
     }
 
     fn options(&self) -> shared::Shared {
-        shared::Shared::of(&BTreeMap::new())
+        shared::Shared::from_config(&BTreeMap::new())
     }
 
     async fn prepare(&self, _: &Machine) -> Result<Machine, Why> {

@@ -35,7 +35,7 @@ pub(super) enum UserAction {
 }
 
 /// The texts of these are in `blocks`.
-pub(super) fn of_plan(refused: PlanRefused) -> Vec<UserAction> {
+pub(super) fn actions_for_plan_refusal(refused: PlanRefused) -> Vec<UserAction> {
     match refused {
         PlanRefused::Join(refusal) => vec![UserAction::Follow(refusal.remedy())],
         PlanRefused::Version => vec![UserAction::RevertVersion],
@@ -47,11 +47,11 @@ pub(super) fn of_plan(refused: PlanRefused) -> Vec<UserAction> {
     }
 }
 
-pub(super) fn of_apply(why: &Why) -> Vec<UserAction> {
+pub(super) fn actions_for_apply_error(why: &Why) -> Vec<UserAction> {
     match why {
         Why::Join(refusal) => vec![UserAction::Follow(refusal.remedy())],
-        Why::Member(refusal) => actions_advised_by(refusal, of_member(refusal)),
-        Why::Leaving(refusal) => actions_advised_by(refusal, of_leaving(refusal)),
+        Why::Member(refusal) => actions_advised_by(refusal, member_refusal_advice(refusal)),
+        Why::Leaving(refusal) => actions_advised_by(refusal, removal_refusal_advice(refusal)),
         Why::BootstrapRefused(all) => all
             .iter()
             .flat_map(|one| actions_advised_by(one, bootstrap_refusal_advice(one)))
@@ -80,7 +80,7 @@ fn start_members_advice() -> Quotes {
     vec![("Bring ", UserAction::StartOthers)]
 }
 
-fn of_member(refusal: &MemberRefusal) -> Quotes {
+fn member_refusal_advice(refusal: &MemberRefusal) -> Quotes {
     use MemberRefusal::*;
     match refusal {
         NoCluster | Quorum { .. } | TooFewHealthyToAddMember { .. } | Restart { .. } | Unsettled | NoQuorum => {
@@ -127,7 +127,7 @@ fn of_member(refusal: &MemberRefusal) -> Quotes {
     }
 }
 
-fn of_leaving(refusal: &LeavingRefusal) -> Quotes {
+fn removal_refusal_advice(refusal: &LeavingRefusal) -> Quotes {
     use LeavingRefusal::*;
     match refusal {
         Quorum { .. } | NoQuorum => start_members_advice(),

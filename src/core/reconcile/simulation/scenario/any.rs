@@ -98,13 +98,13 @@ fn any_act() -> impl Strategy<Value = Act> {
 
 /// Any story. One in three is about k3s.
 pub(crate) fn any_scenario() -> impl Strategy<Value = Scenario> {
-    prop_oneof![2 => of_etcd(), 1 => of_etcd().prop_map(as_k3s)]
+    prop_oneof![2 => any_etcd_scenario(), 1 => any_etcd_scenario().prop_map(as_k3s)]
 }
 
 /// A new etcd cluster, and an action that meets faults.
 pub(crate) fn any_action() -> impl Strategy<Value = Scenario> {
     let event = prop_oneof![Just(Event::Restart), Just(Event::Defragmentation)];
-    (of_etcd(), event).prop_map(|(mut story, event)| {
+    (any_etcd_scenario(), event).prop_map(|(mut story, event)| {
         let founds = Act {
             parallelism: 10,
             ..Act::default()
@@ -155,7 +155,7 @@ pub(crate) fn any_difference() -> impl Strategy<Value = Scenario> {
 /// A new etcd cluster that can't take every member.
 pub(crate) fn any_blocked_join_scenario() -> impl Strategy<Value = Scenario> {
     let hindrance = prop::sample::select(&[JoinBlocker::NoCaKeys, JoinBlocker::NoSpace, JoinBlocker::SmallerQuota][..]);
-    (of_etcd(), hindrance).prop_map(|(mut story, hindrance)| {
+    (any_etcd_scenario(), hindrance).prop_map(|(mut story, hindrance)| {
         let founds = Act {
             parallelism: 10,
             ..Act::default()
@@ -189,7 +189,7 @@ pub(crate) fn any_new_addresses() -> impl Strategy<Value = Scenario> {
 /// A new etcd cluster that is rolled back, after the loss of no, some or all servers. The rollback meets faults.
 pub(crate) fn any_rollback() -> impl Strategy<Value = Scenario> {
     let lost = prop_oneof![3 => some_servers(), 1 => Just(u16::MAX)];
-    (of_etcd(), lost, prop::option::of(0usize..40)).prop_map(|(mut story, lost, killed)| {
+    (any_etcd_scenario(), lost, prop::option::of(0usize..40)).prop_map(|(mut story, lost, killed)| {
         let founds = Act {
             parallelism: 10,
             ..Act::default()
@@ -214,7 +214,7 @@ fn as_k3s(mut story: Scenario) -> Scenario {
     story
 }
 
-fn of_etcd() -> impl Strategy<Value = Scenario> {
+fn any_etcd_scenario() -> impl Strategy<Value = Scenario> {
     (
         any::<u64>(),
         1usize..=SERVERS,

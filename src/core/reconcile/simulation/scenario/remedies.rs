@@ -48,8 +48,11 @@ impl Stage {
                 End::Converged | End::ConvergedAfter(_) => {
                     return Ok(first.or((token != self.state.token()).then_some(End::Refused(Vec::new()))));
                 }
-                End::PlanRefused(refused) => vec![(None, advice::of_plan(*refused))],
-                End::Refused(all) => all.iter().map(|(at, why)| (*at, advice::of_apply(why))).collect(),
+                End::PlanRefused(refused) => vec![(None, advice::actions_for_plan_refusal(*refused))],
+                End::Refused(all) => all
+                    .iter()
+                    .map(|(at, why)| (*at, advice::actions_for_apply_error(why)))
+                    .collect(),
             };
             let mut followed = Vec::new();
             for (server, deeds) in deeds {

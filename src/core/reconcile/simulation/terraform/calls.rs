@@ -46,7 +46,11 @@ impl Run {
         };
         self.next += 1;
         self.active.insert(self.next, active_call);
-        Some((self.next, self.processes[self.process_of(server)].clone(), planned))
+        Some((
+            self.next,
+            self.processes[self.process_index_for(server)].clone(),
+            planned,
+        ))
     }
 
     /// Makes all calls, as many at once as Terraform may.

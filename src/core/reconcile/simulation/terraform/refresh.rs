@@ -89,7 +89,7 @@ impl State {
             let own = machine
                 .view
                 .iter()
-                .filter(|(other, _)| !world.keeps_name_of(**other, &cluster.servers));
+                .filter(|(other, _)| !world.keeps_hosts_file_entry(**other, &cluster.servers));
             own.ne(&cluster.addresses) || (world.k3s && machine.token.is_none())
         });
         cluster.phase = refreshed(

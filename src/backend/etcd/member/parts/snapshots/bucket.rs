@@ -18,7 +18,7 @@ const AS_COPIER: Fragment = Fragment::steps(include_str!("as_copier.sh"), &[TRY_
 
 impl BucketModel {
     /// The bucket as this server writes to it.
-    pub fn of_server(&self, server: &str) -> Bucket {
+    pub fn settings_for_server(&self, server: &str) -> Bucket {
         Bucket {
             endpoint: self.endpoint.clone(),
             region: self.region.clone().unwrap_or_else(|| REGION.into()),
@@ -43,7 +43,7 @@ impl BucketModel {
         layout: &Layout,
         server: &str,
     ) -> Result<Output, RunError> {
-        let bucket = self.of_server(server);
+        let bucket = self.settings_for_server(server);
         let more = [
             (
                 "s3_secret_key",
