@@ -334,7 +334,7 @@ fn each_foreign_program_has_one_reader_of_its_messages() {
     let readers = [
         // The upgrade of old states, which have sentences without a code.
         "blocks/resource/member/drift/sentences.rs",
-        "core/topology/dialled.rs",
+        "core/topology/dial_result.rs",
         "etcd/api/reason.rs",
         "host/carried.rs",
         "host/framing.rs",

@@ -292,7 +292,7 @@ fn changes_of_files_outlast_a_power_cut() {
         "host/privilege.sh",
         "etcd/manual_cleanup.rs",
         "core/membership/bootstrap/refusal.rs",
-        "core/membership/disk_inside.rs",
+        "core/membership/nested_mount.rs",
     ];
     for (name, lines) in scripts() {
         let Some(last) = lines

@@ -10,7 +10,7 @@ use super::schema::member::MEMBER;
 use super::schema::server::SERVER;
 use super::schema::snapshot::SNAPSHOT;
 use crate::config::distribution::Distribution;
-use crate::core::membership::{lost, quorum};
+use crate::core::membership::{lost_cluster, quorum};
 use crate::core::topology::FailureDomainWarning;
 use crate::etcd::certificates::CertificateInfo;
 use crate::plugin::diagnostics::{Diagnostic, Severity};
@@ -343,8 +343,8 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::ClusterLost { distribution, name } => {
                 let ways = match distribution {
-                    Distribution::Etcd => lost::ETCD_IS_LOST,
-                    Distribution::K3s => lost::K3S_IS_LOST,
+                    Distribution::Etcd => lost_cluster::ETCD_DATA_LOST_ADVICE,
+                    Distribution::K3s => lost_cluster::K3S_DATA_LOST_ADVICE,
                 };
                 // A server without a configuration is looked at in the default place.
                 let unseen = match distribution {
@@ -565,6 +565,8 @@ pub(crate) fn failure_domain_warning(warning: &FailureDomainWarning) -> Diagnost
         FailureDomainWarning::CriticalNetwork { network, .. } => {
             Diagnostic::warning(code, format!("The quorum depends on the network {network}"), detail)
         }
-        FailureDomainWarning::FewRelays { .. } => Diagnostic::warning(code, "The quorum depends on few relays", detail),
+        FailureDomainWarning::TooFewRelays { .. } => {
+            Diagnostic::warning(code, "The quorum depends on few relays", detail)
+        }
     }
 }

@@ -297,7 +297,7 @@ impl LeafRequest {
         ];
         ip_addresses.extend(server.public_ip());
         let mut dns_names = vec![domain.stable_name(&server.name), "localhost".to_owned()];
-        dns_names.extend(server.public_name().map(ToString::to_string));
+        dns_names.extend(server.public_dns_name().map(ToString::to_string));
         Self {
             common_name: server.name.to_string(),
             dns_names,

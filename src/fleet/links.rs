@@ -14,8 +14,10 @@ use std::time::Duration;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
 use crate::config::warnings::Warning;
-use crate::core::membership::preflight::{Outcome, Pair};
-use crate::core::topology::links::{Links, Traffic, links, near_end, relays};
+use crate::core::membership::preflight::{DialOutcome, DialedPair};
+use crate::core::topology::links::{
+    LinkTraffic, ServerLinks, link_local_end, links_by_server, relays_by_outbound_server,
+};
 use crate::core::topology::{Endpoint, ServerName, Topology};
 use crate::fleet::scripts::WHOLE_KEY;
 use crate::fleet::servers::connections::Connections;
@@ -40,7 +42,7 @@ pub(crate) struct Linking<'a> {
     pub connections: &'a Connections,
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
-    pub traffic: Traffic<'a>,
+    pub traffic: LinkTraffic<'a>,
     /// If the servers have noted another text, their keys are replaced.
     pub rotation: Option<&'a str>,
     /// The servers that had links before.
@@ -69,7 +71,7 @@ pub(crate) struct Down {
 /// The value of `links`: which server carries which.
 pub(crate) fn value(topology: &Topology) -> Value {
     let list = |relays: Vec<ServerName>| Value::List(relays.iter().map(|relay| relay.as_str().into()).collect());
-    let taken: BTreeMap<String, Value> = relays(topology)
+    let taken: BTreeMap<String, Value> = relays_by_outbound_server(topology)
         .into_iter()
         .map(|(name, relays)| (name.to_string(), list(relays)))
         .collect();
@@ -86,15 +88,15 @@ pub(crate) fn check_plan(connections: &Connections, prior: &Value, planned: &Val
 }
 
 /// The name in the folder and the units. No cluster's name has an underscore.
-fn link_set_name(topology: &Topology, traffic: Traffic<'_>) -> String {
+fn link_set_name(topology: &Topology, traffic: LinkTraffic<'_>) -> String {
     match traffic {
-        Traffic::Peers => topology.cluster().to_string(),
-        Traffic::K3s(_) => format!("k3s_{}", topology.cluster()),
+        LinkTraffic::EtcdPeers => topology.cluster_name().to_string(),
+        LinkTraffic::K3s(_) => format!("k3s_{}", topology.cluster_name()),
     }
 }
 
 /// Has a script answer `link-keys-due`, if this server's keys are to be replaced, and `stopped` for each of `$units` that has a damaged file.
-pub(crate) fn observe_keys(script: Script, topology: &Topology, traffic: Traffic<'_>) -> Script {
+pub(crate) fn observe_keys(script: Script, topology: &Topology, traffic: LinkTraffic<'_>) -> Script {
     let script = script.set("links", format!("{FOLDER}/{}", link_set_name(topology, traffic)));
     script
         .line(KEYS_DUE)
@@ -110,8 +112,8 @@ pub(crate) fn drift(server: &str, stopped: &[String], keys_due: bool) -> Vec<Dia
 }
 
 /// The services of the links of a server.
-pub(crate) fn unit_names_for_server(topology: &Topology, traffic: Traffic<'_>, server: &str) -> Vec<String> {
-    let all = links(topology, traffic);
+pub(crate) fn unit_names_for_server(topology: &Topology, traffic: LinkTraffic<'_>, server: &str) -> Vec<String> {
+    let all = links_by_server(topology, traffic);
     let Some((name, links)) = all.iter().find(|(name, _)| name.as_str() == server) else {
         return Vec::new();
     };
@@ -121,7 +123,7 @@ pub(crate) fn unit_names_for_server(topology: &Topology, traffic: Traffic<'_>, s
 
 /// The servers that have to do with links.
 pub(crate) fn linked(topology: &Topology) -> BTreeSet<String> {
-    links(topology, Traffic::Peers)
+    links_by_server(topology, LinkTraffic::EtcdPeers)
         .keys()
         .map(ToString::to_string)
         .collect()
@@ -132,9 +134,12 @@ impl Linking<'_> {
     ///
     /// Keys are replaced in two rounds. All servers accept the next keys, before any server uses them.
     pub(crate) async fn make(&self) -> Vec<Down> {
-        let mut all = links(self.topology, self.traffic);
+        let mut all = links_by_server(self.topology, self.traffic);
         for (relay, keepers) in &self.kept {
-            all.entry(relay.clone()).or_default().takes.extend(keepers.clone());
+            all.entry(relay.clone())
+                .or_default()
+                .accepted_from
+                .extend(keepers.clone());
         }
         let unlinked =
             self.servers(|name| self.before.contains(name) && all.keys().all(|linked| linked.as_str() != name));
@@ -158,7 +163,7 @@ impl Linking<'_> {
     }
 
     /// Returns the links that are down, and whether there are next keys that all servers accept.
-    async fn round(&self, all: &BTreeMap<ServerName, Links>, switch: bool) -> (Vec<Down>, bool) {
+    async fn round(&self, all: &BTreeMap<ServerName, ServerLinks>, switch: bool) -> (Vec<Down>, bool) {
         let of: &BTreeMap<&str, _> = &all.iter().map(|(name, links)| (name.as_str(), (name, links))).collect();
         let servers = self.servers(|name| of.contains_key(name));
         let keys = &on_each(self.connections, &servers, self.within, false, |_, host| async move {
@@ -166,7 +171,9 @@ impl Linking<'_> {
         })
         .await;
         let having_keys = |relays: bool| {
-            self.servers(|name| keys.get(name).is_some_and(Result::is_ok) && of[name].1.takes.is_empty() != relays)
+            self.servers(|name| {
+                keys.get(name).is_some_and(Result::is_ok) && of[name].1.accepted_from.is_empty() != relays
+            })
         };
         let (keepers, relays) = (having_keys(false), having_keys(true));
         let (mut put, mut down) = (Each::new(), Each::new());
@@ -203,10 +210,10 @@ impl Linking<'_> {
 
     /// Takes everything away that links need on these servers: first where they are kept, as we may come by them.
     pub(crate) async fn unmake(&self, on: impl Fn(&str) -> bool) {
-        let all = links(self.topology, self.traffic);
+        let all = links_by_server(self.topology, self.traffic);
         let taking = |name: &str| {
             all.iter()
-                .any(|(server, links)| server.as_str() == name && !links.takes.is_empty())
+                .any(|(server, links)| server.as_str() == name && !links.accepted_from.is_empty())
         };
         for relays in [false, true] {
             let servers = self
@@ -232,7 +239,7 @@ impl Linking<'_> {
             .set("generation", format!("({})", self.rotation.unwrap_or_default()))
             .set("switch", if switch { "yes" } else { "" })
             .include(PRIVILEGE)
-            .set("link_port", self.traffic.port().to_string())
+            .set("link_port", self.traffic.relay_port().to_string())
             .include(ports::SCRIPT)
             .line(KEYS_DUE)
             .include(KEYS);
@@ -251,7 +258,13 @@ impl Linking<'_> {
         })
     }
 
-    async fn put(&self, host: &Host, server: &ServerName, links: &Links, keys: &Each<Keys>) -> Result<(), RunError> {
+    async fn put(
+        &self,
+        host: &Host,
+        server: &ServerName,
+        links: &ServerLinks,
+        keys: &Each<Keys>,
+    ) -> Result<(), RunError> {
         let cluster = &self.name();
         let Some(place) = self.topology.servers().get(server) else {
             return Ok(());
@@ -270,9 +283,9 @@ impl Linking<'_> {
                 .unwrap_or_default()
         };
         let relays: BTreeSet<&ServerName> = links
-            .keeps
+            .opened_to_relays
             .keys()
-            .chain(links.reaches.values().flat_map(BTreeMap::keys))
+            .chain(links.peers_via_relays.values().flat_map(BTreeMap::keys))
             .collect();
         let believed = relays.into_iter().fold(String::new(), |mut text, relay| {
             for key in key(TrustFile::Believed, relay.as_str()) {
@@ -306,7 +319,7 @@ impl Linking<'_> {
             .write_file(&FileSpec::owned_by_root(
                 at("sshd_config"),
                 0o644,
-                sshd_config(cluster, self.traffic.port(), links),
+                sshd_config(cluster, self.traffic.relay_port(), links),
             ))
             .line("if [ $changed = 1 ]; then settings=\"etcd-links@$cluster.service\"; fi");
         for unit in &units {
@@ -322,15 +335,23 @@ impl Linking<'_> {
     }
 
     /// The servers whose SSH a relay leads to, each with the near end for that.
-    fn ssh_ends<'l>(&self, links: &'l Links) -> Vec<(&'l ServerName, SocketAddr)> {
-        let end = |name| Some((name, near_end(self.topology.servers().get(name)?.ssh_near_end()?)));
-        let keepers = links.takes.keys().filter(|name| links.near_ends.contains_key(*name));
+    fn ssh_ends<'l>(&self, links: &'l ServerLinks) -> Vec<(&'l ServerName, SocketAddr)> {
+        let end = |name| {
+            Some((
+                name,
+                link_local_end(self.topology.servers().get(name)?.ssh_port_on_relay()?),
+            ))
+        };
+        let keepers = links
+            .accepted_from
+            .keys()
+            .filter(|name| links.local_ends.contains_key(*name));
         keepers.filter_map(end).collect()
     }
 
     /// The near ends that don't listen on a server, or lead to no SSH server.
-    async fn down(&self, host: &Host, links: &Links) -> Result<BTreeSet<SocketAddr>, RunError> {
-        let places: Vec<String> = links.near_ends.values().map(ToString::to_string).collect();
+    async fn down(&self, host: &Host, links: &ServerLinks) -> Result<BTreeSet<SocketAddr>, RunError> {
+        let places: Vec<String> = links.local_ends.values().map(ToString::to_string).collect();
         if places.is_empty() {
             return Ok(BTreeSet::new());
         }

@@ -1,6 +1,6 @@
 //! The objects that this process has created or planned.
 
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -8,22 +8,22 @@ use std::sync::{Mutex, PoisonError};
 /// Which object each thing belongs to, as far as this process has created or planned it.
 #[derive(Default)]
 pub struct Newest {
-    objects: Mutex<HashMap<String, Option<Incarnation>>>,
+    objects: Mutex<HashMap<String, Option<TerraformObjectId>>>,
     /// The objects of each thing that a plan keeps, and those that it deletes.
-    planned: Mutex<HashMap<String, [Option<Option<Incarnation>>; 2]>>,
+    planned: Mutex<HashMap<String, [Option<Option<TerraformObjectId>>; 2]>>,
     /// Whether this process makes the plans of several runs, as `terraform test` has it.
     later_run: AtomicBool,
 }
 
 impl Newest {
     /// Notes to which object a thing belongs; says what was noted before.
-    pub fn note(&self, thing: &str, object: Option<Incarnation>) -> Option<Option<Incarnation>> {
+    pub fn note(&self, thing: &str, object: Option<TerraformObjectId>) -> Option<Option<TerraformObjectId>> {
         let mut objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
         objects.insert(thing.to_owned(), object)
     }
 
     /// Puts back what was noted before.
-    pub fn put_back(&self, thing: &str, before: Option<Option<Incarnation>>) {
+    pub fn put_back(&self, thing: &str, before: Option<Option<TerraformObjectId>>) {
         let mut objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
         match before {
             Some(before) => objects.insert(thing.to_owned(), before),
@@ -38,7 +38,7 @@ impl Newest {
 
     /// Notes that a plan keeps this object of the thing, or deletes it. Returns whether it does both: an import gave the object a second address.
     /// An object that was imported has no identity before its first apply.
-    pub(crate) fn is_planned_twice(&self, thing: &str, object: Option<&Incarnation>, goes: bool) -> bool {
+    pub(crate) fn is_planned_twice(&self, thing: &str, object: Option<&TerraformObjectId>, goes: bool) -> bool {
         let mut planned = self.planned.lock().unwrap_or_else(PoisonError::into_inner);
         let of_thing = planned.entry(thing.to_owned()).or_default();
         of_thing[usize::from(goes)] = Some(object.cloned());
@@ -55,7 +55,7 @@ impl Newest {
     }
 
     /// Whether the thing belongs to a newer object; `None` where this process does not know.
-    pub fn is_superseded(&self, thing: &str, own: Option<&Incarnation>) -> Option<bool> {
+    pub fn is_superseded(&self, thing: &str, own: Option<&TerraformObjectId>) -> Option<bool> {
         let objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
         objects.get(thing).map(|newest| newest.as_ref() != own)
     }
@@ -67,9 +67,9 @@ mod tests {
 
     #[test]
     fn an_object_is_not_kept_and_deleted_at_once() {
-        let one = Incarnation::parse("0a");
-        let other = Incarnation::parse("1b");
-        let planned = |retained: &Option<Incarnation>, deleted: &Option<Incarnation>| {
+        let one = TerraformObjectId::parse("0a");
+        let other = TerraformObjectId::parse("1b");
+        let planned = |retained: &Option<TerraformObjectId>, deleted: &Option<TerraformObjectId>| {
             let newest = Newest::default();
             assert!(!newest.is_planned_twice("m", retained.as_ref(), false));
             assert!(!newest.is_planned_twice("n", deleted.as_ref(), true));
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn a_resource_belongs_to_the_object_that_created_it() {
-        let one = |text: &str| Incarnation::parse(text);
+        let one = |text: &str| TerraformObjectId::parse(text);
         let newest = Newest::default();
         assert_eq!(newest.is_superseded("m", one("0a").as_ref()), None);
         newest.note("m", None);

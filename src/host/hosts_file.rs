@@ -12,7 +12,7 @@ use super::files::FileSpec;
 use super::output::Output;
 use super::privilege::PRIVILEGE;
 use super::script::Script;
-use crate::core::topology::{ClusterName, Topology, View};
+use crate::core::topology::{ClusterName, PeerAddressView, Topology};
 use crate::host::Fragment;
 
 /// The place of the file on every server.
@@ -109,13 +109,13 @@ pub fn with_marks(script: Script, cluster: &ClusterName) -> Script {
         .set("end_mark", end_mark(cluster))
 }
 
-fn view(topology: &Topology, server: &str) -> Option<View> {
-    topology.view(topology.find(server).ok()?.0).ok()
+fn view(topology: &Topology, server: &str) -> Option<PeerAddressView> {
+    topology.peer_address_view(topology.find_server(server).ok()?.0).ok()
 }
 
 fn block(topology: &Topology, server: &str, kept: &[String]) -> String {
     let lines = view(topology, server).map(|view| view.hosts_lines);
-    render(topology.cluster(), &[&lines.unwrap_or_default(), kept].concat())
+    render(topology.cluster_name(), &[&lines.unwrap_or_default(), kept].concat())
 }
 
 /// The copy of the cluster's block, for the [`watcher`].
@@ -135,7 +135,7 @@ pub fn write(
     kept: &[String],
     make_folder: impl FnOnce(Script) -> Script,
 ) -> Script {
-    let (cluster, block) = (topology.cluster(), block(topology, server, kept));
+    let (cluster, block) = (topology.cluster_name(), block(topology, server, kept));
     let looks_up = look_up::is_needed_on(topology, server);
     let script = script.line(include_str!("hosts_file/dangling.sh"));
     let script = make_folder(with_marks(with_editor(script), cluster).set("block", &block));

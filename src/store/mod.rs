@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use time::OffsetDateTime;
 
 use crate::ambient::clock;
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::snapshot::Retention;
 use crate::etcd::snapshot::name::Name;
 use crate::store::file::Draft;
@@ -25,7 +25,7 @@ pub struct Stored {
     /// In bytes.
     pub size: u64,
     /// Differs between two files of one path, even if their contents are equal.
-    pub written: Option<Incarnation>,
+    pub written: Option<TerraformObjectId>,
 }
 
 /// A snapshot in a folder.
@@ -67,7 +67,7 @@ pub trait Store: Send + Sync {
     fn draft(&self, place: &Place, cluster: &str) -> io::Result<Draft>;
 
     /// The file appears whole or not at all. Returns [`Stored::written`].
-    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>>;
+    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<TerraformObjectId>>;
 
     /// `None` if it is not there.
     async fn metadata(&self, file: &str) -> io::Result<Option<Stored>>;
@@ -130,7 +130,7 @@ impl dyn Store {
             .into_iter()
             .map(|one| ((now - one.name.taken_at).try_into().unwrap_or_default(), one.file));
         let mut gone = Vec::new();
-        for file in retention.superfluous(aged.collect()) {
+        for file in retention.snapshots_to_delete(aged.collect()) {
             if file != own && !self.is_protected(&file).await? {
                 self.delete(&file).await?;
                 gone.push(file);

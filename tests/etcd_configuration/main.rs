@@ -151,7 +151,7 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
         public_address: None,
         egress_addresses: Vec::new(),
         outbound_only: false,
-        ssh_link: false,
+        link_forwards_ssh: false,
         peer_port: free_port(),
         client_port: free_port(),
     };
@@ -187,7 +187,7 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
         listen_client_urls: vec![format!("https://127.0.0.1:{}", server.client_port)],
         initial_advertise_peer_urls: vec![topology.peer_url(&server.name).unwrap()],
         advertise_client_urls: vec![topology.client_url(&server.name).unwrap()],
-        initial_cluster: topology.view(&server.name).unwrap().initial_cluster,
+        initial_cluster: topology.peer_address_view(&server.name).unwrap().initial_cluster,
         initial_cluster_state: InitialClusterState::Existing,
         initial_cluster_token: "main-1".into(),
         peer_tls: Some(PeerTls {
@@ -218,7 +218,7 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
         ),
     };
     let mut founding = standing.clone();
-    founding.initial_cluster = topology.name_form();
+    founding.initial_cluster = topology.initial_cluster_with_names();
     founding.initial_cluster_state = InitialClusterState::New;
     founding.revoked_file = None;
 

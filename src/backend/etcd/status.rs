@@ -12,10 +12,10 @@ use self::snapshots::ScheduledSnapshotsStatus;
 use crate::ambient::clock;
 use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::damage::copied;
-use crate::core::membership::health::Fsyncs;
+use crate::core::membership::damage::detect_copied_data;
+use crate::core::membership::health::FsyncStats;
 use crate::core::membership::sockets::{Socket, is_big_endian};
-use crate::core::topology::{Dialled, ServerName, Topology};
+use crate::core::topology::{DialResult, ServerName, Topology};
 use crate::etcd::api::{Alarm, ApiError, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::unit_name;
@@ -68,9 +68,9 @@ pub(crate) struct StatusObservation {
     pub members: Option<Vec<Member>>,
     pub metrics: Option<Metrics>,
     /// Its synchronous writes of the log: while it was looked at, or if those were too few, since it started.
-    pub fsyncs: Option<Fsyncs>,
+    pub fsyncs: Option<FsyncStats>,
     /// The results of connecting from the server to each peer just now.
-    pub dialled: BTreeMap<String, Dialled>,
+    pub dialled: BTreeMap<String, DialResult>,
 }
 
 /// The API of a member that has answered.
@@ -90,7 +90,7 @@ pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, Stat
     let answers: Vec<comparison::RespondingMember> = looks.iter().filter_map(asked).collect();
     let found = comparison::compare_revisions_only(&answers, cluster, Distribution::Etcd, looks.len()).await;
     if let Some(look) = looks.values_mut().next() {
-        look.differs = found.map(|found| found.finding());
+        look.differs = found.map(|found| found.summary());
     }
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn agreement<'a>(
     let answers = voters.iter().enumerate().filter_map(|(at, (name, look))| {
         let status = look.status.as_ref().filter(|_| look.confirmed)?;
         let (leader, members) = (status.leader, look.members.clone()?);
-        let copy = copied(
+        let copy = detect_copied_data(
             name.as_str(),
             status.member_id,
             &servers_by_member_id(topology, &members),
@@ -209,9 +209,9 @@ pub(crate) async fn observe_status(
     if let Some(before) = &look.metrics {
         let left = deadline.saturating_duration_since(Instant::now());
         let now = etcd_client.metrics(name.as_str(), left).await.ok();
-        let meanwhile = now.and_then(|now| now.fsyncs(Some(before))).map(Fsyncs::from);
-        let all = || before.fsyncs(None).map(Fsyncs::from);
-        look.fsyncs = meanwhile.filter(Fsyncs::has_enough_samples).or_else(all);
+        let meanwhile = now.and_then(|now| now.fsyncs(Some(before))).map(FsyncStats::from);
+        let all = || before.fsyncs(None).map(FsyncStats::from);
+        look.fsyncs = meanwhile.filter(FsyncStats::has_enough_samples).or_else(all);
     }
     look
 }
@@ -223,7 +223,7 @@ async fn dial_peers(
     topology: &Topology,
     from: &ServerName,
     addresses: BTreeMap<String, String>,
-) -> BTreeMap<String, Dialled> {
+) -> BTreeMap<String, DialResult> {
     let peers = topology.servers().iter().filter(|(name, _)| *name != from);
     let targets = peers.filter_map(|(name, peer)| {
         Some(Target {
@@ -308,7 +308,7 @@ async fn at_server(
 
 /// The part of the script that is the same for all servers.
 fn script(topology: &Topology) -> Script {
-    let cluster = topology.cluster();
+    let cluster = topology.cluster_name();
     let ports = topology.peer_ports();
     let hex: Vec<String> = ports.iter().map(|port| format!("{port:04X}")).collect();
     let decimal: Vec<String> = ports.iter().map(ToString::to_string).collect();
@@ -377,7 +377,7 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
         election_timeout_ms: output.value("election-timeout").and_then(|ms| ms.parse().ok()),
         ports_taken: ports::read(output),
         rejected: rejected.collect(),
-        snapshots: ScheduledSnapshotsStatus::from_output(output, topology.cluster()),
+        snapshots: ScheduledSnapshotsStatus::from_output(output, topology.cluster_name()),
     }
 }
 
@@ -394,7 +394,7 @@ mod tests {
             public_address: Some(public.parse().unwrap()),
             egress_addresses: Vec::new(),
             outbound_only: false,
-            ssh_link: false,
+            link_forwards_ssh: false,
             peer_port: 2380,
             client_port: 2379,
         };

@@ -9,9 +9,9 @@ use futures::future::join_all;
 use crate::ambient::clock;
 use crate::config::model::k3s::{DATA, K3sClusterModel};
 use crate::config::model::server::ServerModel;
-use crate::core::membership::pairs::{self, Reached};
-use crate::core::topology::timing::{K3S_ELECTION_MS, silent_after_ms};
-use crate::core::topology::translation::{ETCD_PORTS, Translation};
+use crate::core::membership::pairs::{self, ConnectedPeers};
+use crate::core::topology::timing::{K3S_ELECTION_TIMEOUT_MS, peer_idle_timeout_ms};
+use crate::core::topology::translation::{AddressTranslation, ETCD_PORTS};
 use crate::etcd::api::{ApiTarget, Pages, TlsMaterial};
 use crate::etcd::certificates::have_ended;
 use crate::etcd::metrics::{Metrics, lost_peers};
@@ -89,13 +89,13 @@ pub async fn metrics_of(
 pub async fn end_stale_connections(
     connections: &Connections,
     cluster: &K3sClusterModel,
-    translation: Option<&Translation>,
+    translation: Option<&AddressTranslation>,
     names: &BTreeMap<u64, String>,
 ) {
     let Some(translation) = translation else { return };
     // Everybody dials a member at its one address.
-    let dialled = |(from, lost): (String, Reached)| {
-        let members = translation.members().iter();
+    let dialled = |(from, lost): (String, ConnectedPeers)| {
+        let members = translation.member_addresses().iter();
         let lost = members.filter(|(name, _)| lost.contains(name.as_str()));
         let addresses = lost.map(|(_, address)| SocketAddr::new((*address).into(), PEERS).into());
         (from, addresses.collect())
@@ -105,11 +105,11 @@ pub async fn end_stale_connections(
         servers: &cluster.servers,
         unit: "k3s.service",
         ports: &BTreeSet::from([PEERS]),
-        limit_ms: silent_after_ms(K3S_ELECTION_MS),
+        limit_ms: peer_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS),
     };
     let lost = async {
         let all: Vec<String> = names.values().cloned().collect();
-        let lost = pairs::by_name(&lost_peers(&metrics_of(connections, cluster, &all).await), names);
+        let lost = pairs::connected_peers_by_name(&lost_peers(&metrics_of(connections, cluster, &all).await), names);
         lost.into_iter().map(dialled).collect()
     };
     stale.end(lost).await;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{PROBES, unit};
 use crate::config::model::k3s::K3sClusterModel;
-use crate::core::membership::k3s::{Data, Holding, ObservedServer};
-use crate::core::membership::server_location::Machine;
+use crate::core::membership::k3s::{DatastoreState, ObservedServer, ServerContents};
+use crate::core::membership::server_location::MachineIdentity;
 use crate::core::topology::{ClusterName, translation};
 use crate::etcd::reconnect::{self, ObservedReconnect};
 use crate::etcd::wal::HAS_LOG;
@@ -24,7 +24,7 @@ const OBSERVE: Fragment = Fragment::steps(
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     /// For the decisions.
-    pub holding: Holding,
+    pub holding: ServerContents,
     /// Its rules, if it has any and they are in force.
     pub rules: Option<String>,
     /// Why it can take no rules. With a `datastore` that is no reason to refuse it.
@@ -49,7 +49,7 @@ pub struct Observation {
     pub keys_due: bool,
     /// Whether its firewall drops its own packets to its member address.
     pub address_blocked: bool,
-    pub machine: Machine,
+    pub machine: MachineIdentity,
     pub reconnect: ObservedReconnect,
 }
 
@@ -62,7 +62,7 @@ impl Observation {
 }
 
 pub fn script(cluster: &K3sClusterModel) -> Script {
-    let table = ClusterName::parse(&cluster.name).map(|name| translation::table_name(&name));
+    let table = ClusterName::parse(&cluster.name).map(|name| translation::nft_table_name(&name));
     reconnect::observe(Script::new("observing the server"), &unit::instance(&cluster.name))
         .set("cluster", &cluster.name)
         .set("table", table.unwrap_or_default())
@@ -81,26 +81,26 @@ pub async fn observe(host: &Host, cluster: &K3sClusterModel) -> Result<Observati
 /// Parses the output of the observing script.
 pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
     let data = match (cluster.datastore.is_some(), output.value("data")) {
-        (_, None) | (true, _) => Data::Empty,
-        (false, Some("etcd")) => Data::Etcd,
-        (false, Some("removed")) => Data::Removed,
-        (false, Some(other)) => Data::Other(other.to_owned()),
+        (_, None) | (true, _) => DatastoreState::Empty,
+        (false, Some("etcd")) => DatastoreState::EtcdData,
+        (false, Some("removed")) => DatastoreState::RemovedMemberData,
+        (false, Some(other)) => DatastoreState::OtherDatastore(other.to_owned()),
     };
     let rules = output.text("rules").filter(|_| output.value("in-force").is_some());
     // The update that writes the rules writes the ID too.
     let rules = rules.filter(|_| output.value("id").is_some());
     Observation {
-        holding: Holding {
-            id: output.value("id").map(str::to_owned),
-            name: remote_text::name(output.value("name").unwrap_or_default()),
-            permit: output.value("permit").is_some(),
+        holding: ServerContents {
+            cluster_id: output.value("id").map(str::to_owned),
+            cluster_name: remote_text::name(output.value("name").unwrap_or_default()),
+            has_bootstrap_permit: output.value("permit").is_some(),
             has_bootstrapped_marker: output.value("founded").is_some_and(|id| id == cluster.id())
                 || output.value("founded-damaged").is_some(),
-            unmounted: missing_mount::read(output).filter(|_| cluster.datastore.is_none()),
+            unmounted_mount_point: missing_mount::read(output).filter(|_| cluster.datastore.is_none()),
             data,
-            runs: !ServiceState::main_unit(output).is_stopped(),
-            foreign: output.value("foreign").map(str::to_owned),
-            lacks: output
+            is_running: !ServiceState::main_unit(output).is_stopped(),
+            foreign_installation: output.value("foreign").map(str::to_owned),
+            missing_nat_requirement: output
                 .values("lacks")
                 .next()
                 .filter(|what| cluster.datastore.is_none() || *what == "systemd")
@@ -148,8 +148,8 @@ fn lacking(what: &str) -> String {
 pub fn to_decision_input(observations: &Each<Observation>) -> BTreeMap<String, ObservedServer> {
     let seen = observations.iter().map(|(name, outcome)| {
         let seen = match outcome {
-            Ok(observation) => ObservedServer::Reached(observation.holding.clone()),
-            Err(error) => ObservedServer::Unreached(error.to_string()),
+            Ok(observation) => ObservedServer::Reachable(observation.holding.clone()),
+            Err(error) => ObservedServer::Unreachable(error.to_string()),
         };
         (name.clone(), seen)
     });

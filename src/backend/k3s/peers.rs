@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::backend::k3s::PROGRAM;
 use crate::config::model::k3s::K3sClusterModel;
-use crate::core::membership::k3s::tokens::{Fingerprint, Peer};
+use crate::core::membership::k3s::tokens::{ServerTokenState, TokenFingerprint};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
 use crate::host::{Fragment, Output, PRIVILEGE, Script, remote_text};
@@ -15,7 +15,7 @@ const PEERS: Fragment = Fragment::steps(include_str!("peers.sh"), &[PROGRAM]);
 const DELETE: Fragment = Fragment::steps(include_str!("delete.sh"), &[PRIVILEGE]);
 
 /// Asks all servers. Those that are not reached are left out.
-pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTreeMap<String, Peer> {
+pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTreeMap<String, ServerTokenState> {
     let script = &Script::new("comparing k3s' version and token")
         .set("cluster", &cluster.name)
         .set("id", cluster.id())
@@ -27,12 +27,12 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
         false,
         |_, host| async move { host.run_checked(script).await },
     );
-    let peer = |output: Output| Peer {
-        version: output.value("version").map(remote_text::one_line),
-        given: output.text("given").map(Fingerprint::from_token),
-        previous: output.text("former").map(Fingerprint::from_token),
-        stored: output.text("stored").map(Fingerprint::from_token),
-        stored_later: output.value("stored-later").is_some(),
+    let peer = |output: Output| ServerTokenState {
+        running_k3s_version: output.value("version").map(remote_text::one_line),
+        configured_token: output.text("given").map(TokenFingerprint::from_token),
+        previous_configured_token: output.text("former").map(TokenFingerprint::from_token),
+        token_stored_by_k3s: output.text("stored").map(TokenFingerprint::from_token),
+        stored_after_configured: output.value("stored-later").is_some(),
         has_encryption_file: output.value("encryption-file").is_some(),
     };
     asked

@@ -1,8 +1,8 @@
 //! The files that the translation and k3s need on a server.
 
 use super::{INSTALLED, TRUST, directory};
-use crate::core::topology::translation::table_name;
-use crate::core::topology::{ClusterName, ServerName, Translation};
+use crate::core::topology::translation::nft_table_name;
+use crate::core::topology::{AddressTranslation, ClusterName, ServerName};
 use crate::etcd::reconnect;
 use crate::etcd::unit::REFUSED_STATUS;
 use crate::etcd::wal::HAS_LOG;
@@ -60,20 +60,25 @@ fn translation_units(cluster: &str, service: &str) -> [String; 3] {
 }
 
 /// One server's translation: its rules and address, and the units that restore them at boot or after removal.
-pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation, service: &str) -> Vec<FileSpec> {
+pub fn translation(
+    cluster: &ClusterName,
+    server: &ServerName,
+    all: &AddressTranslation,
+    service: &str,
+) -> Vec<FileSpec> {
     let etc = directory(cluster.as_str());
     let unit = name(cluster.as_str());
     let address = all
-        .own_address(server)
+        .extra_member_address(server)
         .map_or_else(String::new, |address| format!("{address}\n"));
     let [service, check, timer] = translation_units(cluster.as_str(), service);
     vec![
-        FileSpec::owned_by_root(format!("{etc}/rules.nft"), 0o644, all.nft(server)),
+        FileSpec::owned_by_root(format!("{etc}/rules.nft"), 0o644, all.nft_ruleset(server)),
         FileSpec::owned_by_root(format!("{etc}/address"), 0o644, address),
         FileSpec::owned_by_root(
             format!("{etc}/translation"),
             0o755,
-            fill_placeholders(include_str!("translation.sh"), cluster, &all.table()),
+            fill_placeholders(include_str!("translation.sh"), cluster, &all.nft_table()),
         ),
         FileSpec::owned_by_root(unit_path(&format!("{unit}.service")), 0o644, service),
         FileSpec::owned_by_root(unit_path(&format!("{unit}-check.service")), 0o644, check),
@@ -85,7 +90,7 @@ pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation
 pub fn manual_cleanup_command(cluster: &str) -> String {
     let (etc, unit, units) = (directory(cluster), name(cluster), FOLDER);
     let table = ClusterName::parse(cluster)
-        .map(|name| table_name(&name))
+        .map(|name| nft_table_name(&name))
         .unwrap_or_default();
     let stop = by_hand::disable(&format!("k3s {unit}-check.timer {unit}"));
     let instance = instance(cluster);

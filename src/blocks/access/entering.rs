@@ -66,7 +66,7 @@ impl Cluster<'_> {
     /// [`AccessError::NoQuorum`].
     pub async fn enter_to_delete(mut self) -> Result<Api, AccessError> {
         let strangers = leave_out_strangers(self.connections, &mut self.model).await;
-        if strangers.are_all {
+        if strangers.no_own_member_is_left {
             return Err(AccessError::OtherCluster(strangers.servers));
         }
         let shared = self.shared().map_err(AccessError::NoQuorum)?;

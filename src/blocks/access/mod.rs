@@ -15,7 +15,7 @@ use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::refusals::Code;
 use crate::config::schema::access::AUTH;
-use crate::core::access::{AccessRefusal, Call};
+use crate::core::access::{AccessRefusal, AuthCall};
 use crate::core::topology::Topology;
 use crate::etcd::api::{Api, ApiError};
 use crate::etcd::certificates::{ROOT, parse};
@@ -75,9 +75,9 @@ impl AccessError {
 
 /// Refuses a name that can't be given to Terraform.
 pub fn name_not_text(name: &[u8], flaw: Flaw, advice: &'static str) -> AccessRefusal {
-    AccessRefusal::NameNotText {
+    AccessRefusal::UnrepresentableName {
         name: name.escape_ascii().to_string().chars().take(200).collect(),
-        flaw: flaw.to_string(),
+        reason: flaw.to_string(),
         advice,
     }
 }
@@ -118,9 +118,14 @@ impl<'a> Cluster<'a> {
     /// Refuses calls with a password while members of 3.4 and 3.5 run together.
     ///
     /// # Errors
-    /// [`AccessRefusal::MixedVersions`].
-    pub async fn check_passwords(&self, api: &Api, calls: &[Call]) -> Result<(), AccessError> {
-        let has_password = |call: &Call| matches!(call, Call::AddUser { password: true, .. } | Call::ChangePassword(_));
+    /// [`AccessRefusal::PasswordWithMixedVersions`].
+    pub async fn check_passwords(&self, api: &Api, calls: &[AuthCall]) -> Result<(), AccessError> {
+        let has_password = |call: &AuthCall| {
+            matches!(
+                call,
+                AuthCall::AddUser { has_password: true, .. } | AuthCall::ChangePassword(_)
+            )
+        };
         if !calls.iter().any(has_password) || api.is_past_3_4(QUERY_TIMEOUT).await? {
             return Ok(());
         }
@@ -135,7 +140,7 @@ impl<'a> Cluster<'a> {
         // A member that does not answer may be the last one of 3.4.
         match old == answers.len() || (old == 0 && answers.len() == servers.len()) {
             true => Ok(()),
-            false => Err(AccessRefusal::MixedVersions.into()),
+            false => Err(AccessRefusal::PasswordWithMixedVersions.into()),
         }
     }
 
@@ -156,7 +161,7 @@ impl<'a> Cluster<'a> {
 ///
 /// # Errors
 /// [`AccessError`].
-pub async fn perform(api: &Api, calls: Vec<Call>, password: Option<&Secret>) -> Result<(), AccessError> {
+pub async fn perform(api: &Api, calls: Vec<AuthCall>, password: Option<&Secret>) -> Result<(), AccessError> {
     for call in calls {
         api.perform(&call, password, QUERY_TIMEOUT).await?;
     }

@@ -9,7 +9,7 @@ use super::{AccessError, Cluster};
 use crate::blocks::ownership::objects::{self, Creating};
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::random::fresh_incarnation;
-use crate::core::membership::incarnation::{Incarnation, is_superseded};
+use crate::core::membership::object_id::{TerraformObjectId, is_superseded_by_newer_object};
 use crate::etcd::api::{Api, ApiError};
 use crate::fleet::run_notes::{self, Event, Subject};
 use crate::fleet::servers::connections::Connections;
@@ -87,7 +87,7 @@ impl AccessEntity {
 
     /// Notes that this plan has one object of the thing come, or another one go. Returns whether both are so: its block has another address in the
     /// configuration. With `create_before_destroy` the new one was created before, and this process knows that.
-    pub fn note_and_find_move(&self, connections: &Connections, goes: bool, own: Option<&Incarnation>) -> bool {
+    pub fn note_and_find_move(&self, connections: &Connections, goes: bool, own: Option<&TerraformObjectId>) -> bool {
         let Some(token) = &self.token else { return false };
         let known = connections
             .newest()
@@ -126,13 +126,13 @@ impl AccessEntity {
     /// If etcd does not answer.
     pub async fn note(&self, api: &Api) -> Result<Option<OwnerNote>, ApiError> {
         Ok(api.entry(&self.key, QUERY_TIMEOUT).await?.map(|entry| OwnerNote {
-            object: Incarnation::parse(&String::from_utf8_lossy(&entry.value.unwrap_or_default())),
+            object: TerraformObjectId::parse(&String::from_utf8_lossy(&entry.value.unwrap_or_default())),
             revision: entry.revision,
             is_from_snapshot: self.restored.is_some_and(|restored| entry.revision <= restored),
         }))
     }
 
-    async fn belongs_to(&self, api: &Api) -> Result<Option<Incarnation>, ApiError> {
+    async fn belongs_to(&self, api: &Api) -> Result<Option<TerraformObjectId>, ApiError> {
         Ok(self.note(api).await?.and_then(|note| note.object))
     }
 
@@ -151,7 +151,7 @@ impl AccessEntity {
         } else {
             before.object
         };
-        let other = is_from_snapshot || is_superseded(own.as_ref(), now.as_ref());
+        let other = is_from_snapshot || is_superseded_by_newer_object(own.as_ref(), now.as_ref());
         let private = PrivateState::for_object(own).with_if(other, Note::OtherObject);
         Ok(private.with_if(from_import, Note::FromImport).write())
     }
@@ -178,7 +178,7 @@ impl AccessEntity {
             .and_then(|newest| newest.is_superseded(&self.known_as, own.as_ref()));
         Ok(match known {
             Some(known) => known,
-            None => is_superseded(own.as_ref(), self.belongs_to(api).await?.as_ref()),
+            None => is_superseded_by_newer_object(own.as_ref(), self.belongs_to(api).await?.as_ref()),
         })
     }
 
@@ -208,7 +208,7 @@ const LEFT: &str = "left";
 /// The key in etcd that names the owner of a thing.
 #[derive(Clone, Debug)]
 pub struct OwnerNote {
-    pub object: Option<Incarnation>,
+    pub object: Option<TerraformObjectId>,
     /// The revision at which it was written.
     pub revision: i64,
     /// Whether it came with the snapshot that the cluster was restored from. Any create may take such a thing, so a living owner writes it again.
@@ -229,7 +229,7 @@ impl OwnerNote {
 }
 
 /// Notes what this run does with an object, for [`OwnerNote::in_this_run`].
-pub(crate) fn note_object(object: Option<&Incarnation>, event: Event) {
+pub(crate) fn note_object(object: Option<&TerraformObjectId>, event: Event) {
     if let Some(object) = object {
         run_notes::note(&Subject::Object(object.to_string()), event);
     }
@@ -238,7 +238,7 @@ pub(crate) fn note_object(object: Option<&Incarnation>, event: Event) {
 /// An object that is created or changed.
 pub struct Claim<'a> {
     entity: AccessEntity,
-    object: Incarnation,
+    object: TerraformObjectId,
     creating: Option<Creating<'a>>,
     /// Whether its private state had an identity, or the thing has got one.
     known: bool,
@@ -319,7 +319,7 @@ impl<'a> Claim<'a> {
         &self.entity
     }
 
-    pub fn object(&self) -> &Incarnation {
+    pub fn object(&self) -> &TerraformObjectId {
         &self.object
     }
 

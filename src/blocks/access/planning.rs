@@ -9,7 +9,7 @@ use crate::config::refusals::SharedRefusal;
 use crate::config::schema::access::{AUTH, KEY, name_or_key};
 use crate::config::schema::server::SERVER;
 use crate::core::access::AccessRefusal;
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::fleet::command;
 use crate::fleet::run_notes::Event;
 use crate::fleet::servers::connections::Connections;
@@ -109,7 +109,7 @@ fn declare(connections: &Connections, (kind, entity): (&str, &AccessEntity), pla
         let entity = entity.to_string();
         return Some(Warning::DeclaredTwice { kind, entity }.into());
     };
-    let refusal = AccessRefusal::KeyTwice(key.to_owned()).into();
+    let refusal = AccessRefusal::DuplicateKey(key.to_owned()).into();
     Some(super::responses::failure("Two blocks manage one key", &refusal).at(KEY.key()))
 }
 
@@ -136,7 +136,7 @@ fn refuse_moved(
     connections: &Connections,
     (resource_type, description): (&str, &AccessEntity),
     goes: bool,
-    own: Option<&Incarnation>,
+    own: Option<&TerraformObjectId>,
 ) -> Diagnostics {
     if !description.note_and_find_move(connections, goes, own) {
         return Diagnostics::new();

@@ -141,7 +141,7 @@ fn not_deleted(
     let command = by_hand::remove(cluster, kind, name_or_key(prior).as_str().unwrap_or_default());
     let mut failed = failure(&format!("{what} could not be removed"), error);
     let repair = match (error, plan) {
-        (AccessError::OtherCluster(servers), ClusterPlan::Goes) => {
+        (AccessError::OtherCluster(servers), ClusterPlan::MayBeDestroyed) => {
             return warnings::Warning::NotDeletedFromOtherCluster { what, servers }.into();
         }
         (AccessError::OtherCluster(_), _) => {
@@ -149,7 +149,7 @@ fn not_deleted(
              remove the block, and apply again."
         }
         _ if !is_outage(error) => return failed,
-        (_, ClusterPlan::Goes) => return Warning::Left { what, why }.into(),
+        (_, ClusterPlan::MayBeDestroyed) => return Warning::Left { what, why }.into(),
         _ => "Bring a majority of the members back, and run the command again.",
     };
     let if_destroyed = match plan {
@@ -157,7 +157,7 @@ fn not_deleted(
         ClusterPlan::Unknown => {
             "\n\nThe provider can't tell whether this run destroys the cluster too. If it does, plan and apply again with ETCD_ALLOW_UNREACHABLE=true."
         }
-        ClusterPlan::Goes | ClusterPlan::Stays => "",
+        ClusterPlan::MayBeDestroyed | ClusterPlan::Stays => "",
     };
     failed.detail += &format!(
         " The resource stays in the state. {repair}{if_destroyed}\n\nTo stop managing the resource instead, run `terraform state rm` with its address. \

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 
 use super::invocation::{self, Invocation, Members};
 use crate::config::refusals::Code;
-use crate::core::membership::maintenance::{History, compaction};
+use crate::core::membership::maintenance::{HistoryToKeep, compaction_revision};
 use crate::core::reconcile::maintenance::take_turn;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
@@ -52,7 +52,12 @@ impl Compact {
     }
 }
 
-async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physical: bool) -> Result<(), Diagnostic> {
+async fn compact(
+    backend: &Members<'_>,
+    seen: &Survey,
+    history: HistoryToKeep,
+    physical: bool,
+) -> Result<(), Diagnostic> {
     let (invocation, progress) = (backend.invocation, backend.progress);
     let current = seen.api.revision(QUERY_TIMEOUT).await;
     let current = current.map_err(|error| invocation.trouble("can't be queried", format!("{error}.")))?;
@@ -61,7 +66,7 @@ async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physica
             .at(attribute(history))
             .coded(Some(Code::ActionRevisionInFuture.into()))
     };
-    let Some(revision) = compaction(current, history).map_err(refused)? else {
+    let Some(revision) = compaction_revision(current, history).map_err(refused)? else {
         progress.report(format!(
             "the cluster is at revision {current}: there is nothing to compact"
         ));
@@ -80,17 +85,17 @@ async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physica
     Ok(())
 }
 
-fn attribute(history: History) -> Field<i64> {
+fn attribute(history: HistoryToKeep) -> Field<i64> {
     match history {
-        History::From(_) => COMPACT.revision(),
-        History::Keep(_) => COMPACT.keep(),
+        HistoryToKeep::FromRevision(_) => COMPACT.revision(),
+        HistoryToKeep::LastRevisions(_) => COMPACT.keep(),
     }
 }
 
-fn parse_history_to_keep(config: &Value) -> Result<History, Diagnostic> {
+fn parse_history_to_keep(config: &Value) -> Result<HistoryToKeep, Diagnostic> {
     match (config.known(COMPACT.revision()), config.known(COMPACT.keep())) {
-        (Some(revision), None) if revision > 0 => Ok(History::From(revision)),
-        (None, Some(keep)) if keep >= 0 => Ok(History::Keep(keep)),
+        (Some(revision), None) if revision > 0 => Ok(HistoryToKeep::FromRevision(revision)),
+        (None, Some(keep)) if keep >= 0 => Ok(HistoryToKeep::LastRevisions(keep)),
         (Some(_), Some(_)) | (None, None) => Err(Diagnostic::error(
             "Set either revision or keep",
             "`revision` compacts the history before that revision. `keep` is the number of latest revisions to keep.",

@@ -6,8 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, members, server_name_or_id, size};
-use crate::core::membership::leadership::Preference;
-use crate::core::membership::maintenance::{Member, free_bytes_to_defragment};
+use crate::core::membership::leadership::LeaderPreference;
+use crate::core::membership::maintenance::{SurveyedMember, free_bytes_to_defragment};
 use crate::core::reconcile::maintenance::defragment::{Backend, defragment};
 use crate::etcd::api::Status;
 use crate::fleet::members::free_space;
@@ -47,11 +47,11 @@ impl Defragment {
 
 #[async_trait]
 impl Backend for Members<'_> {
-    fn members(&self, survey: &Survey) -> (Vec<Member>, u64) {
+    fn members(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
         (members(survey), survey.leader)
     }
 
-    fn leader_preference(&self) -> Preference {
+    fn leader_preference(&self) -> LeaderPreference {
         self.etcd_client.leader_preference()
     }
 

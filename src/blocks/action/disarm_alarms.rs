@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, server_name_or_id};
 use crate::config::refusals::Code;
-use crate::core::membership::maintenance::{UNKNOWN_MEMBER, check_db_is_below_quota};
+use crate::core::membership::maintenance::{UNKNOWN_CORRUPT_MEMBER_ID, check_db_is_below_quota};
 use crate::core::reconcile::maintenance::take_turn;
 use crate::etcd::api::Alarm;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -87,7 +87,7 @@ async fn disarm(
                 Alarm::NoSpace if !listed => Ok(()),
                 Alarm::NoSpace => check_member_is_below_quota(&backend.etcd_client, &name).await,
                 Alarm::Corrupt if corrupt => Ok(()),
-                Alarm::Corrupt if *id == UNKNOWN_MEMBER => Err(
+                Alarm::Corrupt if *id == UNKNOWN_CORRUPT_MEMBER_ID => Err(
                     "the members hold different data, and no majority agrees. Find out which member has the right data (etcdctl-<cluster> endpoint \
                      hashkv, on each server). Disarm the alarm with `corrupt = true`. Then replace the other members one at a time"
                         .to_owned(),
@@ -120,7 +120,7 @@ async fn disarm(
 
 /// The name for the alarm of a member that isn't listed.
 fn whose(id: u64) -> String {
-    if id == UNKNOWN_MEMBER {
+    if id == UNKNOWN_CORRUPT_MEMBER_ID {
         "the whole cluster".to_owned()
     } else {
         format!("a member that has left ({id:x})")

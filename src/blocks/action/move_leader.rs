@@ -6,7 +6,7 @@ use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, members, server_name_or_id};
 use crate::config::refusals::Code;
-use crate::core::membership::maintenance::{avoid_lost, successor};
+use crate::core::membership::maintenance::{choose_next_leader, exclude_disconnected_followers};
 use crate::core::reconcile::maintenance::take_turn;
 use crate::etcd::metrics::lost_peers;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
@@ -65,13 +65,13 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
         // A follower can keep up through the leader's connections, while others can't connect to it.
         let names: Vec<String> = seen.list.healthy_servers().into_iter().collect();
         let metrics = backend.etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
-        avoid_lost(
+        exclude_disconnected_followers(
             &mut members,
             seen.leader,
             &lost_peers(&metrics).into_values().flatten().collect(),
         );
     }
-    let chosen = successor(&members, seen.leader, wanted, &preference).map_err(refused)?;
+    let chosen = choose_next_leader(&members, seen.leader, wanted, &preference).map_err(refused)?;
     let (from, leader) = (
         server_name_or_id(seen, seen.leader),
         server_name_or_id(seen, chosen.unwrap_or(seen.leader)),
@@ -83,7 +83,7 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
         }
         None => progress.report(format!("{from} is already the leader")),
     }
-    if !preference.servers.is_empty() && !preference.servers.contains(&leader) {
+    if !preference.preferred_servers.is_empty() && !preference.preferred_servers.contains(&leader) {
         progress.report(format!(
             "{leader} is outside leader_networks, so the timer will move the leadership back. To keep it there, add that server's network to leader_networks"
         ));

@@ -12,7 +12,7 @@ use self::reboot::Reboots;
 use super::invocation::{self, COMMON, Invocation, Members};
 use crate::backend::etcd::member::restart;
 use crate::config::distribution::Distribution;
-use crate::core::membership::consistency::Disagreement;
+use crate::core::membership::consistency::DataDivergence;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::pairs;
@@ -20,7 +20,7 @@ use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::maintenance::MaintenanceError;
 use crate::core::reconcile::maintenance::restart::{Backend, restart};
 use crate::core::reconcile::ports::{Admin, Fleet};
-use crate::core::topology::Dialled;
+use crate::core::topology::DialResult;
 use crate::etcd::layout::unit_name;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
@@ -128,7 +128,7 @@ impl Admin for Restarting<'_> {
         self.members.lock(survey, limits).await
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
+    async fn compare(&self, survey: &Survey) -> Option<DataDivergence> {
         comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
     }
 
@@ -170,11 +170,11 @@ impl Backend for Restarting<'_> {
         let seen = observe_service::observe_member_service(
             &host,
             &invocation.model,
-            &unit_name(invocation.topology.cluster()),
+            &unit_name(invocation.topology.cluster_name()),
         )
         .await;
         let sight = seen.map_err(|error| failed(invocation, name, &error))?.member;
-        if sight.runs && !sight.data {
+        if sight.is_running && !sight.has_data {
             return Err(invocation.explain(MaintenanceError::Refused {
                 server: name.to_owned(),
                 refusal: MemberRefusal::WalDeleted,
@@ -214,11 +214,11 @@ impl Backend for Restarting<'_> {
         let names = etcd_client.servers_by_member_id(&members);
         let others = before.list.healthy_servers().into_iter().filter(|other| other != name);
         let all: Vec<String> = others.chain([name.to_owned()]).collect();
-        let reached = pairs::by_name(
+        let reached = pairs::connected_peers_by_name(
             &active_peers(&etcd_client.metrics_by_server(&all, QUERY_TIMEOUT).await),
             &names,
         );
-        if let Some((from, to)) = pairs::missing(&all, &reached).first() {
+        if let Some((from, to)) = pairs::disconnected_pairs(&all, &reached).first() {
             return Err(format!("{from} is not connected to {to}"));
         }
         let closed = self.closed(name, before).await;
@@ -231,7 +231,7 @@ impl Backend for Restarting<'_> {
             self.members.etcd_client.query_status(name, QUERY_TIMEOUT)
         );
         // A member that is still starting may not listen yet.
-        closed.retain(|one| answer.is_ok() || one.outcome != Dialled::Refused);
+        closed.retain(|one| answer.is_ok() || one.outcome != DialResult::Refused);
         if closed.is_empty() {
             return Ok(());
         }

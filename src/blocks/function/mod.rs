@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::config::model::{mocked, server as model};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::diagram::Diagram;
-use crate::core::topology::{ClusterName, Domain, Scheme, ServerName, Topology, View};
+use crate::core::topology::{ClusterName, Domain, PeerAddressView, Scheme, ServerName, Topology};
 use crate::plugin::block::{Function, FunctionError, Parameter};
 use crate::plugin::codec::attributes_type;
 use crate::plugin::declare::{attributes, object};
@@ -130,8 +130,8 @@ impl Function for TopologyDiagram {
         };
         let diagram = Diagram::from_topology(&topology, "Who dials whom");
         Ok(object!(PICTURES {
-            mermaid: diagram.mermaid(),
-            svg: diagram.svg()
+            mermaid: diagram.to_mermaid(),
+            svg: diagram.to_svg()
         }))
     }
 }
@@ -159,7 +159,7 @@ fn parameters() -> Vec<Parameter> {
 }
 
 /// The viewer's addresses for all servers; `None` while an address is unknown.
-fn view(arguments: &[Value]) -> Result<Option<View>, FunctionError> {
+fn view(arguments: &[Value]) -> Result<Option<PeerAddressView>, FunctionError> {
     let [servers, viewer] = arguments else {
         return Err(FunctionError {
             message: "two arguments are needed: servers and viewer".into(),
@@ -171,7 +171,7 @@ fn view(arguments: &[Value]) -> Result<Option<View>, FunctionError> {
         return Ok(None);
     };
     topology
-        .view(&viewer)
+        .peer_address_view(&viewer)
         .map(Some)
         .map_err(|error| wrong(1, error.to_string()))
 }

@@ -12,8 +12,8 @@ use crate::config::refusals::Code;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 use crate::config::schema::server::SERVER;
 use crate::config::ssh_settings::ShownKeys;
-use crate::core::membership::incarnation::Incarnation;
-use crate::core::topology::Pool;
+use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::topology::VirtualAddressPool;
 use crate::etcd::yaml;
 use crate::fleet::members::leaving::imported;
 use crate::fleet::servers::connections::Connections;
@@ -46,7 +46,7 @@ pub(crate) struct ImportedK3sServer {
     /// The program that it starts.
     pub binary: Option<String>,
     /// The object of Terraform's that it belongs to.
-    pub object: Option<Incarnation>,
+    pub object: Option<TerraformObjectId>,
     /// The token for agents.
     pub join_token: Option<Secret>,
 }
@@ -189,7 +189,7 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, ImportedK3sSer
 /// The pool that the addresses are of which no server has itself. No server tells its length: it is taken to be 24.
 fn pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
     let own = |server: &str| given.entry(server).known(SERVER.private_address()).map(str::to_owned);
-    let default = Pool::parse(POOL).ok();
+    let default = VirtualAddressPool::parse(POOL).ok();
     let of_pool = addresses
         .iter()
         .find(|(server, address)| own(server) != Some(address.to_string()));

@@ -17,8 +17,8 @@ use crate::config::refusals::Code;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
 use crate::config::schema::member::SCHEDULED;
 use crate::config::ssh_settings::ShownKeys;
-use crate::core::membership::incarnation::Incarnation;
-use crate::core::topology::{Advertised, timing};
+use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::topology::{AdvertisedUrlKind, timing};
 use crate::etcd::{certificates, program, yaml};
 use crate::fleet::members::leaving::imported;
 use crate::fleet::servers::connections::Connections;
@@ -50,10 +50,10 @@ impl ImportedCluster {
             .iter()
             .filter_map(|(server, member)| Some((server.as_str(), member.client_url.as_deref()?)));
         let topology = crate::config::model::cluster::topology(&cluster, &Path::root(), &mut Diagnostics::new());
-        let found = topology.and_then(|topology| Advertised::infer_from_urls(&topology, &urls.collect()));
-        let kind = found.unwrap_or(Advertised::PrivateAddresses);
+        let found = topology.and_then(|topology| AdvertisedUrlKind::infer_from_urls(&topology, &urls.collect()));
+        let kind = found.unwrap_or(AdvertisedUrlKind::PrivateAddresses);
         // A cluster of the provider's own has no value for the default.
-        let is_default = kind == Advertised::Names && cluster.get(CLUSTER.adopted_from()).is_null();
+        let is_default = kind == AdvertisedUrlKind::Names && cluster.get(CLUSTER.adopted_from()).is_null();
         cluster.set(CLUSTER.advertise_to_clients(), (!is_default).then(|| kind.as_str()));
         Self {
             cluster,
@@ -70,7 +70,7 @@ pub(crate) struct ImportedMember {
     keys: ShownKeys,
     token: Option<String>,
     /// The object of Terraform's that it belongs to.
-    pub object: Option<Incarnation>,
+    pub object: Option<TerraformObjectId>,
     pub configuration: Option<String>,
     bootstrap_configuration: Option<String>,
     pub bootstrapped_empty_at: Option<String>,
@@ -158,7 +158,7 @@ pub(crate) fn with_keys<'k>(servers: &Value, keys: impl Iterator<Item = (&'k Str
 }
 
 /// The response for what runs on one server, with the object of Terraform's that it belongs to.
-pub(crate) fn response(found: Result<(Value, Option<Incarnation>), Diagnostics>) -> ImportResponse {
+pub(crate) fn response(found: Result<(Value, Option<TerraformObjectId>), Diagnostics>) -> ImportResponse {
     let object = found
         .as_ref()
         .ok()
@@ -328,8 +328,8 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, ImportedMemb
         tls,
         token,
         domain,
-        heartbeat_interval: number("heartbeat-interval", timing::DEFAULT.heartbeat_ms),
-        election_timeout: number("election-timeout", timing::DEFAULT.election_ms),
+        heartbeat_interval: number("heartbeat-interval", timing::ETCD_DEFAULT_TIMING.heartbeat_interval_ms),
+        election_timeout: number("election-timeout", timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
         founders,
         founded_empty_at: members
             .values()

@@ -5,7 +5,7 @@ use crate::config::distribution::Distribution;
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, set_phase};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::warnings::Warning;
-use crate::core::membership::phase::Refreshed;
+use crate::core::membership::bootstrap_phase::RefreshedBootstrapState;
 use crate::core::reconcile::session::Session;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -17,16 +17,16 @@ pub fn note_refresh(
     session: &Session,
     distribution: Distribution,
     state: &mut Value,
-    refreshed: Refreshed,
+    refreshed: RefreshedBootstrapState,
 ) -> Diagnostics {
     set_phase(state, refreshed.phase);
     if let Some(founded) = refreshed.is_bootstrapped {
         session.observations.record_bootstrapped(founded);
     }
-    session.observations.note_all_data_gone(refreshed.lost);
+    session.observations.note_all_data_gone(refreshed.all_data_is_lost);
     let name = state.known(CLUSTER.name()).unwrap_or_default();
     let warning = refreshed
-        .lost
+        .all_data_is_lost
         .then(|| Diagnostic::from(Warning::ClusterLost { distribution, name }));
     warning.into_iter().collect()
 }

@@ -46,7 +46,7 @@ pub fn remember(connections: &Connections, cluster: &Value, mut private: Private
 pub fn planned_outcome(cluster: &Value, private: &PrivateState) -> ClusterPlan {
     let noted = |subject: &Subject| last(private.run.as_deref()?, subject);
     if noted(&by_token(cluster)) == Some(Event::Goes) {
-        ClusterPlan::Goes
+        ClusterPlan::MayBeDestroyed
     } else if noted(&successor(cluster)) == Some(Event::Comes) {
         ClusterPlan::Unknown
     } else if private.has(Note::ClusterStays) || noted(&Subject::DeleteInCluster).is_some() {

@@ -1,11 +1,11 @@
 //! The identities of Terraform's objects. A create makes one, and private state keeps it. This process knows those that it has created or planned.
-//! The decisions are in [`crate::core::membership::incarnation`].
+//! The decisions are in [`crate::core::membership::object_id`].
 
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::leaving::ClusterPlan;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::fleet::run_notes::{self, Event, Subject};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -54,7 +54,7 @@ impl Members {
                     .cluster_plan(run_notes::none_refreshed())
                     .await
             }
-            None => ClusterPlan::Goes,
+            None => ClusterPlan::MayBeDestroyed,
         };
         let private = PrivateState::read(private).with_if(connections.allows_unreachable(), Note::AllowsUnreachable);
         (private.with_cluster(plan), twice)
@@ -115,13 +115,13 @@ fn note_and_find_twin(thing: &str, imported: bool, goes: bool) -> bool {
 pub struct Creating<'a> {
     connections: &'a Connections,
     resource_key: String,
-    before: Option<Option<Incarnation>>,
+    before: Option<Option<TerraformObjectId>>,
     committed: bool,
 }
 
 impl<'a> Creating<'a> {
     /// The thing belongs to this object from now on.
-    pub fn new(connections: &'a Connections, resource_key: String, object: &Incarnation) -> Self {
+    pub fn new(connections: &'a Connections, resource_key: String, object: &TerraformObjectId) -> Self {
         let before = connections
             .newest()
             .and_then(|newest| newest.note(&resource_key, Some(object.clone())));

@@ -1,4 +1,4 @@
-//! The refusals of a state that is older than its cluster. The decision is in [`crate::core::membership::older_state`].
+//! The refusals of a state that is older than its cluster. The decision is in [`crate::core::membership::outdated_state`].
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::reconcile::session::Session;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::config::model::server::has_another_instance_id;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::ordering::{Size, is_deadlock};
+use crate::core::membership::ordering::{ClusterSize, joins_and_restarts_deadlock};
 use crate::core::reconcile::session::Session;
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::Diagnostic;
@@ -26,21 +26,28 @@ fn servers(member: &Value) -> BTreeSet<&String> {
 }
 
 /// Of an `etcd_member` or an `etcd_k3s_server`.
-pub(crate) fn size(prior: &Value, planned: &Value) -> Size {
-    let planned = servers(planned).len();
-    let before = if prior.is_null() { planned } else { servers(prior).len() };
-    Size { before, planned }
+pub(crate) fn size(prior: &Value, planned_servers: &Value) -> ClusterSize {
+    let planned_servers = servers(planned_servers).len();
+    let prior_servers = if prior.is_null() {
+        planned_servers
+    } else {
+        servers(prior).len()
+    };
+    ClusterSize {
+        prior_servers,
+        planned_servers,
+    }
 }
 
 /// Whether the members that stay are too few to restart before the new ones have joined.
 pub(crate) fn leaves_too_few(prior: &Value, planned: &Value) -> bool {
-    is_deadlock(&servers(prior), &servers(planned))
+    joins_and_restarts_deadlock(&servers(prior), &servers(planned))
 }
 
 /// Refuses to swap servers of a small cluster while `change` restarts its members, if new members can join only after that. Once for a cluster.
 pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, change: &str) -> Option<Diagnostic> {
     let (before, after) = (servers(prior), servers(planned));
-    if !is_deadlock(&before, &after) || !session.once.claim_message("two applies") {
+    if !joins_and_restarts_deadlock(&before, &after) || !session.once.claim_message("two applies") {
         return None;
     }
     let list = |one: &BTreeSet<&String>, other| {
@@ -77,8 +84,8 @@ pub(crate) fn refuse_join(session: &Session, prior: &Value, planned: &Value, cha
 pub(crate) fn refuse_replacement(planned: &Value, others: &[u64]) -> Option<Diagnostic> {
     let minor = Version::parse(planned.known(MEMBER.version())?).ok()?.number().1;
     let size = size(&Value::Null, planned);
-    let have_all_answered = others.len() + 1 == size.planned;
-    if !have_all_answered || others.contains(&minor) || !size.join_comes_first(others.len(), true) {
+    let have_all_answered = others.len() + 1 == size.planned_servers;
+    if !have_all_answered || others.contains(&minor) || !size.restart_must_wait_for_join(others.len(), true) {
         return None;
     }
     let (server, other) = (planned.known(MEMBER.server())?, others.first()?);

@@ -7,7 +7,7 @@ use crate::config::refusals::SharedRefusal;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::rebootstrap::Planned;
+use crate::core::membership::rebootstrap::PlannedCluster;
 use crate::fleet::run_notes::{self, Event, Subject};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -18,13 +18,17 @@ use crate::plugin::value::Value;
 pub const TAINTED: &str =
     " If Terraform replaces the cluster because it is tainted, run `terraform untaint` for this resource, and apply.";
 
-fn subject(kind: ClusterResourceTypes, cluster: Planned) -> Subject {
+fn subject(kind: ClusterResourceTypes, cluster: PlannedCluster) -> Subject {
     let block = kind.cluster.to_owned();
     Subject::Cluster { block, cluster }
 }
 
 /// Returns a cluster on the same servers to which another alias does the opposite.
-fn note_and_find_opposite(kind: ClusterResourceTypes, event: Event, cluster: &Planned) -> Option<Planned> {
+fn note_and_find_opposite(
+    kind: ClusterResourceTypes,
+    event: Event,
+    cluster: &PlannedCluster,
+) -> Option<PlannedCluster> {
     match run_notes::note_and_find_opposite(&subject(kind, cluster.clone()), event)? {
         Subject::Cluster { cluster, .. } => Some(cluster),
         _ => None,
@@ -57,7 +61,7 @@ pub const K3S: ClusterResourceTypes = ClusterResourceTypes {
     token: K3S_CLUSTER.id(),
 };
 
-fn planned(block: &Value) -> Planned {
+fn planned(block: &Value) -> PlannedCluster {
     let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
     let servers = block.known(CLUSTER.servers());
     let places = servers
@@ -68,9 +72,9 @@ fn planned(block: &Value) -> Planned {
             let private = private.map(|(network, address)| format!("{network} {address}"));
             [private, text(server, SERVER.public_address())]
         });
-    Planned {
+    PlannedCluster {
         name: text(block, CLUSTER.name()).unwrap_or_default(),
-        places: places.flatten().collect(),
+        server_locations: places.flatten().collect(),
     }
 }
 
@@ -85,7 +89,7 @@ pub fn goes(connections: &Connections, kind: ClusterResourceTypes, prior: &Value
     }
     if has_data(connections, kind, prior) {
         let new = connections.clusters(kind.cluster, |clusters| {
-            clusters.goes(token(kind, prior), cluster.clone())
+            clusters.record_destroy(token(kind, prior), cluster.clone())
         });
         let elsewhere = note_and_find_opposite(kind, Event::Goes, &cluster);
         diagnostics.extend(new.flatten().or(elsewhere).map(|new| refusal(kind, &cluster, &new)));
@@ -106,13 +110,13 @@ pub fn comes_or_stays(
     if !prior.is_null() {
         if has_data(connections, kind, prior) {
             connections.clusters(kind.cluster, |clusters| {
-                clusters.stays(token(kind, prior), planned(prior))
+                clusters.record_retain(token(kind, prior), planned(prior))
             });
         }
         return refuse_twice_cluster(connections, kind, prior, false);
     }
     let new = planned(planned_block);
-    let old = connections.clusters(kind.cluster, |clusters| clusters.comes(new.clone()));
+    let old = connections.clusters(kind.cluster, |clusters| clusters.record_create(new.clone()));
     let elsewhere = note_and_find_opposite(kind, Event::Comes, &new);
     let old = old.flatten().or(elsewhere);
     old.map(|old| refusal(kind, &old, &new)).into_iter().collect()
@@ -143,7 +147,7 @@ fn token(kind: ClusterResourceTypes, block: &Value) -> &str {
     block.known(kind.token).unwrap_or_default()
 }
 
-fn refusal(kind: ClusterResourceTypes, old: &Planned, new: &Planned) -> Diagnostic {
+fn refusal(kind: ClusterResourceTypes, old: &PlannedCluster, new: &PlannedCluster) -> Diagnostic {
     SharedRefusal::ClusterReplacedByEmpty {
         cluster: kind.cluster,
         member: kind.member,

@@ -1,4 +1,4 @@
-//! Plans that replace the machines of a cluster. The decision is in [`crate::core::membership::replacing`].
+//! Plans that replace the machines of a cluster. The decision is in [`crate::core::membership::machine_replacement`].
 
 pub(crate) mod warnings;
 
@@ -8,8 +8,8 @@ use super::bootstrapped::is_bootstrapped_in_state;
 use crate::config::model::server::{has_another_instance_id, places};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
+use crate::core::membership::machine_replacement::{MachinePlan, UnavailableServers, find_quorum_risk};
 use crate::core::membership::member_state::MemberState;
-use crate::core::membership::replacing::{Absent, Machine, risk};
 use crate::core::reconcile::session::Session;
 use crate::fleet::members::down::Down;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -25,12 +25,12 @@ pub async fn judge_plan(
     down: impl Future<Output = Vec<Down>>,
 ) -> Diagnostics {
     let after = planned.get(CLUSTER.servers());
-    let machines: BTreeMap<String, Machine> = prior
+    let machines: BTreeMap<String, MachinePlan> = prior
         .known(CLUSTER.servers())
         .into_iter()
         .flatten()
         .map(|(name, before)| match after.is_unknown() {
-            true => (name.clone(), Machine::MayBeReplaced),
+            true => (name.clone(), MachinePlan::MayBeReplaced),
             false => (name.clone(), machine(before, after.entry(name))),
         })
         .collect();
@@ -39,34 +39,36 @@ pub async fn judge_plan(
     let mut absent = session.observations.absent();
     let replaces = machines
         .values()
-        .any(|one| matches!(one, Machine::Replaced | Machine::MayBeReplaced));
+        .any(|one| matches!(one, MachinePlan::Replaced | MachinePlan::MayBeReplaced));
     // The plan within an apply has no refresh, and comes after the machines were replaced.
     if let Some(absent) = absent.as_mut().filter(|_| replaces) {
         let reached = down
             .await
             .into_iter()
-            .filter(|one| one.state != MemberState::NotReached);
-        absent.down = reached
+            .filter(|one| one.state != MemberState::Unreachable);
+        absent.with_member_down = reached
             .map(|one| one.server)
             .filter(|name| !absent.without_data.contains(name))
             .collect();
     }
-    let finding = risk(&machines, &absent.unwrap_or_default()).map(|risk| match risk.evident && protected {
-        true => Finding::Protected { cluster, risk },
-        false => Finding::MayBeReplaced { cluster, risk },
+    let finding = find_quorum_risk(&machines, &absent.unwrap_or_default()).map(|risk| {
+        match risk.quorum_loss_is_certain && protected {
+            true => Finding::Protected { cluster, risk },
+            false => Finding::MayBeReplaced { cluster, risk },
+        }
     });
     finding.into_iter().map(Diagnostic::from).collect()
 }
 
-fn machine(before: &Value, after: &Value) -> Machine {
+fn machine(before: &Value, after: &Value) -> MachinePlan {
     if after.is_null() {
-        return Machine::Leaves;
+        return MachinePlan::LeavesCluster;
     }
     if after.is_unknown() {
-        return Machine::MayBeReplaced;
+        return MachinePlan::MayBeReplaced;
     }
     if has_another_instance_id(before, after) {
-        return Machine::Replaced;
+        return MachinePlan::Replaced;
     }
     // A change that the user has written down explains why the server is looked at again.
     let is_written = |place| after.get(place).is_wholly_known() && after.get(place) != before.get(place);
@@ -78,8 +80,8 @@ fn machine(before: &Value, after: &Value) -> Machine {
         is_first_id || before.get(SERVER.machine_revision()).is_null() || places().into_iter().any(is_written);
     let unexplained = after.get(SERVER.machine_revision()).is_unknown() && !is_explained;
     match unknown || unexplained {
-        true => Machine::MayBeReplaced,
-        false => Machine::Stays,
+        true => MachinePlan::MayBeReplaced,
+        false => MachinePlan::Stays,
     }
 }
 
@@ -102,10 +104,10 @@ pub fn note_machines<'a>(
     unwritten: &BTreeSet<String>,
     machines: impl Iterator<Item = (&'a str, Holds)>,
 ) -> Diagnostics {
-    let (mut absent, mut servers) = (Absent::default(), Vec::new());
+    let (mut absent, mut servers) = (UnavailableServers::default(), Vec::new());
     for (name, holds) in machines {
         match holds {
-            Holds::Unknown => absent.unreached.insert(name.to_owned()),
+            Holds::Unknown => absent.unreachable.insert(name.to_owned()),
             Holds::Nothing | Holds::Files => absent.without_data.insert(name.to_owned()),
             Holds::Data => continue,
         };

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use crate::config::distribution::Distribution;
 use crate::config::model::server::{ServerModel, describe_addresses};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::preflight::{Severity, Verdict, table};
+use crate::core::membership::preflight::{PreflightReport, Severity, table};
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -45,12 +45,12 @@ fn listed<'n>(names: impl IntoIterator<Item = &'n String>) -> String {
     Vec::from_iter(names.into_iter().map(String::as_str)).join(", ")
 }
 
-fn closed_paths(kind: Distribution, verdict: &Verdict) -> String {
+fn closed_paths(kind: Distribution, verdict: &PreflightReport) -> String {
     let mut text = format!(
         "These servers reach each other now, but not at the new addresses:\n\n{}",
         table(verdict)
     );
-    for refusal in verdict.texts(Severity::Error) {
+    for refusal in verdict.messages(Severity::Error) {
         let _ = write!(text, "\nServer {}.\n", refusal.trim_end_matches('.'));
     }
     text.push_str(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::warnings::Warning;
-use crate::core::membership::ordering::too_few_stay;
+use crate::core::membership::ordering::staying_count_if_below_quorum;
 use crate::core::reconcile::session::Session;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::Value;
@@ -17,7 +17,7 @@ pub(crate) fn check_plan(prior: &Value, planned: &Value) -> Option<Diagnostic> {
         |one: &BTreeSet<&String>, other| Vec::from_iter(one.difference(other).map(|name| name.as_str())).join(", ");
     let warning = Warning::FewServersStay {
         cluster: prior.known(CLUSTER.name())?,
-        staying: too_few_stay(&before, &after)?,
+        staying: staying_count_if_below_quorum(&before, &after)?,
         leaving: only_in(&before, &after),
         coming: only_in(&after, &before),
     };

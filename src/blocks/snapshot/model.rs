@@ -17,7 +17,7 @@ use crate::store::stores::Stores;
 impl SnapshotModel {
     pub fn retention(&self) -> Retention {
         Retention {
-            keep: self.keep,
+            max_count: self.keep,
             max_age: self.max_age.as_deref().and_then(|text| SNAPSHOT_AGE.parse(text).ok()),
         }
     }
@@ -109,7 +109,7 @@ pub fn validate(config: &Value) -> Diagnostics {
     validate_place(config, &mut diagnostics);
 
     if let (Some(topology), Some(member)) = (topology, config.known(SNAPSHOT.member()))
-        && topology.find(member).is_err()
+        && topology.find_server(member).is_err()
     {
         let names: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
         let text = format!(

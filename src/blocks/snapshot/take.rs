@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 use crate::ambient::clock;
 use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::snapshot::{Candidate, SnapshotRefusal, choose};
+use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::membership::snapshot::{SnapshotCandidate, SnapshotRefusal, choose_snapshot_member};
 use crate::core::topology::Topology;
 use crate::etcd::api::{Api, ApiError, Status};
 use crate::etcd::snapshot::encryption::encrypt;
@@ -58,7 +58,7 @@ pub enum Progress<'a> {
 pub struct Taken {
     pub file: String,
     /// Tells it from other snapshots of the same path.
-    pub written: Option<Incarnation>,
+    pub written: Option<TerraformObjectId>,
     pub snapshot_info: SnapshotInfo,
     /// The server whose member sent it.
     pub member: String,
@@ -147,11 +147,11 @@ impl Taking<'_> {
                 .flatten()
                 .any(|one| one.is_suspect(status.member_id))
         };
-        let candidates: Vec<Candidate> = answers
+        let candidates: Vec<SnapshotCandidate> = answers
             .iter()
             .map(|(name, _, status)| candidate(name, status, is_suspect(status)))
             .collect();
-        let chosen = choose(&candidates, self.member).map_err(TakeError::Refused)?;
+        let chosen = choose_snapshot_member(&candidates, self.member).map_err(TakeError::Refused)?;
         let found = answers.iter().find(|(name, _, _)| *name == chosen.name);
         let (member, api, status) = found.ok_or(TakeError::Refused(SnapshotRefusal::NoMemberResponds))?;
         (self.progress)(Progress::From(member));
@@ -282,14 +282,14 @@ fn fits(written: u64, announced: u64, free: u64) -> Fits {
     }
 }
 
-fn candidate(name: &str, status: &Status, is_suspect: bool) -> Candidate {
-    Candidate {
+fn candidate(name: &str, status: &Status, is_suspect: bool) -> SnapshotCandidate {
+    SnapshotCandidate {
         name: name.to_owned(),
         has_leader: status.has_leader(),
-        leads: status.is_leader(),
-        votes: !status.is_learner,
-        corrupt: status.is_corrupt() || is_suspect,
-        applied: status.raft_applied_index,
+        is_leader: status.is_leader(),
+        is_voter: !status.is_learner,
+        is_corrupt: status.is_corrupt() || is_suspect,
+        applied_index: status.raft_applied_index,
     }
 }
 

@@ -1,30 +1,30 @@
 //! The values of the attribute `founding`.
 
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::phase::Phase;
+use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::plugin::value::Value;
 
-/// See [`Phase::Stranded`].
+/// See [`BootstrapPhase::NeedsNewPermits`].
 pub const STRANDED: &str = "stranded";
-/// See [`Phase::Prepared`].
+/// See [`BootstrapPhase::PermitsIssued`].
 pub const PREPARED: &str = "prepared";
-/// See [`Phase::Bootstrapped`].
+/// See [`BootstrapPhase::Bootstrapped`].
 pub const BOOTSTRAPPED: &str = "founded";
 
 /// The phase that the state of a cluster has.
-pub fn phase(state: &Value) -> Phase {
+pub fn phase(state: &Value) -> BootstrapPhase {
     match state.known(CLUSTER.founding()) {
-        Some(BOOTSTRAPPED) => Phase::Bootstrapped,
-        Some(STRANDED) => Phase::Stranded,
-        _ => Phase::Prepared,
+        Some(BOOTSTRAPPED) => BootstrapPhase::Bootstrapped,
+        Some(STRANDED) => BootstrapPhase::NeedsNewPermits,
+        _ => BootstrapPhase::PermitsIssued,
     }
 }
 
-pub fn set_phase(state: &mut Value, phase: Phase) {
+pub fn set_phase(state: &mut Value, phase: BootstrapPhase) {
     let text = match phase {
-        Phase::Prepared => PREPARED,
-        Phase::Stranded => STRANDED,
-        Phase::Bootstrapped => BOOTSTRAPPED,
+        BootstrapPhase::PermitsIssued => PREPARED,
+        BootstrapPhase::NeedsNewPermits => STRANDED,
+        BootstrapPhase::Bootstrapped => BOOTSTRAPPED,
     };
     state.set(CLUSTER.founding(), text);
 }

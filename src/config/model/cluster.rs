@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::membership::leadership::Preference;
+use crate::core::membership::leadership::LeaderPreference;
 use crate::etcd::certificates::Serial;
 
 use super::server::{self, ServerModel};
@@ -77,7 +77,7 @@ impl ClusterModel {
             .collect()
     }
 
-    pub fn leader_preference(&self) -> Preference {
+    pub fn leader_preference(&self) -> LeaderPreference {
         let networks = self.leader_networks();
         let servers = self
             .servers
@@ -87,9 +87,9 @@ impl ClusterModel {
             .measured
             .as_ref()
             .and_then(|measured| measured.majority_round_trip_ms.clone());
-        Preference {
-            servers: servers.map(|(name, _)| name.clone()).collect(),
-            to_majority: to_majority.unwrap_or_default(),
+        LeaderPreference {
+            preferred_servers: servers.map(|(name, _)| name.clone()).collect(),
+            majority_round_trips_ms: to_majority.unwrap_or_default(),
         }
     }
 
@@ -99,7 +99,10 @@ impl ClusterModel {
 
     /// How long a connection between its members may receive nothing.
     pub fn silent_after_ms(&self) -> u32 {
-        timing::silent_after_ms(self.election_timeout.unwrap_or(timing::DEFAULT.election_ms))
+        timing::peer_idle_timeout_ms(
+            self.election_timeout
+                .unwrap_or(timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
+        )
     }
 
     pub fn tls_enabled(&self) -> bool {
@@ -119,7 +122,7 @@ impl ClusterModel {
     pub fn server(&self, name: &str) -> Result<&ServerModel, ViewError> {
         self.servers.get(name).ok_or_else(|| ViewError::UnknownServer {
             name: name.to_owned(),
-            known: self.servers.keys().cloned().collect::<Vec<_>>().join(", "),
+            known_servers: self.servers.keys().cloned().collect::<Vec<_>>().join(", "),
         })
     }
 
@@ -190,7 +193,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
         }
         Err(errors) => {
             for error in errors {
-                let path = error.place().map_or_else(
+                let path = error.server_and_field().map_or_else(
                     || servers_at.clone(),
                     |(server, field)| {
                         let name = server.as_str();

@@ -274,7 +274,7 @@ fn cidr(address: &Value) -> Result<Value, String> {
     };
     let address: Address = text.parse()?;
     // The address behind a name changes.
-    let Some(address) = address.canonical().ip() else {
+    let Some(address) = address.to_canonical().ip() else {
         return Ok("0.0.0.0/0".into());
     };
     let bits = if address.is_ipv4() { 32 } else { 128 };

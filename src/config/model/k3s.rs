@@ -9,7 +9,7 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 pub use crate::config::schema::k3s::{Datastore, K3sClusterModel, POOL};
 use crate::config::schema::server::SERVER;
-use crate::core::topology::{Pool, ServerName, Topology, Translation};
+use crate::core::topology::{AddressTranslation, ServerName, Topology, VirtualAddressPool};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -111,7 +111,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
         return None;
     }
     let mut servers = topology.servers().values();
-    if let Some(server) = servers.find(|server| server.public_name().is_some()) {
+    if let Some(server) = servers.find(|server| server.public_dns_name().is_some()) {
         let detail =
             "The public_address of a k3s server must be an IP address, because Kubernetes passes it to nodes and pods.";
         let place = at
@@ -155,10 +155,10 @@ pub fn translation(
     assigned: &Value,
     at: &Path,
     diagnostics: &mut Diagnostics,
-) -> Option<Translation> {
+) -> Option<AddressTranslation> {
     let pool = match block.get(K3S_CLUSTER.pool()) {
         Value::Unknown => return None,
-        pool => Pool::parse(pool.as_str().unwrap_or(POOL)),
+        pool => VirtualAddressPool::parse(pool.as_str().unwrap_or(POOL)),
     };
     let pool = match pool {
         Ok(pool) => pool,
@@ -174,11 +174,11 @@ pub fn translation(
         .filter_map(|(name, address)| Some((ServerName::parse(name).ok()?, address.as_str()?.parse().ok()?)))
         .collect();
     let ports = join_ports(block);
-    match Translation::new(topology, pool, &assigned, &ports) {
+    match AddressTranslation::new(topology, pool, &assigned, &ports) {
         Ok(translation) => Some(translation),
         Err(errors) => {
             for error in errors {
-                let path = match error.place() {
+                let path = match error.server_and_field() {
                     None => at.join(K3S_CLUSTER.pool()),
                     Some((server, field)) => at
                         .join(K3S_CLUSTER.servers())

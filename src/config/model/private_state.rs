@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::leaving::ClusterPlan;
+use crate::core::membership::object_id::TerraformObjectId;
 
 /// The version that is written. A reader drops what it does not know, so another version is needed only if a field changes its meaning.
 const VERSION: u32 = 1;
@@ -106,7 +106,7 @@ impl Note {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrivateState {
     /// The identity of Terraform's object. Objects of the first versions of the provider have none.
-    pub object: Option<Incarnation>,
+    pub object: Option<TerraformObjectId>,
     /// The role, the user or the access control that is to be created.
     pub planned_access_resource: Option<String>,
     /// The run of Terraform that has planned the object's delete.
@@ -140,7 +140,7 @@ struct Written {
 
 impl PrivateState {
     /// With this identity and no notes.
-    pub fn for_object(object: Option<Incarnation>) -> Self {
+    pub fn for_object(object: Option<TerraformObjectId>) -> Self {
         Self {
             object,
             ..Self::default()
@@ -157,7 +157,7 @@ impl PrivateState {
     pub fn read(private: &[u8]) -> Self {
         if let Some(written) = json::<Written>(private) {
             return Self {
-                object: written.object.as_deref().and_then(Incarnation::parse),
+                object: written.object.as_deref().and_then(TerraformObjectId::parse),
                 planned_access_resource: written.planned_access_resource,
                 run: written.run,
                 restarts: written.restarts,
@@ -170,7 +170,7 @@ impl PrivateState {
             planned_access_resource: None,
             run: None,
             restarts: None,
-            object: words().find_map(|word| Incarnation::parse(word.strip_prefix("object=")?)),
+            object: words().find_map(|word| TerraformObjectId::parse(word.strip_prefix("object=")?)),
             notes: words().filter_map(Note::parse).collect(),
         }
     }
@@ -221,7 +221,7 @@ impl PrivateState {
         let plan = match (self.has(Note::ClusterStays), self.has(Note::ClusterUnknown)) {
             (true, _) => ClusterPlan::Stays,
             (false, true) => ClusterPlan::Unknown,
-            (false, false) => ClusterPlan::Goes,
+            (false, false) => ClusterPlan::MayBeDestroyed,
         };
         (plan, self.without(Note::ClusterStays).without(Note::ClusterUnknown))
     }
@@ -302,8 +302,8 @@ fn json<T: DeserializeOwned + Default>(private: &[u8]) -> Option<T> {
 mod tests {
     use super::*;
 
-    fn object(text: &str) -> Option<Incarnation> {
-        Incarnation::parse(text)
+    fn object(text: &str) -> Option<TerraformObjectId> {
+        TerraformObjectId::parse(text)
     }
 
     #[test]
@@ -328,7 +328,7 @@ mod tests {
 
     #[test]
     fn the_plan_of_the_cluster_holds_for_one_run() {
-        for plan in [ClusterPlan::Stays, ClusterPlan::Goes, ClusterPlan::Unknown] {
+        for plan in [ClusterPlan::Stays, ClusterPlan::MayBeDestroyed, ClusterPlan::Unknown] {
             let private_state = PrivateState::for_object(object("0a"));
             let noted = PrivateState::read(&private_state.clone().with_cluster(plan).write());
             assert_eq!(noted.take_cluster(), (plan, private_state));

@@ -3,7 +3,7 @@
 use data_encoding::HEXLOWER;
 
 use crate::ambient::random;
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// 128 random bits in hexadecimal.
@@ -20,7 +20,8 @@ pub fn random_text() -> Result<String, Diagnostic> {
 ///
 /// # Errors
 /// If the machine gives no random text.
-pub fn fresh_incarnation() -> Result<Incarnation, Diagnostic> {
+pub fn fresh_incarnation() -> Result<TerraformObjectId, Diagnostic> {
     let text = random_text()?;
-    Incarnation::parse(&text).ok_or_else(|| Diagnostic::error("The operating system returned no random numbers", text))
+    TerraformObjectId::parse(&text)
+        .ok_or_else(|| Diagnostic::error("The operating system returned no random numbers", text))
 }

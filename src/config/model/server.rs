@@ -150,7 +150,7 @@ pub fn to_topology(value: &Value, at: &Path, diagnostics: &mut Diagnostics) -> O
     let public_address = fields.parse(SERVER.public_address(), str::parse);
     let egress_addresses = fields.addresses(SERVER.egress_addresses());
     let outbound_only = fields.flag(SERVER.outbound_only());
-    let ssh_link = fields.flag(SERVER.ssh_link());
+    let link_forwards_ssh = fields.flag(SERVER.ssh_link());
     let peer_port = fields.port(SERVER.peer_port(), PEER_PORT);
     let client_port = fields.port(SERVER.client_port(), CLIENT_PORT);
     if !fields.complete {
@@ -163,15 +163,16 @@ pub fn to_topology(value: &Value, at: &Path, diagnostics: &mut Diagnostics) -> O
         public_address,
         egress_addresses,
         outbound_only,
-        ssh_link,
+        link_forwards_ssh,
         peer_port: peer_port?,
         client_port: client_port?,
     })
 }
 
 fn parse_address(text: &str) -> Result<IpAddr, String> {
-    text.parse()
-        .map_err(|_| Address::slip(text).unwrap_or_else(|| format!("{text:?} is not an IPv4 or IPv6 address")))
+    text.parse().map_err(|_| {
+        Address::suggest_correction(text).unwrap_or_else(|| format!("{text:?} is not an IPv4 or IPv6 address"))
+    })
 }
 
 struct Fields<'a> {

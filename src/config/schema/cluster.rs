@@ -9,7 +9,7 @@ use super::server::ServerModel;
 use crate::config::schema::durations::MEMBER_LIFETIME;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::core::membership::preflight::CHECKS;
-use crate::core::topology::{Address, Advertised, Domain};
+use crate::core::topology::{Address, AdvertisedUrlKind, Domain};
 use crate::plugin::declare::{Declared, attributes};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::{Attribute, Kind, Type};
@@ -33,7 +33,7 @@ attributes! {
         /// What the members advertise to clients that follow the member list, such as Patroni, Vault or `etcdctl --cluster`: `names`, `private_addresses` or
         /// `public_addresses`. Public addresses need TLS, and a server without one advertises its private address. A change causes a rolling restart.
         /// Default: `names`, which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
-        pub advertise_to_clients: Option<Advertised> [or_computed, check(advertise_to_clients)],
+        pub advertise_to_clients: Option<AdvertisedUrlKind> [or_computed, check(advertise_to_clients)],
         /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight measured, but at least 100.
         pub heartbeat_interval: Option<u32> [or_computed, use_state],
         /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight measured, but at least 1000.
@@ -278,7 +278,7 @@ fn preflight() -> Vec<Attribute> {
     switches.chain(PREFLIGHT.attributes()).collect()
 }
 
-impl Declared for Advertised {
+impl Declared for AdvertisedUrlKind {
     type Holds = String;
     fn kind() -> Kind {
         String::kind()
@@ -287,7 +287,7 @@ impl Declared for Advertised {
 
 fn advertise_to_clients(value: &Value) -> Option<Diagnostic> {
     let text = "`advertise_to_clients` has to be \"names\", \"private_addresses\" or \"public_addresses\".";
-    from_value::<Advertised>(value)
+    from_value::<AdvertisedUrlKind>(value)
         .err()
         .map(|_| Diagnostic::error("Invalid advertise_to_clients", text))
 }

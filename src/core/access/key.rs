@@ -4,22 +4,22 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObservedKey {
     Missing,
-    Same,
-    Different,
+    SameValue,
+    DifferentValue,
 }
 
 /// Whose key it is, by the provider's note in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owner {
+pub enum KeyOwner {
     /// There is no note.
-    Unknown,
-    This,
+    Unclaimed,
+    ThisResource,
     /// A resource that is deleted or replaced.
     Predecessor,
     /// The note came with the snapshot that the cluster was restored from. It may name this resource, which then writes it again.
-    Snapshot {
+    ClaimFromSnapshot {
         /// Whether an `etcd_key` made the key's last change. Otherwise the value is an application's.
-        wrote_value: bool,
+        terraform_wrote_value: bool,
     },
     /// Another block of this configuration.
     OtherBlock,
@@ -29,90 +29,126 @@ pub enum Owner {
 
 /// Why a resource looks at its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occasion {
+pub enum ChangeTrigger {
     Create,
     /// The plan shows another value.
-    NewValue,
+    ValueChanged,
     /// The cluster was replaced, restored or recovered.
-    OtherData,
+    ClusterDataReplaced,
     /// The note names another owner, or came with a snapshot.
-    Retake,
+    Reclaim,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum KeyStep {
     /// Writes the value and the note.
-    Write,
+    WriteValueAndClaim,
     /// Writes the note only.
-    Claim,
-    Nothing,
+    WriteClaimOnly,
+    NoChange,
     /// The key may be another writer's. Even the same value is no proof, and a destroy would delete the key.
-    RefuseForeign,
-    RefuseTwice,
+    RefuseForeignKey,
+    RefuseDuplicateKey,
 }
 
 /// A value is overwritten only if the plan showed that, or if a snapshot brought back a value that Terraform itself had written.
 #[must_use]
-pub fn step(occasion: Occasion, found: ObservedKey, owner: Owner) -> Step {
-    use {ObservedKey::*, Occasion::*};
+pub fn decide_key_step(occasion: ChangeTrigger, found: ObservedKey, owner: KeyOwner) -> KeyStep {
+    use {ChangeTrigger::*, ObservedKey::*};
     match (occasion, found, owner) {
         // The other owner's delete has just taken the key and the note.
-        (Retake, Missing, Owner::Unknown) => Step::Write,
-        (Retake, Missing, _) => Step::Claim,
-        (_, Missing, _) => Step::Write,
-        (_, _, Owner::OtherBlock) => Step::RefuseTwice,
-        (NewValue, Different, _) | (Create, Different, Owner::Predecessor | Owner::Snapshot { wrote_value: true }) => {
-            Step::Write
+        (Reclaim, Missing, KeyOwner::Unclaimed) => KeyStep::WriteValueAndClaim,
+        (Reclaim, Missing, _) => KeyStep::WriteClaimOnly,
+        (_, Missing, _) => KeyStep::WriteValueAndClaim,
+        (_, _, KeyOwner::OtherBlock) => KeyStep::RefuseDuplicateKey,
+        (ValueChanged, DifferentValue, _)
+        | (
+            Create,
+            DifferentValue,
+            KeyOwner::Predecessor
+            | KeyOwner::ClaimFromSnapshot {
+                terraform_wrote_value: true,
+            },
+        ) => KeyStep::WriteValueAndClaim,
+        (Create, _, KeyOwner::Unclaimed) | (Create, DifferentValue, KeyOwner::OtherResource) => {
+            KeyStep::RefuseForeignKey
         }
-        (Create, _, Owner::Unknown) | (Create, Different, Owner::OtherResource) => Step::RefuseForeign,
-        (Create, ..) | (_, _, Owner::Predecessor | Owner::Snapshot { .. } | Owner::OtherResource) => Step::Claim,
-        (_, _, Owner::This | Owner::Unknown) => Step::Nothing,
+        (Create, ..) | (_, _, KeyOwner::Predecessor | KeyOwner::ClaimFromSnapshot { .. } | KeyOwner::OtherResource) => {
+            KeyStep::WriteClaimOnly
+        }
+        (_, _, KeyOwner::ThisResource | KeyOwner::Unclaimed) => KeyStep::NoChange,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Step::*;
+    use KeyStep::*;
 
-    const OWNERS: [Owner; 6] = [
-        Owner::Unknown,
-        Owner::Predecessor,
-        Owner::Snapshot { wrote_value: true },
-        Owner::Snapshot { wrote_value: false },
-        Owner::OtherBlock,
-        Owner::OtherResource,
+    const OWNERS: [KeyOwner; 6] = [
+        KeyOwner::Unclaimed,
+        KeyOwner::Predecessor,
+        KeyOwner::ClaimFromSnapshot {
+            terraform_wrote_value: true,
+        },
+        KeyOwner::ClaimFromSnapshot {
+            terraform_wrote_value: false,
+        },
+        KeyOwner::OtherBlock,
+        KeyOwner::OtherResource,
     ];
 
     #[test]
     fn a_create_overwrites_only_what_terraform_wrote() {
-        let steps = |found| OWNERS.map(|owner| step(Occasion::Create, found, owner));
-        assert_eq!(steps(ObservedKey::Missing), [Write; 6]);
+        let steps = |found| OWNERS.map(|owner| decide_key_step(ChangeTrigger::Create, found, owner));
+        assert_eq!(steps(ObservedKey::Missing), [WriteValueAndClaim; 6]);
         assert_eq!(
-            steps(ObservedKey::Same),
-            [RefuseForeign, Claim, Claim, Claim, RefuseTwice, Claim]
+            steps(ObservedKey::SameValue),
+            [
+                RefuseForeignKey,
+                WriteClaimOnly,
+                WriteClaimOnly,
+                WriteClaimOnly,
+                RefuseDuplicateKey,
+                WriteClaimOnly
+            ]
         );
         assert_eq!(
-            steps(ObservedKey::Different),
-            [RefuseForeign, Write, Write, Claim, RefuseTwice, RefuseForeign]
+            steps(ObservedKey::DifferentValue),
+            [
+                RefuseForeignKey,
+                WriteValueAndClaim,
+                WriteValueAndClaim,
+                WriteClaimOnly,
+                RefuseDuplicateKey,
+                RefuseForeignKey
+            ]
         );
     }
 
     #[test]
     fn an_update_overwrites_only_what_the_plan_showed() {
         for owner in OWNERS {
-            for occasion in [Occasion::OtherData, Occasion::Retake] {
-                for found in [ObservedKey::Same, ObservedKey::Different] {
-                    assert_ne!(step(occasion, found, owner), Write);
+            for occasion in [ChangeTrigger::ClusterDataReplaced, ChangeTrigger::Reclaim] {
+                for found in [ObservedKey::SameValue, ObservedKey::DifferentValue] {
+                    assert_ne!(decide_key_step(occasion, found, owner), WriteValueAndClaim);
                 }
             }
-            assert_eq!(step(Occasion::OtherData, ObservedKey::Missing, owner), Write);
-            let is_written = step(Occasion::NewValue, ObservedKey::Different, owner) == Write;
-            assert_eq!(is_written, owner != Owner::OtherBlock);
+            assert_eq!(
+                decide_key_step(ChangeTrigger::ClusterDataReplaced, ObservedKey::Missing, owner),
+                WriteValueAndClaim
+            );
+            let is_written =
+                decide_key_step(ChangeTrigger::ValueChanged, ObservedKey::DifferentValue, owner) == WriteValueAndClaim;
+            assert_eq!(is_written, owner != KeyOwner::OtherBlock);
         }
         assert_eq!(
-            step(Occasion::Retake, ObservedKey::Different, Owner::OtherResource),
-            Claim
+            decide_key_step(
+                ChangeTrigger::Reclaim,
+                ObservedKey::DifferentValue,
+                KeyOwner::OtherResource
+            ),
+            WriteClaimOnly
         );
     }
 }

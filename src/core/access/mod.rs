@@ -17,13 +17,13 @@ pub const ROOT: &str = "root";
 
 /// The operations that a role may do on keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Access {
+pub enum AccessLevel {
     Read,
     Write,
     ReadWrite,
 }
 
-impl Access {
+impl AccessLevel {
     /// As a configuration has it.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -43,29 +43,29 @@ impl Access {
 }
 
 /// A role's permissions. etcd has one access for each range.
-pub type Permissions = BTreeMap<KeyRange, Access>;
+pub type Permissions = BTreeMap<KeyRange, AccessLevel>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Call {
+pub enum AuthCall {
     /// Adds a role that allows nothing yet.
     AddRole(String),
     /// Takes a role away, from its users too.
     DeleteRole(String),
     /// Allows this role something.
-    Grant(String, KeyRange, Access),
-    Revoke(String, KeyRange),
+    GrantPermission(String, KeyRange, AccessLevel),
+    RevokePermission(String, KeyRange),
     /// Adds a user without roles; with a password, which the caller has, or without any.
     AddUser {
         user: String,
         /// Whether it has one.
-        password: bool,
+        has_password: bool,
     },
     DeleteUser(String),
     /// Gives a user its new password, which the caller has.
     ChangePassword(String),
     GrantRole(String, String),
     RevokeRole(String, String),
-    Enable,
+    EnableAuth,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
@@ -84,20 +84,20 @@ pub enum AccessRefusal {
          resource as it is. If an etcd_auth is removed in the same run, the etcd_auth must depend on this resource (depends_on)"
     )]
     #[strum(serialize = "lockout")]
-    LocksOut(&'static str),
+    WouldLockOutRoot(&'static str),
     /// The name is etcd's own.
     #[error(
         "the role \"root\" allows everything, whatever its permissions are. Remove its permissions, or give the role a different name"
     )]
     #[strum(serialize = "root-role-permissions")]
-    RootAllows,
+    PermissionsOnRootRole,
     /// A member of 3.5 hashes a password before the others get it, and those of 3.4 store an empty one.
     #[error(
         "the cluster has members of etcd 3.4 and of 3.5, and the 3.4 members would store an empty password. The password was not set. Finish the \
          upgrade, and apply again. With `depends_on = [etcd_member.<name>]` one apply does both"
     )]
     #[strum(serialize = "mixed-versions")]
-    MixedVersions,
+    PasswordWithMixedVersions,
     /// Another writer has made the key, or has just changed it. `advice` is a sentence.
     #[error("the key {key:?} exists, and this resource did not write it. Its value was not changed. {advice}")]
     #[strum(serialize = "key-exists")]
@@ -107,7 +107,7 @@ pub enum AccessRefusal {
          was not changed. Remove one of the blocks, or give it a different key"
     )]
     #[strum(serialize = "key-declared-twice")]
-    KeyTwice(String),
+    DuplicateKey(String),
     #[error("other writers kept changing the key, so this resource did not change it. Apply again")]
     #[strum(serialize = "key-contended")]
     KeyContended,
@@ -131,12 +131,12 @@ pub enum AccessRefusal {
     RequestTooLarge(usize),
     /// `name` is escaped, and `flaw` goes on from it.
     #[error(
-        "the name \"{name}\" {flaw}. That is the name of a key, user or role in etcd, and the provider can't pass the name to Terraform unchanged. {advice}"
+        "the name \"{name}\" {reason}. That is the name of a key, user or role in etcd, and the provider can't pass the name to Terraform unchanged. {advice}"
     )]
     #[strum(serialize = "key-not-text")]
-    NameNotText {
+    UnrepresentableName {
         name: String,
-        flaw: String,
+        reason: String,
         advice: &'static str,
     },
 }
@@ -146,18 +146,19 @@ pub enum AccessRefusal {
 ///
 /// # Errors
 /// [`AccessRefusal`].
-pub fn role(
+pub fn calls_to_reconcile_role(
     name: &str,
     wanted: &Permissions,
     observed: Option<&Permissions>,
     ours: bool,
-) -> Result<Vec<Call>, AccessRefusal> {
+) -> Result<Vec<AuthCall>, AccessRefusal> {
     if name == ROOT && !wanted.is_empty() {
-        return Err(AccessRefusal::RootAllows);
+        return Err(AccessRefusal::PermissionsOnRootRole);
     }
-    let grant = |range: &KeyRange, access: &Access| Call::Grant(name.to_owned(), range.clone(), *access);
+    let grant =
+        |range: &KeyRange, access: &AccessLevel| AuthCall::GrantPermission(name.to_owned(), range.clone(), *access);
     let Some(observed) = observed else {
-        let add = Call::AddRole(name.to_owned());
+        let add = AuthCall::AddRole(name.to_owned());
         return Ok([add]
             .into_iter()
             .chain(wanted.iter().map(|(range, access)| grant(range, access)))
@@ -172,60 +173,60 @@ pub fn role(
         .filter(|(range, access)| observed.get(range) != Some(access));
     let given = missing.map(|(range, access)| grant(range, access));
     let unwanted = observed.keys().filter(|range| !wanted.contains_key(range));
-    let taken = unwanted.map(|range| Call::Revoke(name.to_owned(), range.clone()));
+    let taken = unwanted.map(|range| AuthCall::RevokePermission(name.to_owned(), range.clone()));
     Ok(given.chain(taken).collect())
 }
 
 /// The calls that remove a role.
 ///
 /// # Errors
-/// [`AccessRefusal::LocksOut`].
-pub fn without_role(name: &str, observed: bool, enabled: bool) -> Result<Vec<Call>, AccessRefusal> {
+/// [`AccessRefusal::WouldLockOutRoot`].
+pub fn calls_to_delete_role(name: &str, observed: bool, enabled: bool) -> Result<Vec<AuthCall>, AccessRefusal> {
     if name == ROOT && enabled {
-        return Err(AccessRefusal::LocksOut("RBAC needs the role \"root\""));
+        return Err(AccessRefusal::WouldLockOutRoot("RBAC needs the role \"root\""));
     }
     Ok(observed
-        .then(|| Call::DeleteRole(name.to_owned()))
+        .then(|| AuthCall::DeleteRole(name.to_owned()))
         .into_iter()
         .collect())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct User {
+pub struct DesiredUser {
     pub name: String,
     pub roles: BTreeSet<String>,
     /// Whether it has a password.
-    pub password: bool,
+    pub has_password: bool,
     /// Whether that is another one than before.
-    pub new_password: bool,
+    pub password_changed: bool,
     /// Whether it may have any other password, or none: it came back with the data of another time.
-    pub old_data: bool,
+    pub password_may_be_stale: bool,
 }
 
-/// The calls that create or update this user. `ours` as in [`role`].
+/// The calls that create or update this user. `ours` as in [`calls_to_reconcile_role`].
 ///
 /// # Errors
 /// [`AccessRefusal`].
-pub fn user(
-    wanted: &User,
+pub fn calls_to_reconcile_user(
+    wanted: &DesiredUser,
     observed: Option<&BTreeSet<String>>,
     ours: bool,
     enabled: bool,
-) -> Result<Vec<Call>, AccessRefusal> {
+) -> Result<Vec<AuthCall>, AccessRefusal> {
     let name = || wanted.name.clone();
     if wanted.name == ROOT && enabled && !wanted.roles.contains(ROOT) {
-        return Err(AccessRefusal::LocksOut(
+        return Err(AccessRefusal::WouldLockOutRoot(
             "RBAC needs the user \"root\" to have the role \"root\"",
         ));
     }
-    let add = Call::AddUser {
+    let add = AuthCall::AddUser {
         user: name(),
-        password: wanted.password,
+        has_password: wanted.has_password,
     };
     let grants = |roles: &BTreeSet<String>| {
         let missing = wanted.roles.iter().filter(|role| !roles.contains(*role));
         missing
-            .map(|role| Call::GrantRole(name(), role.clone()))
+            .map(|role| AuthCall::GrantRole(name(), role.clone()))
             .collect::<Vec<_>>()
     };
     let Some(observed) = observed else {
@@ -235,12 +236,13 @@ pub fn user(
         return Err(AccessRefusal::AlreadyExists("user", name()));
     }
     // etcd gives no password to a user that was made without one, and does not say so. Root can't be made again while it is needed.
-    if (!ours || wanted.old_data) && wanted.password && !(wanted.name == ROOT && enabled) {
-        return Ok([vec![Call::DeleteUser(name()), add], grants(&BTreeSet::new())].concat());
+    if (!ours || wanted.password_may_be_stale) && wanted.has_password && !(wanted.name == ROOT && enabled) {
+        return Ok([vec![AuthCall::DeleteUser(name()), add], grants(&BTreeSet::new())].concat());
     }
-    let password = ((wanted.new_password || wanted.old_data) && wanted.password).then(|| Call::ChangePassword(name()));
+    let password = ((wanted.password_changed || wanted.password_may_be_stale) && wanted.has_password)
+        .then(|| AuthCall::ChangePassword(name()));
     let taken = observed.difference(&wanted.roles);
-    let taken = taken.map(|role| Call::RevokeRole(name(), role.clone())).collect();
+    let taken = taken.map(|role| AuthCall::RevokeRole(name(), role.clone())).collect();
     Ok([password.into_iter().collect(), grants(observed), taken].concat())
 }
 
@@ -248,8 +250,8 @@ pub fn user(
 ///
 /// # Errors
 /// [`AccessRefusal::AlreadyExists`] if that would overwrite the user's password.
-pub fn may_take_over(wanted: &User) -> Result<(), AccessRefusal> {
-    match wanted.password && wanted.name != ROOT {
+pub fn check_user_takeover(wanted: &DesiredUser) -> Result<(), AccessRefusal> {
+    match wanted.has_password && wanted.name != ROOT {
         true => Err(AccessRefusal::AlreadyExists("user", wanted.name.clone())),
         false => Ok(()),
     }
@@ -258,36 +260,36 @@ pub fn may_take_over(wanted: &User) -> Result<(), AccessRefusal> {
 /// The calls that remove a user.
 ///
 /// # Errors
-/// [`AccessRefusal::LocksOut`].
-pub fn without_user(name: &str, observed: bool, enabled: bool) -> Result<Vec<Call>, AccessRefusal> {
+/// [`AccessRefusal::WouldLockOutRoot`].
+pub fn calls_to_delete_user(name: &str, observed: bool, enabled: bool) -> Result<Vec<AuthCall>, AccessRefusal> {
     if name == ROOT && enabled {
-        return Err(AccessRefusal::LocksOut("RBAC needs the user \"root\""));
+        return Err(AccessRefusal::WouldLockOutRoot("RBAC needs the user \"root\""));
     }
     Ok(observed
-        .then(|| Call::DeleteUser(name.to_owned()))
+        .then(|| AuthCall::DeleteUser(name.to_owned()))
         .into_iter()
         .collect())
 }
 
 /// The calls that enable access control, with the root user that etcd requires. A root that is there keeps its password.
 #[must_use]
-pub fn enabled(enabled: bool, root_role: bool, root_user: Option<&BTreeSet<String>>) -> Vec<Call> {
+pub fn calls_to_enable_auth(enabled: bool, root_role: bool, root_user: Option<&BTreeSet<String>>) -> Vec<AuthCall> {
     if enabled {
         return Vec::new();
     }
     let mut calls = Vec::new();
     if !root_role {
-        calls.push(Call::AddRole(ROOT.to_owned()));
+        calls.push(AuthCall::AddRole(ROOT.to_owned()));
     }
     if root_user.is_none() {
-        calls.push(Call::AddUser {
+        calls.push(AuthCall::AddUser {
             user: ROOT.to_owned(),
-            password: false,
+            has_password: false,
         });
     }
     if root_user.is_none_or(|roles| !roles.contains(ROOT)) {
-        calls.push(Call::GrantRole(ROOT.to_owned(), ROOT.to_owned()));
+        calls.push(AuthCall::GrantRole(ROOT.to_owned(), ROOT.to_owned()));
     }
-    calls.push(Call::Enable);
+    calls.push(AuthCall::EnableAuth);
     calls
 }

@@ -1,7 +1,7 @@
 //! Ranges of keys, as etcd has them: a key, and the first one behind the range.
 
 /// All that is not before the key.
-const TO_THE_END: &[u8] = b"\0";
+const UNBOUNDED_RANGE_END: &[u8] = b"\0";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRange {
@@ -22,7 +22,7 @@ pub enum RangeError {
     Empty(String),
     /// etcd has no such key.
     #[error("key can't be empty. For all keys, write prefix = \"\"")]
-    NoKey,
+    EmptyKey,
 }
 
 impl KeyRange {
@@ -33,9 +33,9 @@ impl KeyRange {
     pub fn new(key: Option<&str>, prefix: Option<&str>, end: Option<&str>) -> Result<Self, RangeError> {
         match (key, prefix, end) {
             (None, Some(_), Some(_)) => Err(RangeError::RangeEndWithPrefix),
-            (None, Some(prefix), None) => Ok(Self::prefix(prefix)),
-            (Some(""), None, _) => Err(RangeError::NoKey),
-            (Some(key), None, Some(end)) if end <= key && end.as_bytes() != TO_THE_END => {
+            (None, Some(prefix), None) => Ok(Self::from_prefix(prefix)),
+            (Some(""), None, _) => Err(RangeError::EmptyKey),
+            (Some(key), None, Some(end)) if end <= key && end.as_bytes() != UNBOUNDED_RANGE_END => {
                 Err(RangeError::Empty(key.to_owned()))
             }
             (Some(key), None, end) => Ok(Self::from_bytes(key.as_bytes(), end.unwrap_or_default().as_bytes())),
@@ -51,9 +51,9 @@ impl KeyRange {
         }
     }
 
-    fn prefix(prefix: &str) -> Self {
+    fn from_prefix(prefix: &str) -> Self {
         if prefix.is_empty() {
-            return Self::from_bytes(b"\0", TO_THE_END);
+            return Self::from_bytes(b"\0", UNBOUNDED_RANGE_END);
         }
         Self::from_bytes(prefix.as_bytes(), &prefix_range_end(prefix.as_bytes()))
     }
@@ -75,7 +75,7 @@ impl KeyRange {
         let (key, end) = (Some(self.key.as_slice()), Some(self.end.as_slice()));
         if self.end.is_empty() {
             [key, None, None]
-        } else if self.key == b"\0" && self.end == TO_THE_END {
+        } else if self.key == b"\0" && self.end == UNBOUNDED_RANGE_END {
             [None, Some(b""), None]
         } else if self.end == prefix_range_end(&self.key) {
             [None, key, None]
@@ -94,5 +94,5 @@ fn prefix_range_end(prefix: &[u8]) -> Vec<u8> {
             return end;
         }
     }
-    TO_THE_END.to_vec()
+    UNBOUNDED_RANGE_END.to_vec()
 }

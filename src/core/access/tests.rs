@@ -2,22 +2,25 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn set(names: &[&str]) -> BTreeSet<String> {
+fn name_set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-fn prefix(text: &str) -> KeyRange {
+fn prefix_range(text: &str) -> KeyRange {
     KeyRange::new(None, Some(text), None).unwrap()
 }
 
 #[test]
-fn a_prefix_ends_where_etcd_has_it_end() {
-    assert_eq!(prefix("/app/").end(), b"/app0");
+fn a_prefix_has_the_same_range_end_as_in_etcd() {
+    assert_eq!(prefix_range("/app/").end(), b"/app0");
     assert_eq!(
         KeyRange::from_bytes(b"a\xff\xff", b"b").to_attributes(),
         [None, Some(&b"a\xff\xff"[..]), None]
     );
-    assert_eq!((prefix("").key(), prefix("").end()), (&b"\0"[..], &b"\0"[..]));
+    assert_eq!(
+        (prefix_range("").key(), prefix_range("").end()),
+        (&b"\0"[..], &b"\0"[..])
+    );
 }
 
 #[test]
@@ -41,120 +44,134 @@ fn a_range_converts_back_to_its_attributes() {
     assert_eq!(said(Some("b"), Some("b"), None), Err(RangeError::NeedsKeyOrPrefix));
     assert_eq!(said(None, None, None), Err(RangeError::NeedsKeyOrPrefix));
     assert_eq!(said(None, Some("a"), Some("b")), Err(RangeError::RangeEndWithPrefix));
-    assert_eq!(said(Some(""), None, None), Err(RangeError::NoKey));
+    assert_eq!(said(Some(""), None, None), Err(RangeError::EmptyKey));
 }
 
 #[test]
 fn users_and_roles_created_by_others_are_not_changed() {
-    let wanted = Permissions::from([(prefix("/app/"), Access::Read)]);
-    let theirs = Permissions::from([(prefix("/"), Access::ReadWrite)]);
+    let wanted = Permissions::from([(prefix_range("/app/"), AccessLevel::Read)]);
+    let theirs = Permissions::from([(prefix_range("/"), AccessLevel::ReadWrite)]);
     let refused = AccessRefusal::AlreadyExists("role", "app".into());
-    assert_eq!(role("app", &wanted, Some(&theirs), false), Err(refused));
     assert_eq!(
-        role("app", &wanted, Some(&theirs), true),
+        calls_to_reconcile_role("app", &wanted, Some(&theirs), false),
+        Err(refused)
+    );
+    assert_eq!(
+        calls_to_reconcile_role("app", &wanted, Some(&theirs), true),
         Ok(vec![
-            Call::Grant("app".into(), prefix("/app/"), Access::Read),
-            Call::Revoke("app".into(), prefix("/")),
+            AuthCall::GrantPermission("app".into(), prefix_range("/app/"), AccessLevel::Read),
+            AuthCall::RevokePermission("app".into(), prefix_range("/")),
         ])
     );
-    let wanted = User {
+    let wanted = DesiredUser {
         name: "app".into(),
-        roles: set(&["app"]),
-        password: false,
-        new_password: false,
-        old_data: false,
+        roles: name_set(&["app"]),
+        has_password: false,
+        password_changed: false,
+        password_may_be_stale: false,
     };
-    assert!(user(&wanted, Some(&set(&["other"])), false, true).is_err());
-    assert_eq!(user(&wanted, Some(&set(&["app"])), false, true), Ok(Vec::new()));
+    assert!(calls_to_reconcile_user(&wanted, Some(&name_set(&["other"])), false, true).is_err());
+    assert_eq!(
+        calls_to_reconcile_user(&wanted, Some(&name_set(&["app"])), false, true),
+        Ok(Vec::new())
+    );
 }
 
 #[test]
-fn a_user_gets_a_password_by_being_made_with_it() {
-    let wanted = User {
+fn a_user_is_recreated_to_get_its_first_password() {
+    let wanted = DesiredUser {
         name: "app".into(),
-        roles: set(&["app"]),
-        password: true,
-        new_password: true,
-        old_data: false,
+        roles: name_set(&["app"]),
+        has_password: true,
+        password_changed: true,
+        password_may_be_stale: false,
     };
-    let calls = user(&wanted, Some(&set(&[])), false, true).unwrap();
-    assert_eq!(calls[0], Call::DeleteUser("app".into()));
-    let calls = user(&wanted, Some(&set(&["app"])), true, true).unwrap();
-    assert_eq!(calls, [Call::ChangePassword("app".into())]);
+    let calls = calls_to_reconcile_user(&wanted, Some(&name_set(&[])), false, true).unwrap();
+    assert_eq!(calls[0], AuthCall::DeleteUser("app".into()));
+    let calls = calls_to_reconcile_user(&wanted, Some(&name_set(&["app"])), true, true).unwrap();
+    assert_eq!(calls, [AuthCall::ChangePassword("app".into())]);
     // In data of another time it may have been made without one.
-    let wanted = User {
-        new_password: false,
-        old_data: true,
+    let wanted = DesiredUser {
+        password_changed: false,
+        password_may_be_stale: true,
         ..wanted
     };
-    let calls = user(&wanted, Some(&set(&["old"])), true, true).unwrap();
-    assert_eq!(calls[0], Call::DeleteUser("app".into()));
-    let root = User {
+    let calls = calls_to_reconcile_user(&wanted, Some(&name_set(&["old"])), true, true).unwrap();
+    assert_eq!(calls[0], AuthCall::DeleteUser("app".into()));
+    let root = DesiredUser {
         name: ROOT.into(),
-        roles: set(&[ROOT]),
+        roles: name_set(&[ROOT]),
         ..wanted
     };
-    let calls = user(&root, Some(&set(&[ROOT])), true, true).unwrap();
-    assert_eq!(calls, [Call::ChangePassword(ROOT.into())]);
-    let calls = user(&root, Some(&set(&[ROOT])), false, true).unwrap();
-    assert_eq!(calls, [Call::ChangePassword(ROOT.into())]);
+    let calls = calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), true, true).unwrap();
+    assert_eq!(calls, [AuthCall::ChangePassword(ROOT.into())]);
+    let calls = calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), false, true).unwrap();
+    assert_eq!(calls, [AuthCall::ChangePassword(ROOT.into())]);
 }
 
 #[test]
 fn root_is_not_locked_out() {
-    assert!(without_user(ROOT, true, true).is_err() && without_role(ROOT, true, true).is_err());
-    assert!(without_user(ROOT, true, false).is_ok() && without_user("app", true, true).is_ok());
-    let root = User {
+    assert!(calls_to_delete_user(ROOT, true, true).is_err() && calls_to_delete_role(ROOT, true, true).is_err());
+    assert!(calls_to_delete_user(ROOT, true, false).is_ok() && calls_to_delete_user("app", true, true).is_ok());
+    let root = DesiredUser {
         name: ROOT.into(),
-        roles: set(&["app"]),
-        password: false,
-        new_password: false,
-        old_data: false,
+        roles: name_set(&["app"]),
+        has_password: false,
+        password_changed: false,
+        password_may_be_stale: false,
     };
-    assert!(user(&root, Some(&set(&[ROOT])), true, true).is_err());
-    assert!(user(&root, Some(&set(&[ROOT])), true, false).is_ok());
+    assert!(calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), true, true).is_err());
+    assert!(calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), true, false).is_ok());
 }
 
 /// A model of etcd that performs the calls.
 #[derive(Default)]
-struct Etcd {
+struct FakeEtcd {
     roles: BTreeMap<String, Permissions>,
     users: BTreeMap<String, BTreeSet<String>>,
-    enabled: bool,
+    auth_enabled: bool,
 }
 
-impl Etcd {
-    fn perform(&mut self, call: &Call) {
+impl FakeEtcd {
+    fn apply_call(&mut self, call: &AuthCall) {
         match call.clone() {
-            Call::AddRole(role) => assert!(self.roles.insert(role, Permissions::new()).is_none()),
-            Call::DeleteRole(role) => assert!(self.roles.remove(&role).is_some()),
-            Call::Grant(role, range, access) => drop(self.roles.get_mut(&role).unwrap().insert(range, access)),
-            Call::Revoke(role, range) => assert!(self.roles.get_mut(&role).unwrap().remove(&range).is_some()),
-            Call::AddUser { user, .. } => assert!(self.users.insert(user, BTreeSet::new()).is_none()),
-            Call::DeleteUser(user) => {
-                assert!(!(self.enabled && user == ROOT));
+            AuthCall::AddRole(role) => assert!(self.roles.insert(role, Permissions::new()).is_none()),
+            AuthCall::DeleteRole(role) => assert!(self.roles.remove(&role).is_some()),
+            AuthCall::GrantPermission(role, range, access) => {
+                drop(self.roles.get_mut(&role).unwrap().insert(range, access))
+            }
+            AuthCall::RevokePermission(role, range) => {
+                assert!(self.roles.get_mut(&role).unwrap().remove(&range).is_some())
+            }
+            AuthCall::AddUser { user, .. } => assert!(self.users.insert(user, BTreeSet::new()).is_none()),
+            AuthCall::DeleteUser(user) => {
+                assert!(!(self.auth_enabled && user == ROOT));
                 assert!(self.users.remove(&user).is_some());
             }
-            Call::ChangePassword(user) => assert!(self.users.contains_key(&user)),
-            Call::GrantRole(user, role) => assert!(self.users.get_mut(&user).unwrap().insert(role)),
-            Call::RevokeRole(user, role) => {
-                assert!(!(self.enabled && user == ROOT && role == ROOT));
+            AuthCall::ChangePassword(user) => assert!(self.users.contains_key(&user)),
+            AuthCall::GrantRole(user, role) => assert!(self.users.get_mut(&user).unwrap().insert(role)),
+            AuthCall::RevokeRole(user, role) => {
+                assert!(!(self.auth_enabled && user == ROOT && role == ROOT));
                 assert!(self.users.get_mut(&user).unwrap().remove(&role));
             }
-            Call::Enable => {
+            AuthCall::EnableAuth => {
                 assert!(self.roles.contains_key(ROOT) && self.users[ROOT].contains(ROOT));
-                self.enabled = true;
+                self.auth_enabled = true;
             }
         }
     }
 }
 
-fn permissions() -> impl Strategy<Value = Permissions> {
+fn any_permissions() -> impl Strategy<Value = Permissions> {
     let range = prop_oneof![
-        "[a-c]{0,2}".prop_map(|text| prefix(&text)),
+        "[a-c]{0,2}".prop_map(|text| prefix_range(&text)),
         "[a-c]{1,2}".prop_map(|text| KeyRange::new(Some(&text), None, None).unwrap()),
     ];
-    let access = prop_oneof![Just(Access::Read), Just(Access::Write), Just(Access::ReadWrite)];
+    let access = prop_oneof![
+        Just(AccessLevel::Read),
+        Just(AccessLevel::Write),
+        Just(AccessLevel::ReadWrite)
+    ];
     proptest::collection::btree_map(range, access, 0..5)
 }
 
@@ -162,59 +179,59 @@ proptest! {
     /// Cut off after any call, the next run ends where this one would have, and what was there and stays is never missing.
     #[test]
     fn a_role_converges_to_the_desired_permissions(
-        before in proptest::option::of(permissions()), wanted in permissions(), cut in 0_usize..8,
+        before in proptest::option::of(any_permissions()), wanted in any_permissions(), cut in 0_usize..8,
     ) {
-        let mut etcd = Etcd::default();
+        let mut etcd = FakeEtcd::default();
         if let Some(before) = &before {
             etcd.roles.insert("app".into(), before.clone());
         }
-        let observed = |etcd: &Etcd| etcd.roles.get("app").cloned();
+        let observed = |etcd: &FakeEtcd| etcd.roles.get("app").cloned();
         let ours = before.is_some();
         let unchanged: Permissions = before.iter().flatten().filter(|(range, access)| wanted.get(range) == Some(access))
             .map(|(range, access)| (range.clone(), *access)).collect();
-        for call in role("app", &wanted, observed(&etcd).as_ref(), ours).unwrap().iter().take(cut) {
-            etcd.perform(call);
+        for call in calls_to_reconcile_role("app", &wanted, observed(&etcd).as_ref(), ours).unwrap().iter().take(cut) {
+            etcd.apply_call(call);
             let now = observed(&etcd).unwrap();
             prop_assert!(unchanged.iter().all(|(range, access)| now.get(range) == Some(access)));
         }
-        for call in role("app", &wanted, observed(&etcd).as_ref(), ours).unwrap() {
-            etcd.perform(&call);
+        for call in calls_to_reconcile_role("app", &wanted, observed(&etcd).as_ref(), ours).unwrap() {
+            etcd.apply_call(&call);
         }
         prop_assert_eq!(observed(&etcd), Some(wanted.clone()));
-        prop_assert_eq!(role("app", &wanted, Some(&wanted), true), Ok(Vec::new()));
+        prop_assert_eq!(calls_to_reconcile_role("app", &wanted, Some(&wanted), true), Ok(Vec::new()));
     }
 
     #[test]
     fn a_user_converges_to_the_desired_roles(
         before in proptest::option::of(proptest::collection::btree_set("[a-d]", 0..4)),
-        roles in proptest::collection::btree_set("[a-d]", 0..4), password: bool, cut in 0_usize..8, on: bool,
+        roles in proptest::collection::btree_set("[a-d]", 0..4), has_password: bool, cut in 0_usize..8, on: bool,
     ) {
-        let mut etcd = Etcd { enabled: on, ..Etcd::default() };
+        let mut etcd = FakeEtcd { auth_enabled: on, ..FakeEtcd::default() };
         if let Some(before) = &before {
             etcd.users.insert("app".into(), before.clone());
         }
-        let wanted = User { name: "app".into(), roles, password, new_password: password, old_data: false };
+        let wanted = DesiredUser { name: "app".into(), roles, has_password, password_changed: has_password, password_may_be_stale: false };
         let ours = before.is_some();
-        for call in user(&wanted, etcd.users.get("app"), ours, on).unwrap().iter().take(cut) {
-            etcd.perform(call);
+        for call in calls_to_reconcile_user(&wanted, etcd.users.get("app"), ours, on).unwrap().iter().take(cut) {
+            etcd.apply_call(call);
         }
-        for call in user(&wanted, etcd.users.get("app").cloned().as_ref(), ours, on).unwrap() {
-            etcd.perform(&call);
+        for call in calls_to_reconcile_user(&wanted, etcd.users.get("app").cloned().as_ref(), ours, on).unwrap() {
+            etcd.apply_call(&call);
         }
         prop_assert_eq!(etcd.users.get("app"), Some(&wanted.roles));
     }
 
     #[test]
-    fn it_is_switched_on_with_a_root(role: bool, there in proptest::option::of(proptest::collection::btree_set("(root|app)", 0..2))) {
-        let mut etcd = Etcd::default();
+    fn auth_is_enabled_with_a_root_user_and_role(role: bool, there in proptest::option::of(proptest::collection::btree_set("(root|app)", 0..2))) {
+        let mut etcd = FakeEtcd::default();
         if role {
             etcd.roles.insert(ROOT.into(), Permissions::new());
         }
         etcd.users.extend(there.map(|roles| (ROOT.to_owned(), roles)));
-        for call in enabled(false, role, etcd.users.get(ROOT)) {
-            etcd.perform(&call);
+        for call in calls_to_enable_auth(false, role, etcd.users.get(ROOT)) {
+            etcd.apply_call(&call);
         }
-        prop_assert!(etcd.enabled);
-        prop_assert_eq!(enabled(true, true, etcd.users.get(ROOT)), Vec::new());
+        prop_assert!(etcd.auth_enabled);
+        prop_assert_eq!(calls_to_enable_auth(true, true, etcd.users.get(ROOT)), Vec::new());
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 mod refusal;
 
 pub use refusal::BootstrapRefusal;
-pub(super) use refusal::port_taken;
+pub(super) use refusal::port_in_use_message;
 
 use super::quorum;
 
@@ -16,47 +16,47 @@ use super::quorum;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObservedServer {
     /// It could not be observed; the text says why.
-    Unreached(String),
-    Reached(Holding),
+    Unreachable(String),
+    Reachable(ServerContents),
 }
 
 impl ObservedServer {
     /// `None` if it is not known whether the server has data.
-    fn holding(&self) -> Option<&Holding> {
+    fn known_contents(&self) -> Option<&ServerContents> {
         match self {
-            ObservedServer::Reached(holding) if holding.unmounted.is_none() => Some(holding),
-            ObservedServer::Reached(_) | ObservedServer::Unreached(_) => None,
+            ObservedServer::Reachable(holding) if holding.unmounted_mount_point.is_none() => Some(holding),
+            ObservedServer::Reachable(_) | ObservedServer::Unreachable(_) => None,
         }
     }
 }
 
 /// A reachable server's files of a cluster with this name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Holding {
+pub struct ServerContents {
     /// The token that is written down on the server, by an earlier run or by another cluster of this name.
-    pub token: Option<String>,
+    pub cluster_token: Option<String>,
     /// The file with the token is there, and is empty or cut off.
-    pub token_damaged: bool,
+    pub token_file_is_damaged: bool,
     /// It has a founding permit that was not used yet.
-    pub permit: bool,
+    pub has_bootstrap_permit: bool,
     /// The data directory that holds an etcd member's data, if one does.
-    pub data: Option<String>,
+    pub member_data_dir: Option<String>,
     /// The servers that its member founds with or has founded with, if it is or was one of the founders.
     pub initial_members: Option<BTreeSet<String>>,
     /// Its member was one of a quorum once, in the cluster with that token. The mark outlives the data.
     pub has_bootstrapped_marker: bool,
     /// Ports that the member needs and some other process has: port and process.
-    pub ports_taken: Vec<(u16, String)>,
+    pub ports_in_use: Vec<(u16, String)>,
     /// A mount point for its data at which nothing is mounted.
-    pub unmounted: Option<String>,
+    pub unmounted_mount_point: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootstrapDecision {
     /// Every server was reached and none holds data: leave a permit on each of these.
-    Permit(Vec<String>),
+    IssuePermits(Vec<String>),
     /// Permits are in place or members hold data: nothing to decide any more.
-    Underway,
+    AlreadyStarted,
     /// Not allowed, for these reasons, a list for each server.
     Refused(BTreeMap<String, Vec<BootstrapRefusal>>),
 }
@@ -66,15 +66,15 @@ pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, ObservedServer>)
     let mut refused: BTreeMap<String, Vec<BootstrapRefusal>> = BTreeMap::new();
     for (name, seen) in servers {
         let reasons = match seen {
-            ObservedServer::Unreached(why) => vec![BootstrapRefusal::Unreached(why.clone())],
-            ObservedServer::Reached(holding) => refusals_for_server(token, holding),
+            ObservedServer::Unreachable(why) => vec![BootstrapRefusal::Unreachable(why.clone())],
+            ObservedServer::Reachable(holding) => refusals_for_server(token, holding),
         };
         if !reasons.is_empty() {
             refused.insert(name.clone(), reasons);
         }
     }
     if refused.is_empty() {
-        BootstrapDecision::Permit(servers.keys().cloned().collect())
+        BootstrapDecision::IssuePermits(servers.keys().cloned().collect())
     } else {
         BootstrapDecision::Refused(refused)
     }
@@ -94,23 +94,26 @@ pub fn decide_resumed_bootstrap(
 ) -> BootstrapDecision {
     let mut all = servers.values().chain(removed.values());
     if all.any(|seen| has_bootstrapped_marker_for(seen, token)) {
-        return BootstrapDecision::Underway;
+        return BootstrapDecision::AlreadyStarted;
     }
     if other_ports || !servers.keys().eq(founders) {
         return decide_changed_bootstrap(token, founders, servers, removed);
     }
-    let reached: BTreeMap<&String, &Holding> = servers
+    let reached: BTreeMap<&String, &ServerContents> = servers
         .iter()
-        .filter_map(|(name, seen)| Some((name, seen.holding()?)))
+        .filter_map(|(name, seen)| Some((name, seen.known_contents()?)))
         .collect();
-    let with_data = reached.values().filter(|holding| holding.data.is_some()).count();
+    let with_data = reached
+        .values()
+        .filter(|holding| holding.member_data_dir.is_some())
+        .count();
     let stranded: Vec<&String> = reached
         .iter()
-        .filter(|(_, holding)| holding.data.is_none() && !holding.permit)
+        .filter(|(_, holding)| holding.member_data_dir.is_none() && !holding.has_bootstrap_permit)
         .map(|(name, _)| *name)
         .collect();
     if stranded.is_empty() || with_data >= quorum(servers.len()) {
-        return BootstrapDecision::Underway;
+        return BootstrapDecision::AlreadyStarted;
     }
     if with_data == 0 {
         return decide_bootstrap(token, servers);
@@ -118,11 +121,11 @@ pub fn decide_resumed_bootstrap(
     // Permits that are still there may bring the quorum; only what can never come about is refused.
     let may_come = reached
         .values()
-        .filter(|holding| holding.data.is_some() || holding.permit)
+        .filter(|holding| holding.member_data_dir.is_some() || holding.has_bootstrap_permit)
         .count();
     let unreached = servers.len() - reached.len();
     if may_come + unreached >= quorum(servers.len()) {
-        return BootstrapDecision::Underway;
+        return BootstrapDecision::AlreadyStarted;
     }
     BootstrapDecision::Refused(
         stranded
@@ -141,28 +144,29 @@ fn decide_changed_bootstrap(
 ) -> BootstrapDecision {
     let all = || servers.iter().chain(removed);
     if initial_quorum_has_data(founders, all()) || is_bootstrapped_with_other_members(token, all()) {
-        return BootstrapDecision::Underway;
+        return BootstrapDecision::AlreadyStarted;
     }
     let mut refused: BTreeMap<String, Vec<BootstrapRefusal>> = BTreeMap::new();
     let mut held = Vec::new();
     for (name, seen) in all() {
         match seen {
-            ObservedServer::Unreached(why) => {
-                drop(refused.insert(name.clone(), vec![BootstrapRefusal::Unreached(why.clone())]))
+            ObservedServer::Unreachable(why) => {
+                drop(refused.insert(name.clone(), vec![BootstrapRefusal::Unreachable(why.clone())]))
             }
-            ObservedServer::Reached(holding) if holding.data.is_some() && founders.contains(name) => {
+            ObservedServer::Reachable(holding) if holding.member_data_dir.is_some() && founders.contains(name) => {
                 held.push(name.clone())
             }
-            ObservedServer::Reached(Holding {
-                unmounted: Some(point), ..
+            ObservedServer::Reachable(ServerContents {
+                unmounted_mount_point: Some(point),
+                ..
             }) => {
-                refused.insert(name.clone(), vec![BootstrapRefusal::Unmounted(point.clone())]);
+                refused.insert(name.clone(), vec![BootstrapRefusal::DataDiskUnmounted(point.clone())]);
             }
-            ObservedServer::Reached(_) => {}
+            ObservedServer::Reachable(_) => {}
         }
     }
     let half = BootstrapRefusal::PartlyBootstrapped {
-        started: held.len(),
+        started_count: held.len(),
         initial_member_count: founders.len(),
     };
     refused.extend(held.into_iter().map(|name| (name, vec![half.clone()])));
@@ -179,24 +183,31 @@ pub fn initial_quorum_has_data<'a>(
     seen: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
 ) -> bool {
     let with_data = seen.filter(|(name, seen)| {
-        founders.contains(*name) && seen.holding().is_some_and(|holding| holding.data.is_some())
+        founders.contains(*name)
+            && seen
+                .known_contents()
+                .is_some_and(|holding| holding.member_data_dir.is_some())
     });
     with_data.count() >= quorum(founders.len())
 }
 
 /// Whether a server has the mark that the cluster with this token was founded once. It is never founded again, whatever has become of its data.
 fn has_bootstrapped_marker_for(seen: &ObservedServer, token: &str) -> bool {
-    matches!(seen, ObservedServer::Reached(holding) if holding.has_bootstrapped_marker && holding.token.as_ref().is_none_or(|own| own == token))
+    matches!(seen, ObservedServer::Reachable(holding) if holding.has_bootstrapped_marker && holding.cluster_token.as_ref().is_none_or(|own| own == token))
 }
 
 /// Whether the cluster was founded, as far as its servers tell: `None` if the servers that were not reached could make the difference.
-pub fn known(token: &str, founders: &BTreeSet<String>, servers: &BTreeMap<String, ObservedServer>) -> Option<bool> {
+pub fn is_bootstrapped(
+    token: &str,
+    founders: &BTreeSet<String>,
+    servers: &BTreeMap<String, ObservedServer>,
+) -> Option<bool> {
     if initial_quorum_has_data(founders, servers.iter())
         || servers.values().any(|seen| has_bootstrapped_marker_for(seen, token))
     {
         return Some(true);
     }
-    let unreached = servers.values().any(|seen| seen.holding().is_none());
+    let unreached = servers.values().any(|seen| seen.known_contents().is_none());
     let without = founders.iter().any(|name| !servers.contains_key(name));
     (!unreached && !without).then_some(false)
 }
@@ -208,8 +219,8 @@ fn is_bootstrapped_with_other_members<'a>(
     seen: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
 ) -> bool {
     let ours = seen.filter_map(|(name, seen)| {
-        let holding = seen.holding()?;
-        let ours = holding.data.is_some() && holding.token.as_deref() == Some(token);
+        let holding = seen.known_contents()?;
+        let ours = holding.member_data_dir.is_some() && holding.cluster_token.as_deref() == Some(token);
         Some((name, holding.initial_members.as_ref().filter(|_| ours)?))
     });
     let ours: BTreeMap<&String, &BTreeSet<String>> = ours.collect();
@@ -221,22 +232,27 @@ fn is_bootstrapped_with_other_members<'a>(
     })
 }
 
-fn refusals_for_server(token: &str, holding: &Holding) -> Vec<BootstrapRefusal> {
-    let mut reasons = Vec::from_iter(holding.unmounted.clone().map(BootstrapRefusal::Unmounted));
+fn refusals_for_server(token: &str, holding: &ServerContents) -> Vec<BootstrapRefusal> {
+    let mut reasons = Vec::from_iter(
+        holding
+            .unmounted_mount_point
+            .clone()
+            .map(BootstrapRefusal::DataDiskUnmounted),
+    );
     // A token without data is what an interrupted run leaves behind, and harmless; with data it is a cluster.
-    match (&holding.token, &holding.data) {
+    match (&holding.cluster_token, &holding.member_data_dir) {
         (Some(other), Some(_)) if other != token => reasons.push(BootstrapRefusal::OtherCluster(other.clone())),
-        (Some(_), Some(directory)) => reasons.push(BootstrapRefusal::HoldsData(directory.clone())),
-        (None, Some(directory)) => reasons.push(BootstrapRefusal::HoldsUnknownData(directory.clone())),
+        (Some(_), Some(directory)) => reasons.push(BootstrapRefusal::HasMemberData(directory.clone())),
+        (None, Some(directory)) => reasons.push(BootstrapRefusal::HasUnknownClusterData(directory.clone())),
         _ => {}
     }
     // With data there, the port is most likely the same member's: one reason is enough.
     if reasons.is_empty() {
         reasons.extend(
             holding
-                .ports_taken
+                .ports_in_use
                 .iter()
-                .map(|(port, by)| BootstrapRefusal::PortTaken(*port, by.clone())),
+                .map(|(port, by)| BootstrapRefusal::PortInUse(*port, by.clone())),
         );
     }
     reasons
@@ -247,11 +263,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn clean() -> ObservedServer {
-        ObservedServer::Reached(Holding::default())
+    fn clean_server() -> ObservedServer {
+        ObservedServer::Reachable(ServerContents::default())
     }
 
-    fn servers(seen: Vec<ObservedServer>) -> BTreeMap<String, ObservedServer> {
+    fn numbered_servers(seen: Vec<ObservedServer>) -> BTreeMap<String, ObservedServer> {
         seen.into_iter()
             .enumerate()
             .map(|(number, seen)| (format!("s{number}"), seen))
@@ -260,123 +276,141 @@ mod tests {
 
     #[test]
     fn clean_servers_get_permits() {
-        let decision = decide_bootstrap("t", &servers(vec![clean(), clean(), clean()]));
+        let decision = decide_bootstrap(
+            "t",
+            &numbered_servers(vec![clean_server(), clean_server(), clean_server()]),
+        );
         assert_eq!(
             decision,
-            BootstrapDecision::Permit(vec!["s0".into(), "s1".into(), "s2".into()])
+            BootstrapDecision::IssuePermits(vec!["s0".into(), "s1".into(), "s2".into()])
         );
     }
 
     #[test]
-    fn one_unreached_server_is_enough_to_refuse() {
+    fn one_unreachable_server_is_enough_to_refuse() {
         let decision = decide_bootstrap(
             "t",
-            &servers(vec![clean(), ObservedServer::Unreached("no route".into()), clean()]),
+            &numbered_servers(vec![
+                clean_server(),
+                ObservedServer::Unreachable("no route".into()),
+                clean_server(),
+            ]),
         );
         let BootstrapDecision::Refused(reasons) = decision else {
             panic!("{decision:?}")
         };
         assert_eq!(
             reasons.into_iter().collect::<Vec<_>>(),
-            [("s1".to_owned(), vec![BootstrapRefusal::Unreached("no route".into())])]
+            [("s1".to_owned(), vec![BootstrapRefusal::Unreachable("no route".into())])]
         );
     }
 
     #[test]
     fn a_lost_permit_without_any_data_is_issued_again() {
-        let with_permit = ObservedServer::Reached(Holding {
-            permit: true,
-            token: Some("t".into()),
-            ..Holding::default()
+        let with_permit = ObservedServer::Reachable(ServerContents {
+            has_bootstrap_permit: true,
+            cluster_token: Some("t".into()),
+            ..ServerContents::default()
         });
-        let decision = again(3, vec![with_permit, clean(), clean()]);
-        assert!(matches!(decision, BootstrapDecision::Permit(names) if names.len() == 3));
+        let decision = resumed_decision(3, vec![with_permit, clean_server(), clean_server()]);
+        assert!(matches!(decision, BootstrapDecision::IssuePermits(names) if names.len() == 3));
     }
 
     /// With as many founders, of which those are removed that nothing is seen of.
-    fn again(founders: usize, seen: Vec<ObservedServer>) -> BootstrapDecision {
+    fn resumed_decision(founders: usize, seen: Vec<ObservedServer>) -> BootstrapDecision {
         let founders = (0..founders).map(|number| format!("s{number}")).collect();
-        decide_resumed_bootstrap("t", &founders, &servers(seen), &BTreeMap::new(), false)
+        decide_resumed_bootstrap("t", &founders, &numbered_servers(seen), &BTreeMap::new(), false)
     }
 
     /// A member's peer URL is a part of what makes the ID of a cluster.
     #[test]
     fn changed_peer_ports_bootstrap_no_second_cluster() {
         let founders: BTreeSet<String> = (0..3).map(|number| format!("s{number}")).collect();
-        let at_other_ports = |seen| decide_resumed_bootstrap("t", &founders, &servers(seen), &BTreeMap::new(), true);
+        let at_other_ports =
+            |seen| decide_resumed_bootstrap("t", &founders, &numbered_servers(seen), &BTreeMap::new(), true);
         assert!(matches!(
-            at_other_ports(vec![clean(), clean(), clean()]),
-            BootstrapDecision::Permit(_)
+            at_other_ports(vec![clean_server(), clean_server(), clean_server()]),
+            BootstrapDecision::IssuePermits(_)
         ));
         assert!(matches!(
-            at_other_ports(vec![with_data(), clean(), clean()]),
+            at_other_ports(vec![server_with_data(), clean_server(), clean_server()]),
             BootstrapDecision::Refused(_)
         ));
         assert_eq!(
-            at_other_ports(vec![with_data(), with_data(), clean()]),
-            BootstrapDecision::Underway
+            at_other_ports(vec![server_with_data(), server_with_data(), clean_server()]),
+            BootstrapDecision::AlreadyStarted
         );
     }
 
-    fn with_data() -> ObservedServer {
-        ObservedServer::Reached(Holding {
-            token: Some("t".into()),
-            data: Some("/var/lib/etcd/main".into()),
-            ..Holding::default()
+    fn server_with_data() -> ObservedServer {
+        ObservedServer::Reachable(ServerContents {
+            cluster_token: Some("t".into()),
+            member_data_dir: Some("/var/lib/etcd/main".into()),
+            ..ServerContents::default()
         })
     }
 
     #[test]
     fn permits_are_for_the_servers_that_they_were_issued_for() {
         let half = BootstrapRefusal::PartlyBootstrapped {
-            started: 1,
+            started_count: 1,
             initial_member_count: 3,
         };
-        let BootstrapDecision::Refused(reasons) = again(3, vec![with_data(), clean(), clean(), clean()]) else {
+        let BootstrapDecision::Refused(reasons) = resumed_decision(
+            3,
+            vec![server_with_data(), clean_server(), clean_server(), clean_server()],
+        ) else {
             panic!("a fourth one while one of three has started")
         };
         assert_eq!(reasons["s0"], [half]);
-        let two = vec![with_data(), with_data(), clean(), clean()];
+        let two = vec![server_with_data(), server_with_data(), clean_server(), clean_server()];
         assert_eq!(
-            again(3, two),
-            BootstrapDecision::Underway,
+            resumed_decision(3, two),
+            BootstrapDecision::AlreadyStarted,
             "a quorum of the three has started"
         );
-        let none = again(3, vec![clean(), clean()]);
+        let none = resumed_decision(3, vec![clean_server(), clean_server()]);
         assert!(
-            matches!(none, BootstrapDecision::Permit(names) if names.len() == 2),
+            matches!(none, BootstrapDecision::IssuePermits(names) if names.len() == 2),
             "no founder has started"
         );
         let founders = BTreeSet::from(["s0".to_owned(), "s9".to_owned()]);
-        let removed = BTreeMap::from([("s9".to_owned(), ObservedServer::Unreached("gone".to_owned()))]);
-        let unknown = decide_resumed_bootstrap("t", &founders, &servers(vec![clean()]), &removed, false);
+        let removed = BTreeMap::from([("s9".to_owned(), ObservedServer::Unreachable("gone".to_owned()))]);
+        let unknown =
+            decide_resumed_bootstrap("t", &founders, &numbered_servers(vec![clean_server()]), &removed, false);
         assert!(matches!(unknown, BootstrapDecision::Refused(reasons) if reasons.contains_key("s9")));
     }
 
     #[test]
     fn a_bootstrap_by_another_runs_permits_is_detected() {
         let founded_with = |token: &str, founders: &[&str]| {
-            ObservedServer::Reached(Holding {
-                token: Some(token.into()),
-                data: Some("/var/lib/etcd/main".into()),
+            ObservedServer::Reachable(ServerContents {
+                cluster_token: Some(token.into()),
+                member_data_dir: Some("/var/lib/etcd/main".into()),
                 initial_members: Some(founders.iter().map(|name| (*name).to_owned()).collect()),
-                ..Holding::default()
+                ..ServerContents::default()
             })
         };
         // The state has five founders. Two of them can be a cluster of two, or the first ones of five.
         let of_two = || founded_with("t", &["s0", "s1"]);
         let of_five = || founded_with("t", &["s0", "s1", "s2", "s3", "s4"]);
-        assert_eq!(again(5, vec![of_two(), of_two()]), BootstrapDecision::Underway);
-        assert_eq!(again(5, vec![of_two(), of_two(), clean()]), BootstrapDecision::Underway);
+        assert_eq!(
+            resumed_decision(5, vec![of_two(), of_two()]),
+            BootstrapDecision::AlreadyStarted
+        );
+        assert_eq!(
+            resumed_decision(5, vec![of_two(), of_two(), clean_server()]),
+            BootstrapDecision::AlreadyStarted
+        );
         for half in [
             vec![of_five(), of_five()],
             vec![of_two(), of_five()],
-            vec![of_two(), clean()],
-            vec![with_data(), with_data()],
+            vec![of_two(), clean_server()],
+            vec![server_with_data(), server_with_data()],
             vec![of_two(), founded_with("other", &["s0", "s1"])],
         ] {
             assert!(
-                matches!(again(5, half.clone()), BootstrapDecision::Refused(_)),
+                matches!(resumed_decision(5, half.clone()), BootstrapDecision::Refused(_)),
                 "{half:?}"
             );
         }
@@ -385,84 +419,98 @@ mod tests {
     #[test]
     fn a_cluster_is_never_bootstrapped_twice() {
         let marked = |token: &str| {
-            ObservedServer::Reached(Holding {
-                token: Some(token.into()),
+            ObservedServer::Reachable(ServerContents {
+                cluster_token: Some(token.into()),
                 has_bootstrapped_marker: true,
-                ..Holding::default()
+                ..ServerContents::default()
             })
         };
         // All data is gone, and one server has the mark.
         assert_eq!(
-            again(3, vec![clean(), marked("t"), clean()]),
-            BootstrapDecision::Underway
+            resumed_decision(3, vec![clean_server(), marked("t"), clean_server()]),
+            BootstrapDecision::AlreadyStarted
         );
-        assert_eq!(again(3, vec![clean(), marked("t")]), BootstrapDecision::Underway);
+        assert_eq!(
+            resumed_decision(3, vec![clean_server(), marked("t")]),
+            BootstrapDecision::AlreadyStarted
+        );
         assert!(matches!(
-            again(3, vec![clean(), marked("other"), clean()]),
-            BootstrapDecision::Permit(_)
+            resumed_decision(3, vec![clean_server(), marked("other"), clean_server()]),
+            BootstrapDecision::IssuePermits(_)
         ));
     }
 
     #[test]
-    fn a_mark_beside_a_damaged_token_counts() {
-        let damaged = ObservedServer::Reached(Holding {
-            token_damaged: true,
+    fn the_bootstrapped_marker_counts_despite_a_damaged_token() {
+        let damaged = ObservedServer::Reachable(ServerContents {
+            token_file_is_damaged: true,
             has_bootstrapped_marker: true,
-            ..Holding::default()
+            ..ServerContents::default()
         });
-        assert_eq!(again(3, vec![clean(), damaged, clean()]), BootstrapDecision::Underway);
+        assert_eq!(
+            resumed_decision(3, vec![clean_server(), damaged, clean_server()]),
+            BootstrapDecision::AlreadyStarted
+        );
     }
 
     #[test]
     fn a_disk_that_is_not_mounted_may_have_data() {
-        let unmounted = ObservedServer::Reached(Holding {
-            unmounted: Some("/data".into()),
-            ..Holding::default()
+        let unmounted = ObservedServer::Reachable(ServerContents {
+            unmounted_mount_point: Some("/data".into()),
+            ..ServerContents::default()
         });
-        let all = servers(vec![clean(), unmounted, clean()]);
-        assert_eq!(known("t", &all.keys().cloned().collect(), &all), None);
-        let reasons = BTreeMap::from([("s1".to_owned(), vec![BootstrapRefusal::Unmounted("/data".into())])]);
+        let all = numbered_servers(vec![clean_server(), unmounted, clean_server()]);
+        assert_eq!(is_bootstrapped("t", &all.keys().cloned().collect(), &all), None);
+        let reasons = BTreeMap::from([(
+            "s1".to_owned(),
+            vec![BootstrapRefusal::DataDiskUnmounted("/data".into())],
+        )]);
         assert_eq!(decide_bootstrap("t", &all), BootstrapDecision::Refused(reasons.clone()));
         assert_eq!(
-            again(3, all.into_values().collect()),
+            resumed_decision(3, all.into_values().collect()),
             BootstrapDecision::Refused(reasons)
         );
     }
 
     #[test]
     fn whether_a_cluster_was_bootstrapped_is_not_guessed() {
-        let gone = || ObservedServer::Unreached("gone".to_owned());
+        let gone = || ObservedServer::Unreachable("gone".to_owned());
         let of = |seen: Vec<ObservedServer>| {
             let founders = (0..3).map(|number| format!("s{number}")).collect();
-            known("t", &founders, &servers(seen))
+            is_bootstrapped("t", &founders, &numbered_servers(seen))
         };
-        assert_eq!(of(vec![with_data(), with_data(), gone()]), Some(true));
-        assert_eq!(of(vec![with_data(), clean(), gone()]), None);
-        assert_eq!(of(vec![clean(), clean(), gone()]), None);
-        assert_eq!(of(vec![with_data(), clean(), clean()]), Some(false));
+        assert_eq!(of(vec![server_with_data(), server_with_data(), gone()]), Some(true));
+        assert_eq!(of(vec![server_with_data(), clean_server(), gone()]), None);
+        assert_eq!(of(vec![clean_server(), clean_server(), gone()]), None);
+        assert_eq!(
+            of(vec![server_with_data(), clean_server(), clean_server()]),
+            Some(false)
+        );
         // A founder has left the map.
-        assert_eq!(of(vec![clean(), clean()]), None);
+        assert_eq!(of(vec![clean_server(), clean_server()]), None);
     }
 
     fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
-        let token = prop_oneof![Just(None), Just(Some("t".to_owned())), Just(Some("other".to_owned()))];
+        let cluster_token = prop_oneof![Just(None), Just(Some("t".to_owned())), Just(Some("other".to_owned()))];
         let any = any::<bool>;
-        let holding = (token, any(), any(), any(), any()).prop_map(|(token, permit, data, founded, port)| {
-            ObservedServer::Reached(Holding {
-                token,
-                permit,
-                data: data.then(|| "/var/lib/etcd/main".to_owned()),
-                initial_members: founded.then(|| BTreeSet::from(["s0".to_owned(), "s1".to_owned()])),
-                has_bootstrapped_marker: false,
-                ports_taken: if port {
-                    vec![(2380, "nginx".to_owned())]
-                } else {
-                    Vec::new()
-                },
-                ..Holding::default()
-            })
-        });
-        prop_oneof![1 => Just(ObservedServer::Unreached("gone".to_owned())), 6 => holding]
+        let holding = (cluster_token, any(), any(), any(), any()).prop_map(
+            |(cluster_token, has_bootstrap_permit, data, founded, port)| {
+                ObservedServer::Reachable(ServerContents {
+                    cluster_token,
+                    has_bootstrap_permit,
+                    member_data_dir: data.then(|| "/var/lib/etcd/main".to_owned()),
+                    initial_members: founded.then(|| BTreeSet::from(["s0".to_owned(), "s1".to_owned()])),
+                    has_bootstrapped_marker: false,
+                    ports_in_use: if port {
+                        vec![(2380, "nginx".to_owned())]
+                    } else {
+                        Vec::new()
+                    },
+                    ..ServerContents::default()
+                })
+            },
+        );
+        prop_oneof![1 => Just(ObservedServer::Unreachable("gone".to_owned())), 6 => holding]
     }
 
     proptest! {
@@ -471,7 +519,7 @@ mod tests {
             seen in prop::collection::vec(any_observed_server(), 1..9), again in any::<bool>(), before in 1usize..9,
             gone in prop::collection::vec(any_observed_server(), 0..3),
         ) {
-            let servers = servers(seen);
+            let servers = numbered_servers(seen);
             let gone = gone.into_iter().zip(20..).map(|(seen, number)| (format!("s{number}"), seen)).collect();
             let founders = (0..before).map(|number| format!("s{number}")).chain(BTreeMap::keys(&gone).cloned()).collect();
             let decision = if again {
@@ -480,14 +528,14 @@ mod tests {
                 decide_bootstrap("t", &servers)
             };
             let mut looked_at = servers.values().chain(gone.values().filter(|_| again));
-            let clean = looked_at.all(|seen| matches!(seen, ObservedServer::Reached(holding) if holding.data.is_none()));
+            let clean = looked_at.all(|seen| matches!(seen, ObservedServer::Reachable(holding) if holding.member_data_dir.is_none()));
             match decision {
-                BootstrapDecision::Permit(names) => {
+                BootstrapDecision::IssuePermits(names) => {
                     prop_assert!(clean);
                     prop_assert_eq!(names.len(), servers.len());
                 }
                 BootstrapDecision::Refused(reasons) => prop_assert!(!reasons.is_empty()),
-                BootstrapDecision::Underway => prop_assert!(again),
+                BootstrapDecision::AlreadyStarted => prop_assert!(again),
             }
         }
     }

@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 
 /// The text that a user must write to confirm a recovery. It names the cluster and the possible loss.
-pub fn acknowledgement(cluster: &str, survivor: &str, lost: &BTreeSet<String>) -> String {
-    let whose = names_or(lost, "other members");
+pub fn recovery_acknowledgement(cluster: &str, survivor: &str, lost: &BTreeSet<String>) -> String {
+    let whose = join_names_or(lost, "other members");
     format!("Recover {cluster} from {survivor}, and lose the writes that only {whose} had")
 }
 
 /// Whether `text` confirms this recovery. Released configurations have a second wording, which has to keep working.
-pub fn is_acknowledged(text: &str, cluster: &str, survivor: &str, lost: &BTreeSet<String>) -> bool {
-    let whose = names_or(lost, "others");
-    text == acknowledgement(cluster, survivor, lost)
+pub fn is_recovery_acknowledged(text: &str, cluster: &str, survivor: &str, lost: &BTreeSet<String>) -> bool {
+    let whose = join_names_or(lost, "others");
+    text == recovery_acknowledgement(cluster, survivor, lost)
         || text == format!("{cluster} goes on from {survivor}, and what only {whose} had is lost")
 }
 
-fn names_or(names: &BTreeSet<String>, none: &str) -> String {
+fn join_names_or(names: &BTreeSet<String>, none: &str) -> String {
     if names.is_empty() {
         return none.to_owned();
     }
@@ -28,7 +28,7 @@ pub fn rollback_acknowledgement(cluster: &str, token: &str) -> String {
 }
 
 /// The token that `text` gives up, if it confirms a rollback of this cluster.
-pub fn token_given_up<'a>(text: &'a str, cluster: &str) -> Option<&'a str> {
+pub fn acknowledged_rollback_token<'a>(text: &'a str, cluster: &str) -> Option<&'a str> {
     let token = text.strip_prefix(&rollback_acknowledgement(cluster, ""));
     token.filter(|token| !token.is_empty())
 }

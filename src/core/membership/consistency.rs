@@ -9,21 +9,21 @@ use std::collections::BTreeMap;
 
 use super::quorum;
 
-pub use messages::TRUSTED_MEMBER;
+pub use messages::TRUSTED_MEMBER_VARIABLE;
 
 /// How far a member has come, by its status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position {
-    pub applied: u64,
+pub struct MemberProgress {
+    pub applied_index: u64,
     pub revision: i64,
 }
 
 /// Whether a member lacks more revisions than log entries, of which each makes one revision at most. Even a quiet cluster's log grows between two
 /// statuses, since a request for the alarms is an entry. A status does not read both numbers at one instant, so this is no proof.
-pub fn suggest_difference(positions: &[Position]) -> bool {
-    let lags = |one: &Position, other: &Position| {
+pub fn progress_suggests_divergence(positions: &[MemberProgress]) -> bool {
+    let lags = |one: &MemberProgress, other: &MemberProgress| {
         one.revision
-            .saturating_add_unsigned(other.applied.saturating_sub(one.applied))
+            .saturating_add_unsigned(other.applied_index.saturating_sub(one.applied_index))
             < other.revision
     };
     positions
@@ -33,64 +33,67 @@ pub fn suggest_difference(positions: &[Position]) -> bool {
 
 /// A hash of a member's keys up to the revision that all were asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hash {
+pub struct KeyValueHash {
     /// Releases of etcd hash deleted keys in different ways.
-    pub version: String,
-    pub compaction: i64,
+    pub etcd_version: String,
+    pub compact_revision: i64,
     pub value: u32,
 }
 
 /// The answers of one voter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reading {
-    pub id: u64,
+pub struct VoterDataSample {
+    pub member_id: u64,
     pub server: String,
     /// The revision of a linearizable read, if it is lower than one that a member had reported before that read. The member has skipped writes then.
-    pub behind: Option<i64>,
-    pub hash: Option<Hash>,
+    pub stale_revision: Option<i64>,
+    pub hash: Option<KeyValueHash>,
 }
 
 /// Voters with the same data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Group {
+pub struct AgreeingVoters {
     /// Their servers, by the IDs of their members.
-    pub members: BTreeMap<u64, String>,
-    pub behind: Option<i64>,
+    pub servers_by_member_id: BTreeMap<u64, String>,
+    pub stale_revision: Option<i64>,
 }
 
 /// The cluster that is compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Subject {
-    pub cluster: String,
+pub struct ComparedCluster {
+    pub name: String,
     pub is_k3s: bool,
     /// All voters, also those that do not answer.
-    pub voters: usize,
+    pub voter_count: usize,
     /// The server whose data the user has declared to be right.
-    pub trusted: Option<String>,
+    pub trusted_server: Option<String>,
 }
 
 /// Voters that hold different data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Disagreement {
-    subject: Subject,
+pub struct DataDivergence {
+    cluster: ComparedCluster,
     /// At least two, the largest first.
-    groups: Vec<Group>,
+    groups: Vec<AgreeingVoters>,
 }
 
 /// `None` if the readings agree, or can't be compared.
-pub fn compare(subject: Subject, readings: &[Reading]) -> Option<Disagreement> {
-    let by_revision = grouped(readings.iter().collect(), |one| one.behind);
-    let group = |readings: Vec<&Reading>| Group {
-        behind: readings.first().and_then(|one| one.behind),
-        members: readings.iter().map(|one| (one.id, one.server.clone())).collect(),
+pub fn find_divergence(cluster: ComparedCluster, readings: &[VoterDataSample]) -> Option<DataDivergence> {
+    let by_revision = group_samples_by(readings.iter().collect(), |one| one.stale_revision);
+    let group = |readings: Vec<&VoterDataSample>| AgreeingVoters {
+        stale_revision: readings.first().and_then(|one| one.stale_revision),
+        servers_by_member_id: readings.iter().map(|one| (one.member_id, one.server.clone())).collect(),
     };
-    let mut groups: Vec<Group> = by_revision.into_iter().flat_map(by_hash).map(group).collect();
-    groups.sort_by_key(|group| std::cmp::Reverse(group.members.len()));
-    (groups.len() > 1).then_some(Disagreement { subject, groups })
+    let mut groups: Vec<AgreeingVoters> = by_revision.into_iter().flat_map(split_by_hash).map(group).collect();
+    groups.sort_by_key(|group| std::cmp::Reverse(group.servers_by_member_id.len()));
+    (groups.len() > 1).then_some(DataDivergence { cluster, groups })
 }
 
-fn grouped<'a, K: Ord>(readings: Vec<&'a Reading>, key: impl Fn(&'a Reading) -> K) -> Vec<Vec<&'a Reading>> {
-    let mut groups: BTreeMap<K, Vec<&Reading>> = BTreeMap::new();
+fn group_samples_by<'a, K: Ord>(
+    readings: Vec<&'a VoterDataSample>,
+    key: impl Fn(&'a VoterDataSample) -> K,
+) -> Vec<Vec<&'a VoterDataSample>> {
+    let mut groups: BTreeMap<K, Vec<&VoterDataSample>> = BTreeMap::new();
     for one in readings {
         groups.entry(key(one)).or_default().push(one);
     }
@@ -98,73 +101,82 @@ fn grouped<'a, K: Ord>(readings: Vec<&'a Reading>, key: impl Fn(&'a Reading) -> 
 }
 
 /// Hashes count only beside those of the same version and compaction. If such hashes differ, the other members are on no side.
-fn by_hash(readings: Vec<&Reading>) -> Vec<Vec<&Reading>> {
+fn split_by_hash(readings: Vec<&VoterDataSample>) -> Vec<Vec<&VoterDataSample>> {
     let hashed = readings.iter().copied().filter(|one| one.hash.is_some()).collect();
-    let comparable = grouped(hashed, |one| {
-        one.hash.as_ref().map(|hash| (&hash.version, hash.compaction))
+    let comparable = group_samples_by(hashed, |one| {
+        one.hash
+            .as_ref()
+            .map(|hash| (&hash.etcd_version, hash.compact_revision))
     });
     let mut splits = comparable
         .into_iter()
-        .map(|all| grouped(all, |one| one.hash.as_ref().map(|hash| hash.value)));
+        .map(|all| group_samples_by(all, |one| one.hash.as_ref().map(|hash| hash.value)));
     splits.find(|split| split.len() > 1).unwrap_or_else(|| vec![readings])
 }
 
-impl Group {
-    fn has(&self, server: &str) -> bool {
-        self.members.values().any(|one| one == server)
+impl AgreeingVoters {
+    fn contains_server(&self, server: &str) -> bool {
+        self.servers_by_member_id.values().any(|one| one == server)
     }
 }
 
-impl Disagreement {
+impl DataDivergence {
     /// The group whose data counts: the one that the user trusts, or else a majority of all voters.
-    fn right(&self) -> Option<&Group> {
-        let trusted = self.subject.trusted.as_deref();
-        let chosen = trusted.and_then(|server| self.groups.iter().find(|group| group.has(server)));
+    fn trusted_or_majority_group(&self) -> Option<&AgreeingVoters> {
+        let trusted = self.cluster.trusted_server.as_deref();
+        let chosen = trusted.and_then(|server| self.groups.iter().find(|group| group.contains_server(server)));
         chosen.or_else(|| {
             self.groups
                 .first()
-                .filter(|group| group.members.len() >= quorum(self.subject.voters))
+                .filter(|group| group.servers_by_member_id.len() >= quorum(self.cluster.voter_count))
         })
     }
 
     /// The servers whose data is probably wrong. Without a majority these are the ones that are behind.
-    pub fn suspects(&self) -> Vec<&str> {
-        let is_suspect = |group: &&Group| self.right().map_or(group.behind.is_some(), |right| right != *group);
+    pub fn suspect_servers(&self) -> Vec<&str> {
+        let is_suspect = |group: &&AgreeingVoters| {
+            self.trusted_or_majority_group()
+                .map_or(group.stale_revision.is_some(), |right| right != *group)
+        };
         let groups = self.groups.iter().filter(is_suspect);
         groups
-            .flat_map(|group| group.members.values())
+            .flat_map(|group| group.servers_by_member_id.values())
             .map(String::as_str)
             .collect()
     }
 
     /// Whether a majority or the user says which data counts.
-    pub fn is_decided(&self) -> bool {
-        self.right().is_some()
+    pub fn correct_group_is_known(&self) -> bool {
+        self.trusted_or_majority_group().is_some()
     }
 
     pub fn is_suspect(&self, id: u64) -> bool {
-        let server = self.groups.iter().find_map(|group| group.members.get(&id));
-        server.is_some_and(|server| self.suspects().contains(&server.as_str()))
+        let server = self.groups.iter().find_map(|group| group.servers_by_member_id.get(&id));
+        server.is_some_and(|server| self.suspect_servers().contains(&server.as_str()))
     }
 
     /// Whether the member list still has members of two groups.
-    pub fn persists(&self, has: impl Fn(u64) -> bool) -> bool {
-        let is_listed = |group: &&Group| group.members.keys().any(|id| has(*id));
+    pub fn persists_in_member_list(&self, has: impl Fn(u64) -> bool) -> bool {
+        let is_listed = |group: &&AgreeingVoters| group.servers_by_member_id.keys().any(|id| has(*id));
         self.groups.iter().filter(is_listed).count() > 1
     }
 
     /// A member may leave if its data is not needed to outvote the others.
     pub fn allows_removal(&self, id: u64) -> bool {
-        match self.right() {
-            Some(right) => !right.members.contains_key(&id),
-            None => self.groups.iter().all(|group| !group.members.contains_key(&id)),
+        match self.trusted_or_majority_group() {
+            Some(right) => !right.servers_by_member_id.contains_key(&id),
+            None => self
+                .groups
+                .iter()
+                .all(|group| !group.servers_by_member_id.contains_key(&id)),
         }
     }
 
     /// The successor of a suspect may join while a member with the right data leads.
     pub fn allows_join(&self, server: &str, leader: Option<u64>) -> bool {
-        let leads = |right: &Group| leader.is_some_and(|leader| right.members.contains_key(&leader));
-        self.right().is_some_and(leads) && self.suspects().contains(&server)
+        let leads =
+            |right: &AgreeingVoters| leader.is_some_and(|leader| right.servers_by_member_id.contains_key(&leader));
+        self.trusted_or_majority_group().is_some_and(leads) && self.suspect_servers().contains(&server)
     }
 }
 

@@ -5,66 +5,70 @@ use std::fmt;
 
 /// A kind of damage to a member's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Damage {
+pub enum DataDamage {
     /// bbolt, or the reader of the write-ahead log, gave up on a file.
-    Files,
+    CorruptFiles,
     /// It has told the cluster more than its data holds, as after a machine was set back to an older image
     /// (raft, `log.go`: `tocommit … is out of range`).
-    SetBack,
+    OlderThanAcknowledged,
     /// etcd's check at its start found other data on a peer. Either side may be the damaged one.
-    Inconsistent,
+    InconsistentWithPeers,
     /// It is the data of another server's member. etcd takes its ID from its data, so two processes have one ID.
-    Copied {
+    CopiedFromOtherServer {
         /// The other server.
-        from: String,
+        source_server: String,
     },
     /// It does not run, and another server runs as this member, with a copy of its data, which is newer now.
-    Doubled {
+    CopyRunsElsewhere {
         /// The other server.
-        at: String,
+        copy_server: String,
     },
 }
 
-impl Damage {
+impl DataDamage {
     /// A stable name of the kind.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::Files => "files",
-            Self::SetBack => "set-back",
-            Self::Inconsistent => "inconsistent",
-            Self::Copied { .. } => "copied",
-            Self::Doubled { .. } => "doubled",
+            Self::CorruptFiles => "files",
+            Self::OlderThanAcknowledged => "set-back",
+            Self::InconsistentWithPeers => "inconsistent",
+            Self::CopiedFromOtherServer { .. } => "copied",
+            Self::CopyRunsElsewhere { .. } => "doubled",
         }
     }
 
     /// The damage that this code from the member's log means.
     pub fn from_log_code(code: &str) -> Option<Self> {
-        [Self::Files, Self::SetBack, Self::Inconsistent]
-            .into_iter()
-            .find(|one| one.code() == code)
+        [
+            Self::CorruptFiles,
+            Self::OlderThanAcknowledged,
+            Self::InconsistentWithPeers,
+        ]
+        .into_iter()
+        .find(|one| one.code() == code)
     }
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for DataDamage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Files => f.write_str("etcd can't read its own files: the member's data is damaged."),
-            Self::Inconsistent => f.write_str(
+            Self::CorruptFiles => f.write_str("etcd can't read its own files: the member's data is damaged."),
+            Self::InconsistentWithPeers => f.write_str(
                 "etcd logged \"found data inconsistency with peers\". When a member starts, it compares its data with that of the running members, and \
                  exits if any of them differs. So the member that exited may have the good data, and a running member may have the damaged data.",
             ),
-            Self::SetBack => f.write_str(
+            Self::OlderThanAcknowledged => f.write_str(
                 "The member's data is older than what the member has already acknowledged to the cluster. That happens if its machine was rolled back to \
                  an older image.",
             ),
-            Self::Copied { from } => write!(
+            Self::CopiedFromOtherServer { source_server } => write!(
                 f,
-                "The member's data is a copy of the data of {from}. That happens if a machine was cloned. etcd takes the member ID from the data, so \
-                 this member runs as the member of {from}. Two processes with one ID can vote twice, and acknowledged writes can be lost."
+                "The member's data is a copy of the data of {source_server}. That happens if a machine was cloned. etcd takes the member ID from the data, so \
+                 this member runs as the member of {source_server}. Two processes with one ID can vote twice, and acknowledged writes can be lost."
             ),
-            Self::Doubled { at } => write!(
+            Self::CopyRunsElsewhere { copy_server } => write!(
                 f,
-                "The etcd on {at} runs with this member's ID and a copy of this member's data, and that copy has changed since. If this member started \
+                "The etcd on {copy_server} runs with this member's ID and a copy of this member's data, and that copy has changed since. If this member started \
                  with its older data, acknowledged writes could be lost."
             ),
         }
@@ -72,30 +76,36 @@ impl fmt::Display for Damage {
 }
 
 /// Detects data that was copied from another server. `id` comes from the server's etcd or its data; `names` maps member IDs to servers.
-pub fn copied(server: &str, id: u64, names: &BTreeMap<u64, String>) -> Option<Damage> {
-    let from = names.get(&id).filter(|name| *name != server)?.clone();
-    Some(Damage::Copied { from })
+pub fn detect_copied_data(server: &str, id: u64, names: &BTreeMap<u64, String>) -> Option<DataDamage> {
+    let source_server = names.get(&id).filter(|name| *name != server)?.clone();
+    Some(DataDamage::CopiedFromOtherServer { source_server })
 }
 
 /// Finds the damage of a member's data, by the member list of a quorum. `own` is the ID that the list has for it, and `data_id` the one
 /// that its data says; `copies` has the servers that answer as another one, with the IDs that they answer with.
-pub fn by_list(
+pub fn detect_damage_by_member_list(
     (server, runs): (&str, bool),
     data_id: Option<u64>,
     own: Option<u64>,
     names: &BTreeMap<u64, String>,
     copies: &BTreeMap<String, u64>,
-) -> Option<Damage> {
+) -> Option<DataDamage> {
     let id = data_id.or_else(|| copies.get(server).copied());
-    let other = id.and_then(|id| copied(server, id, names));
-    other.or_else(|| doubled(server, own, copies).filter(|_| !runs))
+    let other = id.and_then(|id| detect_copied_data(server, id, names));
+    other.or_else(|| detect_copy_running_elsewhere(server, own, copies).filter(|_| !runs))
 }
 
 /// The server that runs as the member with this ID while that one does not run, by the servers that answer as another one and the IDs that they answer with.
-pub fn doubled(server: &str, id: Option<u64>, copies: &BTreeMap<String, u64>) -> Option<Damage> {
+pub fn detect_copy_running_elsewhere(
+    server: &str,
+    id: Option<u64>,
+    copies: &BTreeMap<String, u64>,
+) -> Option<DataDamage> {
     let mut doubles = copies.iter().filter(|(at, one)| *at != server && Some(**one) == id);
     let (at, _) = doubles.next()?;
-    Some(Damage::Doubled { at: at.clone() })
+    Some(DataDamage::CopyRunsElsewhere {
+        copy_server: at.clone(),
+    })
 }
 
 #[cfg(test)]
@@ -105,11 +115,14 @@ mod tests {
     #[test]
     fn data_is_a_copy_only_if_its_id_is_another_servers() {
         let names = BTreeMap::from([(1, "a1".to_owned()), (2, "b1".to_owned())]);
-        let from = "a1".to_owned();
-        assert_eq!(copied("b1", 1, &names), Some(Damage::Copied { from }));
-        assert_eq!(copied("b1", 2, &names), None);
+        let source_server = "a1".to_owned();
         assert_eq!(
-            copied("b1", 3, &names),
+            detect_copied_data("b1", 1, &names),
+            Some(DataDamage::CopiedFromOtherServer { source_server })
+        );
+        assert_eq!(detect_copied_data("b1", 2, &names), None);
+        assert_eq!(
+            detect_copied_data("b1", 3, &names),
             None,
             "a member that was removed, or not added yet"
         );
@@ -120,7 +133,7 @@ mod tests {
         let names = BTreeMap::from([(1, "a1".to_owned()), (2, "b1".to_owned())]);
         let copies = BTreeMap::from([("b1".to_owned(), 1)]);
         let code = |server, runs, data_id, own, copies: &BTreeMap<String, u64>| {
-            by_list((server, runs), data_id, own, &names, copies).map(|damage| damage.code())
+            detect_damage_by_member_list((server, runs), data_id, own, &names, copies).map(|damage| damage.code())
         };
         assert_eq!(
             code("b1", true, None, Some(2), &copies),
@@ -144,17 +157,20 @@ mod tests {
     #[test]
     fn a_server_that_reports_a_members_id_runs_its_copy() {
         let copies = BTreeMap::from([("b1".to_owned(), 1)]);
-        let at = "b1".to_owned();
-        assert_eq!(doubled("a1", Some(1), &copies), Some(Damage::Doubled { at }));
-        assert_eq!(doubled("a2", Some(2), &copies), None);
-        assert_eq!(doubled("a2", None, &copies), None);
+        let copy_server = "b1".to_owned();
+        assert_eq!(
+            detect_copy_running_elsewhere("a1", Some(1), &copies),
+            Some(DataDamage::CopyRunsElsewhere { copy_server })
+        );
+        assert_eq!(detect_copy_running_elsewhere("a2", Some(2), &copies), None);
+        assert_eq!(detect_copy_running_elsewhere("a2", None, &copies), None);
     }
 
     #[test]
     fn only_damage_that_a_log_can_show_is_parsed_from_it() {
-        for one in [Damage::Files, Damage::SetBack] {
-            assert_eq!(Damage::from_log_code(one.code()), Some(one));
+        for one in [DataDamage::CorruptFiles, DataDamage::OlderThanAcknowledged] {
+            assert_eq!(DataDamage::from_log_code(one.code()), Some(one));
         }
-        assert_eq!(Damage::from_log_code("copied"), None);
+        assert_eq!(DataDamage::from_log_code("copied"), None);
     }
 }

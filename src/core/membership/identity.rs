@@ -28,21 +28,23 @@ impl fmt::Display for ClusterId {
 
 /// The ID of a founding member with one peer URL.
 pub fn initial_member_id(peer_url: &str, token: &str) -> MemberId {
-    MemberId(first_eight(Sha1::new().chain_update(peer_url).chain_update(token)))
+    MemberId(first_eight_bytes_as_id(
+        Sha1::new().chain_update(peer_url).chain_update(token),
+    ))
 }
 
 /// The ID of the cluster that these members found.
 pub fn initial_cluster_id(members: &[MemberId]) -> ClusterId {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();
-    ClusterId(first_eight(
+    ClusterId(first_eight_bytes_as_id(
         sorted
             .iter()
             .fold(Sha1::new(), |hash, id| hash.chain_update(id.0.to_be_bytes())),
     ))
 }
 
-fn first_eight(hash: Sha1) -> u64 {
+fn first_eight_bytes_as_id(hash: Sha1) -> u64 {
     let digest = hash.finalize();
     digest.iter().take(8).fold(0, |id, byte| (id << 8) | u64::from(*byte))
 }

@@ -10,10 +10,10 @@ pub struct JoinPreconditions {
     /// Whether the keys of the CAs are there to issue its certificates. A member that needs no new certificates has all the keys that it needs.
     pub has_ca_keys: Option<bool>,
     /// The largest database file among the members.
-    pub database: Option<u64>,
+    pub largest_db_size: Option<u64>,
     pub quota: Option<u64>,
     /// The smallest quota among the members that are there.
-    pub others_quota: Option<u64>,
+    pub min_existing_quota: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
@@ -22,20 +22,26 @@ pub enum JoinRefusal {
     NoCaKeys,
     /// The member would raise NOSPACE for the whole cluster, with a quota below that of the others.
     #[strum(serialize = "quota-below-size")]
-    Quota { quota: u64, size: u64, others: u64 },
+    QuotaTooSmall {
+        quota: u64,
+        db_size: u64,
+        min_existing_quota: u64,
+    },
 }
 
 impl JoinRefusal {
     pub fn remedy(&self) -> Remedy {
         match self {
             Self::NoCaKeys => Remedy::RotateCas,
-            Self::Quota { others, .. } => Remedy::RaiseQuota { bytes: *others },
+            Self::QuotaTooSmall { min_existing_quota, .. } => Remedy::RaiseQuota {
+                bytes: *min_existing_quota,
+            },
         }
     }
 }
 
 /// What comes before [`Remedy::RotateCas`]. Its first step restarts every member, and has no key yet to issue certificates with.
-pub const BEFORE_ROTATION: &str = "If a server has no member or has lost its certificates, remove that server from the configuration and apply \
+pub const ADVICE_BEFORE_CA_ROTATION: &str = "If a server has no member or has lost its certificates, remove that server from the configuration and apply \
     before you continue the rotation. If that apply says that the cluster still lists the member, remove the member by hand, with the command that \
     it shows. Add the server again after the rotation.";
 
@@ -46,11 +52,11 @@ impl fmt::Display for JoinRefusal {
             Self::NoCaKeys => write!(
                 f,
                 "A new member needs new certificates, and a private key of the cluster's CAs is missing. Set the keys in the provider \
-                 (certificate_authorities).\n\n{remedy} {BEFORE_ROTATION}"
+                 (certificate_authorities).\n\n{remedy} {ADVICE_BEFORE_CA_ROTATION}"
             ),
-            Self::Quota { quota, size, .. } => write!(
+            Self::QuotaTooSmall { quota, db_size, .. } => write!(
                 f,
-                "The cluster's database has {size} bytes, but this member's quota is only {quota}, less than that of the others. With this member, \
+                "The cluster's database has {db_size} bytes, but this member's quota is only {quota}, less than that of the others. With this member, \
                  the whole cluster would refuse writes. {remedy}"
             ),
         }
@@ -61,37 +67,49 @@ pub fn join_refusal(facts: &JoinPreconditions) -> Option<JoinRefusal> {
     if facts.has_ca_keys == Some(false) {
         return Some(JoinRefusal::NoCaKeys);
     }
-    let (quota, size, others) = (facts.quota?, facts.database?, facts.others_quota?);
+    let (quota, db_size, min_existing_quota) = (facts.quota?, facts.largest_db_size?, facts.min_existing_quota?);
     // With the quota of the others, a member makes a full cluster no fuller.
-    (quota <= size && quota < others).then_some(JoinRefusal::Quota { quota, size, others })
+    (quota <= db_size && quota < min_existing_quota).then_some(JoinRefusal::QuotaTooSmall {
+        quota,
+        db_size,
+        min_existing_quota,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::{JoinPreconditions, JoinRefusal, Remedy, join_refusal};
 
-    fn with(quota: u64, database: u64, others: u64) -> JoinPreconditions {
+    fn preconditions(quota: u64, database: u64, others: u64) -> JoinPreconditions {
         JoinPreconditions {
             has_ca_keys: Some(true),
-            database: Some(database),
+            largest_db_size: Some(database),
             quota: Some(quota),
-            others_quota: Some(others),
+            min_existing_quota: Some(others),
         }
     }
 
     #[test]
     fn a_quota_stops_a_join_only_if_it_makes_the_cluster_worse() {
-        assert_eq!(join_refusal(&with(100, 101, 100)), None, "the cluster is full already");
-        assert_eq!(join_refusal(&with(50, 40, 100)), None, "the data fits");
+        assert_eq!(
+            join_refusal(&preconditions(100, 101, 100)),
+            None,
+            "the cluster is full already"
+        );
+        assert_eq!(join_refusal(&preconditions(50, 40, 100)), None, "the data fits");
         for size in [50, 101] {
-            let remedy = join_refusal(&with(50, size, 100)).map(|refusal| refusal.remedy());
+            let remedy = join_refusal(&preconditions(50, size, 100)).map(|refusal| refusal.remedy());
             assert_eq!(remedy, Some(Remedy::RaiseQuota { bytes: 100 }));
-            assert_eq!(join_refusal(&with(100, size, 100)), None, "the remedy leads out");
+            assert_eq!(
+                join_refusal(&preconditions(100, size, 100)),
+                None,
+                "the remedy leads out"
+            );
         }
     }
 
     #[test]
-    fn only_what_is_known_stops_a_join() {
+    fn unknown_preconditions_do_not_stop_a_join() {
         let mut facts = JoinPreconditions::default();
         assert_eq!(join_refusal(&facts), None);
         facts.has_ca_keys = Some(false);

@@ -6,59 +6,59 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::lost::K3S_IS_LOST;
-use super::{quorum, unmounted};
+use super::lost_cluster::K3S_DATA_LOST_ADVICE;
+use super::{quorum, unmounted_disk};
 
 pub mod addresses;
+pub mod certificate_renewal;
+pub mod data_ownership;
 pub mod flannel;
-pub mod needs;
-pub mod own_data;
-pub mod renewal;
-pub mod shared;
+pub mod requirements;
+pub mod shared_options;
 pub mod step;
 pub mod tokens;
 pub mod versions;
 
 /// The state of etcd's data on a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Data {
+pub enum DatastoreState {
     #[default]
     Empty,
     /// A write-ahead log.
-    Etcd,
+    EtcdData,
     /// That of a member that was removed from its cluster: k3s puts it away at its next start.
-    Removed,
+    RemovedMemberData,
     /// Something that is no etcd's: a k3s that ran before with another datastore.
-    Other(String),
+    OtherDatastore(String),
 }
 
 /// A server that was reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Holding {
+pub struct ServerContents {
     /// The ID of the k3s cluster that it belongs to, of whatever name.
-    pub id: Option<String>,
+    pub cluster_id: Option<String>,
     /// That cluster's name.
-    pub name: String,
+    pub cluster_name: String,
     /// It holds the right to found the cluster.
-    pub permit: bool,
+    pub has_bootstrap_permit: bool,
     /// Its k3s was ready once, in this cluster. The mark outlives the data.
     pub has_bootstrapped_marker: bool,
-    pub data: Data,
+    pub data: DatastoreState,
     /// k3s runs there, or is being started.
-    pub runs: bool,
+    pub is_running: bool,
     /// There is a k3s that this provider did not install.
-    pub foreign: Option<String>,
+    pub foreign_installation: Option<String>,
     /// A missing requirement for translating addresses.
-    pub lacks: Option<String>,
+    pub missing_nat_requirement: Option<String>,
     /// A mount point for its data at which nothing is mounted.
-    pub unmounted: Option<String>,
+    pub unmounted_mount_point: Option<String>,
 }
 
 /// A server, as far as it was seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObservedServer {
-    Reached(Holding),
-    Unreached(String),
+    Reachable(ServerContents),
+    Unreachable(String),
 }
 
 /// Why a server is in the way.
@@ -66,79 +66,79 @@ pub enum ObservedServer {
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
 pub enum K3sRefusal {
     #[strum(serialize = "unreached")]
-    Unreached(String),
+    Unreachable(String),
     OtherCluster {
         name: String,
         id: String,
     },
     /// It holds data of etcd's, and no cluster of this provider's.
     #[strum(serialize = "unmanaged-data")]
-    Data,
+    HasUnknownEtcdData,
     /// Nothing is mounted at this mount point, which is for its data.
     #[strum(serialize = "disk-not-mounted")]
-    Unmounted(String),
+    DataDiskUnmounted(String),
     /// It holds data of another datastore.
     #[strum(serialize = "other-datastore")]
-    OtherData(String),
+    HasOtherDatastore(String),
     /// The server has a k3s that was installed by other means.
     #[strum(serialize = "foreign-installation")]
-    Foreign(String),
+    ForeignInstallation(String),
     /// It can't translate addresses.
     #[strum(serialize = "no-address-translation")]
-    Lacks(String),
+    MissingNatRequirement(String),
     /// Its member was removed from the cluster, and no other server holds data.
     #[strum(serialize = "member-removed")]
-    Removed,
+    MemberRemoved,
     /// No server has data or the founding permit.
     #[strum(serialize = "no-permit")]
-    NoPermit,
+    NoBootstrapPermit,
     /// The cluster has not written its ID and its translation there.
     #[strum(serialize = "unprepared")]
-    Unprepared,
+    ServerNotPrepared,
 }
 
 impl fmt::Display for K3sRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreached(why) => write!(f, "could not be reached, and may hold the cluster's data: {why}"),
+            Self::Unreachable(why) => write!(f, "could not be reached, and may hold the cluster's data: {why}"),
             Self::OtherCluster { name, id } => write!(
                 f,
                 "belongs to the k3s cluster {name} with the ID {id}. First check that Terraform uses the right backend and workspace. If that is \
                  a different cluster, use a different server"
             ),
-            Self::Data => f.write_str(
+            Self::HasUnknownEtcdData => f.write_str(
                 "holds etcd data in /var/lib/rancher/k3s/server/db, and nothing on the server says which cluster the data belongs to. If the data is on \
                  this server's own volume, shut down the machine that had the volume before, bring the other servers back, and apply again. Otherwise \
                  move the data aside. Run on the server as root:\n  aside=/var/lib/rancher/k3s.removed-$(date -u +%Y%m%dT%H%M%SZ)/server; \
                  mkdir -p $aside; cd /var/lib/rancher/k3s/server && for own in tls cred token db; do [ ! -e $own ] || mv $own $aside; done\nIf \
                  you need the data, see \"Recover data that was moved aside\" in the guide \"k3s operations\". If you don't need it, apply again",
             ),
-            Self::Unmounted(point) => write!(f, "can't run k3s: {}", unmounted::advice(point)),
-            Self::OtherData(path) => write!(
+            Self::DataDiskUnmounted(point) => write!(f, "can't run k3s: {}", unmounted_disk::advice(point)),
+            Self::HasOtherDatastore(path) => write!(
                 f,
                 "holds the data of a different k3s installation in {path}, which would become part of the new cluster. If you don't need that data, move \
                  it out of that directory, and apply again"
             ),
-            Self::Foreign(what) => write!(
+            Self::ForeignInstallation(what) => write!(
                 f,
                 "has a k3s that was installed by other means ({what}), and the provider does not adopt such an installation. Use a different server. If \
                  that k3s and its data are not needed anymore, delete both on the server with k3s-uninstall.sh, and apply again"
             ),
-            Self::Lacks(what) => f.write_str(what),
-            Self::Removed => f.write_str(
+            Self::MissingNatRequirement(what) => f.write_str(what),
+            Self::MemberRemoved => f.write_str(
                 "holds the data of a member that was removed from its cluster (/var/lib/rancher/k3s/server/db/etcd/tombstone). No other server holds data, \
                  so there is no cluster to join. This server's data may be the last copy, and was not changed. Bring the other servers back. If they are \
                  gone, restore a snapshot with k3s: see \"Recover from quorum loss\" in the guide \"k3s operations\"",
             ),
-            Self::Unprepared => f.write_str(
+            Self::ServerNotPrepared => f.write_str(
                 "does not have the addresses of its cluster yet, so k3s was not started. Apply again, without `-target`: etcd_k3s_cluster \
                  writes them first",
             ),
-            Self::NoPermit => write!(
+            Self::NoBootstrapPermit => write!(
                 f,
                 "finds no server of its cluster that holds data, and the one-time bootstrap permit has been used. If the cluster has never run, apply \
                  again: etcd_k3s_cluster issues a new permit if no server has data. If the cluster may have run, the provider never bootstraps it again \
-                 automatically. {K3S_IS_LOST}"
+                 automatically. {K3S_DATA_LOST_ADVICE}"
             ),
         }
     }
@@ -156,9 +156,9 @@ pub fn choose_bootstrap_server(
     let mut refused = BTreeMap::new();
     for (name, seen) in servers {
         let refusal = match seen {
-            ObservedServer::Unreached(why) => Some(K3sRefusal::Unreached(why.clone())),
-            ObservedServer::Reached(holding) => misfit(id, holding).or(match &holding.data {
-                Data::Etcd | Data::Removed => Some(K3sRefusal::Data),
+            ObservedServer::Unreachable(why) => Some(K3sRefusal::Unreachable(why.clone())),
+            ObservedServer::Reachable(holding) => refusal_for_server(id, holding).or(match &holding.data {
+                DatastoreState::EtcdData | DatastoreState::RemovedMemberData => Some(K3sRefusal::HasUnknownEtcdData),
                 _ => None,
             }),
         };
@@ -171,13 +171,17 @@ pub fn choose_bootstrap_server(
 }
 
 /// The servers that a cluster can't have. If it `is_new`, all servers have to be reached.
-pub fn misfits(id: &str, servers: &BTreeMap<String, ObservedServer>, is_new: bool) -> BTreeMap<String, K3sRefusal> {
+pub fn refusals_by_server(
+    id: &str,
+    servers: &BTreeMap<String, ObservedServer>,
+    is_new: bool,
+) -> BTreeMap<String, K3sRefusal> {
     let refusal = |seen: &ObservedServer| match seen {
         // A missing disk keeps only its own server from starting, unless the cluster is to be founded.
-        ObservedServer::Reached(holding) => {
-            misfit(id, holding).filter(|why| is_new || !matches!(why, K3sRefusal::Unmounted(_)))
+        ObservedServer::Reachable(holding) => {
+            refusal_for_server(id, holding).filter(|why| is_new || !matches!(why, K3sRefusal::DataDiskUnmounted(_)))
         }
-        ObservedServer::Unreached(why) => is_new.then(|| K3sRefusal::Unreached(why.clone())),
+        ObservedServer::Unreachable(why) => is_new.then(|| K3sRefusal::Unreachable(why.clone())),
     };
     servers
         .iter()
@@ -186,161 +190,171 @@ pub fn misfits(id: &str, servers: &BTreeMap<String, ObservedServer>, is_new: boo
 }
 
 /// Whether an unfounded cluster lost its permit: all servers answered, and none runs or has data or a permit.
-pub fn is_stranded(servers: &BTreeMap<String, ObservedServer>) -> bool {
+pub fn bootstrap_permit_is_lost(servers: &BTreeMap<String, ObservedServer>) -> bool {
     servers.values().all(|seen| match seen {
-        ObservedServer::Reached(holding) if holding.unmounted.is_some() => false,
-        ObservedServer::Reached(holding) => {
-            holding.data == Data::Empty && !holding.permit && !holding.runs && !holding.has_bootstrapped_marker
+        ObservedServer::Reachable(holding) if holding.unmounted_mount_point.is_some() => false,
+        ObservedServer::Reachable(holding) => {
+            holding.data == DatastoreState::Empty
+                && !holding.has_bootstrap_permit
+                && !holding.is_running
+                && !holding.has_bootstrapped_marker
         }
-        ObservedServer::Unreached(_) => false,
+        ObservedServer::Unreachable(_) => false,
     })
 }
 
 /// Whether any server holds the cluster's data.
 pub fn any_server_has_data(servers: &BTreeMap<String, ObservedServer>) -> bool {
-    servers.values().any(
-        |seen| matches!(seen, ObservedServer::Reached(holding) if matches!(holding.data, Data::Etcd | Data::Removed)),
-    )
+    servers
+        .values()
+        .any(|seen| matches!(seen, ObservedServer::Reachable(holding) if matches!(holding.data, DatastoreState::EtcdData | DatastoreState::RemovedMemberData)))
 }
 
 /// Whether the cluster was founded, as far as its servers tell: `None` if one of them was not reached, and could make the difference.
-pub fn known(servers: &BTreeMap<String, ObservedServer>) -> Option<bool> {
+pub fn is_bootstrapped(servers: &BTreeMap<String, ObservedServer>) -> Option<bool> {
     let marked =
-        |seen: &ObservedServer| matches!(seen, ObservedServer::Reached(holding) if holding.has_bootstrapped_marker);
+        |seen: &ObservedServer| matches!(seen, ObservedServer::Reachable(holding) if holding.has_bootstrapped_marker);
     if any_server_has_data(servers) || servers.values().any(marked) {
         return Some(true);
     }
-    let reached =
-        |seen: &ObservedServer| matches!(seen, ObservedServer::Reached(holding) if holding.unmounted.is_none());
+    let reached = |seen: &ObservedServer| matches!(seen, ObservedServer::Reachable(holding) if holding.unmounted_mount_point.is_none());
     servers.values().all(reached).then_some(false)
 }
 
 /// The refusals that apply to both new and existing servers.
-fn misfit(id: &str, holding: &Holding) -> Option<K3sRefusal> {
-    if let Some(other) = holding.id.as_ref().filter(|other| *other != id) {
+fn refusal_for_server(id: &str, holding: &ServerContents) -> Option<K3sRefusal> {
+    if let Some(other) = holding.cluster_id.as_ref().filter(|other| *other != id) {
         return Some(K3sRefusal::OtherCluster {
-            name: holding.name.clone(),
+            name: holding.cluster_name.clone(),
             id: other.clone(),
         });
     }
-    if let Some(foreign) = &holding.foreign {
-        return Some(K3sRefusal::Foreign(foreign.clone()));
+    if let Some(foreign) = &holding.foreign_installation {
+        return Some(K3sRefusal::ForeignInstallation(foreign.clone()));
     }
-    if let Data::Other(path) = &holding.data {
-        return Some(K3sRefusal::OtherData(path.clone()));
+    if let DatastoreState::OtherDatastore(path) = &holding.data {
+        return Some(K3sRefusal::HasOtherDatastore(path.clone()));
     }
-    if holding.id.is_none() && matches!(holding.data, Data::Etcd | Data::Removed) {
-        return Some(K3sRefusal::Data);
+    if holding.cluster_id.is_none()
+        && matches!(
+            holding.data,
+            DatastoreState::EtcdData | DatastoreState::RemovedMemberData
+        )
+    {
+        return Some(K3sRefusal::HasUnknownEtcdData);
     }
-    let unmounted = holding.unmounted.clone().map(K3sRefusal::Unmounted);
-    holding.lacks.clone().map(K3sRefusal::Lacks).or(unmounted)
+    let unmounted = holding.unmounted_mount_point.clone().map(K3sRefusal::DataDiskUnmounted);
+    holding
+        .missing_nat_requirement
+        .clone()
+        .map(K3sRefusal::MissingNatRequirement)
+        .or(unmounted)
 }
 
 /// How a server is to be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum StartDecision {
     /// With the data that it has, if it is in the member list still.
-    Resume,
+    ResumeWithData,
     /// Without the data that it has: its member was removed. That data is kept aside first.
-    SetAside,
+    MoveDataAside,
     /// As the first one of its cluster, with the permit that this server holds.
     Bootstrap(String),
     /// Through one of these servers, which hold the cluster's data.
-    Join(Vec<String>),
+    JoinThrough(Vec<String>),
     /// Not yet: the server that founds is being started.
-    Await(String),
+    WaitForBootstrap(String),
     Refuse(String, K3sRefusal),
 }
 
 /// How the server `name` is to be started. It founds only if all servers answered and none has data.
-pub fn start(id: &str, name: &str, servers: &BTreeMap<String, ObservedServer>) -> Start {
+pub fn decide_start(id: &str, name: &str, servers: &BTreeMap<String, ObservedServer>) -> StartDecision {
     let own = match servers.get(name) {
-        Some(ObservedServer::Reached(own)) => own,
-        Some(ObservedServer::Unreached(why)) => {
-            return Start::Refuse(name.to_owned(), K3sRefusal::Unreached(why.clone()));
+        Some(ObservedServer::Reachable(own)) => own,
+        Some(ObservedServer::Unreachable(why)) => {
+            return StartDecision::Refuse(name.to_owned(), K3sRefusal::Unreachable(why.clone()));
         }
-        None => return Start::Refuse(name.to_owned(), K3sRefusal::NoPermit),
+        None => return StartDecision::Refuse(name.to_owned(), K3sRefusal::NoBootstrapPermit),
     };
-    if let Some(refusal) = misfit(id, own) {
-        return Start::Refuse(name.to_owned(), refusal);
+    if let Some(refusal) = refusal_for_server(id, own) {
+        return StartDecision::Refuse(name.to_owned(), refusal);
     }
-    if own.id.is_none() {
-        return Start::Refuse(name.to_owned(), K3sRefusal::Unprepared);
+    if own.cluster_id.is_none() {
+        return StartDecision::Refuse(name.to_owned(), K3sRefusal::ServerNotPrepared);
     }
-    if own.data == Data::Etcd {
-        return Start::Resume;
+    if own.data == DatastoreState::EtcdData {
+        return StartDecision::ResumeWithData;
     }
     let reached = || {
         servers.iter().filter_map(|(other, seen)| match seen {
-            ObservedServer::Reached(holding) if other != name => Some((other, holding)),
+            ObservedServer::Reachable(holding) if other != name => Some((other, holding)),
             _ => None,
         })
     };
-    let ours = |holding: &Holding| holding.id.as_deref() == Some(id);
+    let ours = |holding: &ServerContents| holding.cluster_id.as_deref() == Some(id);
     let with_data: Vec<String> = reached()
-        .filter(|(_, holding)| ours(holding) && holding.data == Data::Etcd)
+        .filter(|(_, holding)| ours(holding) && holding.data == DatastoreState::EtcdData)
         .map(|(other, _)| other.clone())
         .collect();
     if !with_data.is_empty() {
         return match own.data {
-            Data::Removed => Start::SetAside,
-            _ => Start::Join(with_data),
+            DatastoreState::RemovedMemberData => StartDecision::MoveDataAside,
+            _ => StartDecision::JoinThrough(with_data),
         };
     }
     for (other, seen) in servers {
         let refusal = match seen {
-            ObservedServer::Unreached(why) => Some(K3sRefusal::Unreached(why.clone())),
-            ObservedServer::Reached(holding) => misfit(id, holding),
+            ObservedServer::Unreachable(why) => Some(K3sRefusal::Unreachable(why.clone())),
+            ObservedServer::Reachable(holding) => refusal_for_server(id, holding),
         };
         if let Some(refusal) = refusal {
-            return Start::Refuse(other.clone(), refusal);
+            return StartDecision::Refuse(other.clone(), refusal);
         }
     }
     // Where a member was removed there was a cluster, whatever became of the others.
-    let removed =
-        |seen: &ObservedServer| matches!(seen, ObservedServer::Reached(holding) if holding.data == Data::Removed);
+    let removed = |seen: &ObservedServer| matches!(seen, ObservedServer::Reachable(holding) if holding.data == DatastoreState::RemovedMemberData);
     if let Some((other, _)) = servers.iter().find(|(_, seen)| removed(seen)) {
-        return Start::Refuse(other.clone(), K3sRefusal::Removed);
+        return StartDecision::Refuse(other.clone(), K3sRefusal::MemberRemoved);
     }
-    if own.permit {
-        return Start::Bootstrap(name.to_owned());
+    if own.has_bootstrap_permit {
+        return StartDecision::Bootstrap(name.to_owned());
     }
-    if let Some((other, _)) = reached().find(|(_, holding)| ours(holding) && holding.permit) {
-        return Start::Bootstrap(other.clone());
+    if let Some((other, _)) = reached().find(|(_, holding)| ours(holding) && holding.has_bootstrap_permit) {
+        return StartDecision::Bootstrap(other.clone());
     }
     // In a cluster that was founded, a k3s without data only tries to join.
-    match reached().find(|(_, holding)| holding.runs && known(servers) != Some(true)) {
-        Some((other, _)) => Start::Await(other.clone()),
-        None => Start::Refuse(name.to_owned(), K3sRefusal::NoPermit),
+    match reached().find(|(_, holding)| holding.is_running && is_bootstrapped(servers) != Some(true)) {
+        Some((other, _)) => StartDecision::WaitForBootstrap(other.clone()),
+        None => StartDecision::Refuse(name.to_owned(), K3sRefusal::NoBootstrapPermit),
     }
 }
 
 /// Another server with k3s on it, where a server is started or restarted without a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Other {
+pub enum OtherServerState {
     /// It runs, and others can connect to its etcd.
-    Well,
+    Running,
     Stopped,
     /// It runs, and certificates of its etcd have ended.
-    Expired,
+    CertificatesExpired,
 }
 
 /// Whether a server that is started without a quorum makes one, so that it waits for that. If others have to be started too they come after
 /// it, and the last one waits. `servers` counts all of the cluster's, and `others` has those that were reached.
-pub fn makes_quorum(servers: usize, others: &[Other]) -> bool {
-    others.iter().all(|one| *one == Other::Well) && others.len() + 1 >= quorum(servers)
+pub fn start_completes_quorum(servers: usize, others: &[OtherServerState]) -> bool {
+    others.iter().all(|one| *one == OtherServerState::Running) && others.len() + 1 >= quorum(servers)
 }
 
 /// The reasons against a change of a server that only k3s has.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotNow {
+pub enum K3sChangeRefusal {
     /// Its etcd is a cluster of its own.
     #[error(
         "split brain: etcd runs on this server, but is not in the member list of the other servers. It forms a separate cluster, with data that the \
          other servers don't have. If you need that data, save it on this server with `k3s etcd-snapshot save`. Then run `systemctl stop k3s` on this \
          server, and apply again. The apply moves the data aside, and the server joins the other servers"
     )]
-    Apart,
+    SplitBrain,
     #[error(
         "another server was added as a learner (it has no vote yet), and does not respond. etcd allows only one learner at a time. Repair that server, \
          or remove it from the configuration"
@@ -351,13 +365,13 @@ pub enum NotNow {
         "the member list has this server's name at a different address, and the server's etcd does not respond as that member. Run `systemctl stop k3s` \
          on this server, and apply again. The apply starts k3s with its existing data"
     )]
-    OtherAddress,
+    ListedAtOtherAddress,
     /// There is a quorum, and no member list that most members confirm.
     #[error(
         "the cluster has a quorum, but a majority of its members did not report the same member list in time. Usually a member is slow, or another run is \
          changing the list. Check that Terraform reaches all servers, and apply again"
     )]
-    InDoubt,
+    MemberListUnconfirmed,
     /// This other server is being started as the first one.
     #[error(
         "server {0} is bootstrapping the cluster, and is not ready yet. Apply again when k3s is ready on that server"
@@ -365,9 +379,9 @@ pub enum NotNow {
     BootstrapInProgress(String),
     /// This server runs with other options, of those that all servers must share.
     #[error("server {0} has different k3s options")]
-    Differs(String, Vec<shared::Difference>),
+    SharedOptionsDiffer(String, Vec<shared_options::OptionDifference>),
     #[error("server {0} {1}")]
-    InTheWay(String, K3sRefusal),
+    BlockedByServer(String, K3sRefusal),
 }
 
 #[cfg(test)]

@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::leadership::{Candidate, Preference};
-use super::{may_pause, quorum};
+use super::leadership::{LeaderCandidate, LeaderPreference};
+use super::{quorum, voter_may_pause};
 
 /// How far a member may be behind before it may be receiving a snapshot: as many entries as etcd keeps for slow followers
 /// (`SnapshotCatchUpEntries` in its `etcdserver/server.go`).
-const CAUGHT_UP: u64 = 5000;
+const SNAPSHOT_CATCH_UP_ENTRIES: u64 = 5000;
 
 /// A member of the list, as the survey saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct SurveyedMember {
     pub id: u64,
     pub name: String,
-    pub voter: bool,
+    pub is_voter: bool,
     /// Its status; `None` if it does not answer, or knows no leader.
     pub status: Option<VersionAndProgress>,
 }
@@ -25,69 +25,69 @@ pub struct Member {
 pub struct VersionAndProgress {
     pub version: (u64, u64, u64),
     /// How far it has applied the log.
-    pub applied: u64,
+    pub applied_index: u64,
     /// How far the log is committed, as far as it knows.
-    pub committed: u64,
+    pub committed_index: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum DefragmentStep {
     /// This member.
     Defragment(u64),
     /// The leader is next: another one is to lead first.
     MoveLeader(u64),
     Done,
-    Refuse(Unsafe),
+    Refuse(MaintenanceRefusal),
 }
 
 /// Why a member is left alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unsafe {
+pub enum MaintenanceRefusal {
     Unresponsive(String),
     /// Without it there would be no quorum.
-    Quorum {
-        name: String,
+    WouldLoseQuorum {
+        server: String,
         voters: usize,
         /// How many of the others are healthy.
         healthy: usize,
         /// The voters that are not healthy.
-        down: Vec<String>,
+        unhealthy_voters: Vec<String>,
     },
     /// A member may be receiving a snapshot, and its version may lose data when it is defragmented then.
-    Behind {
-        name: String,
+    MayBeReceivingSnapshot {
+        server: String,
         /// By how many entries.
-        by: u64,
+        lag_entries: u64,
         version: (u64, u64, u64),
     },
 }
 
-impl fmt::Display for Unsafe {
+impl fmt::Display for MaintenanceRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unresponsive(name) => write!(
+            Self::Unresponsive(server) => write!(
                 f,
-                "the member on {name} does not answer, or has no leader. Bring that member back, and run this action again"
+                "the member on {server} does not answer, or has no leader. Bring that member back, and run this action again"
             ),
-            Self::Quorum {
-                name,
+            Self::WouldLoseQuorum {
+                server,
                 voters,
                 healthy,
-                down,
+                unhealthy_voters,
             } => write!(
                 f,
-                "defragmenting the member on {name} would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. \
+                "defragmenting the member on {server} would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. \
                  Bring back the members that are down ({}), and run this action again",
                 quorum(*voters),
-                down.join(", ")
+                unhealthy_voters.join(", ")
             ),
-            Self::Behind {
-                name,
-                by,
+            Self::MayBeReceivingSnapshot {
+                server,
+                lag_entries,
                 version: (major, minor, patch),
             } => write!(
                 f,
-                "the member on {name} is {by} entries behind, so it may be receiving a snapshot. If etcd {major}.{minor}.{patch} is defragmented during the \
+                "the member on {server} is {lag_entries} entries behind, so it may be receiving a snapshot. If etcd {major}.{minor}.{patch} is defragmented during the \
                  transfer, it may damage its data (fixed in 3.5.23 and 3.6.5). Wait until the member has caught up, and run this action again"
             ),
         }
@@ -95,7 +95,7 @@ impl fmt::Display for Unsafe {
 }
 
 /// Whether this version may damage data where a snapshot is being applied to what is defragmented.
-fn is_delicate(version: (u64, u64, u64)) -> bool {
+fn has_defragment_snapshot_bug(version: (u64, u64, u64)) -> bool {
     match version {
         (3, 5, patch) => patch < 23,
         (3, 6, patch) => patch < 5,
@@ -105,30 +105,32 @@ fn is_delicate(version: (u64, u64, u64)) -> bool {
 
 /// Which member is defragmented next: of those that are `wanted` and not `done`, in the order of their names, the leader last. A member serves no
 /// requests meanwhile, so the others must be a quorum, as for a restart. `moved`: it was tried already to have another one lead.
-pub fn defragment(
-    members: &[Member],
+pub fn next_defragment_step(
+    members: &[SurveyedMember],
     leader: u64,
     wanted: &BTreeSet<String>,
     done: &BTreeSet<u64>,
     moved: bool,
-) -> Next {
-    let mut left: Vec<&Member> = members
+) -> DefragmentStep {
+    let mut left: Vec<&SurveyedMember> = members
         .iter()
         .filter(|one| wanted.contains(&one.name) && !done.contains(&one.id))
         .collect();
     left.sort_by_key(|one| (one.id == leader, one.name.clone()));
-    let Some(next) = left.first() else { return Next::Done };
-    let Some(says) = &next.status else {
-        return Next::Refuse(Unsafe::Unresponsive(next.name.clone()));
+    let Some(next) = left.first() else {
+        return DefragmentStep::Done;
     };
-    let others = || members.iter().filter(|one| one.voter && one.id != next.id);
+    let Some(says) = &next.status else {
+        return DefragmentStep::Refuse(MaintenanceRefusal::Unresponsive(next.name.clone()));
+    };
+    let others = || members.iter().filter(|one| one.is_voter && one.id != next.id);
     let healthy = others().filter(|one| one.status.is_some()).count();
-    if next.voter && !may_pause(others().count() + 1, healthy) {
-        return Next::Refuse(Unsafe::Quorum {
-            name: next.name.clone(),
+    if next.is_voter && !voter_may_pause(others().count() + 1, healthy) {
+        return DefragmentStep::Refuse(MaintenanceRefusal::WouldLoseQuorum {
+            server: next.name.clone(),
             voters: others().count() + 1,
             healthy,
-            down: others()
+            unhealthy_voters: others()
                 .filter(|one| one.status.is_none())
                 .map(|one| one.name.clone())
                 .collect(),
@@ -136,25 +138,26 @@ pub fn defragment(
     }
     let committed = members
         .iter()
-        .filter_map(|one| Some(one.status.as_ref()?.committed))
+        .filter_map(|one| Some(one.status.as_ref()?.committed_index))
         .max();
-    let behind = committed.unwrap_or_default().saturating_sub(says.applied);
-    if behind > CAUGHT_UP && is_delicate(says.version) {
-        return Next::Refuse(Unsafe::Behind {
-            name: next.name.clone(),
-            by: behind,
+    let behind = committed.unwrap_or_default().saturating_sub(says.applied_index);
+    if behind > SNAPSHOT_CATCH_UP_ENTRIES && has_defragment_snapshot_bug(says.version) {
+        return DefragmentStep::Refuse(MaintenanceRefusal::MayBeReceivingSnapshot {
+            server: next.name.clone(),
+            lag_entries: behind,
             version: says.version,
         });
     }
     if next.id == leader && healthy > 0 && !moved {
-        return Next::MoveLeader(leader);
+        return DefragmentStep::MoveLeader(leader);
     }
-    Next::Defragment(next.id)
+    DefragmentStep::Defragment(next.id)
 }
 
 /// Leaves out the followers that a peer has `lost`, if another healthy follower can lead.
-pub fn avoid_lost(members: &mut Vec<Member>, leader: u64, lost: &BTreeSet<u64>) {
-    let is_fit = |one: &Member| one.voter && one.id != leader && one.status.is_some() && !lost.contains(&one.id);
+pub fn exclude_disconnected_followers(members: &mut Vec<SurveyedMember>, leader: u64, lost: &BTreeSet<u64>) {
+    let is_fit =
+        |one: &SurveyedMember| one.is_voter && one.id != leader && one.status.is_some() && !lost.contains(&one.id);
     if members.iter().any(is_fit) {
         members.retain(is_fit);
     }
@@ -164,11 +167,11 @@ pub fn avoid_lost(members: &mut Vec<Member>, leader: u64, lost: &BTreeSet<u64>) 
 ///
 /// # Errors
 /// A message that says why no member can lead.
-pub fn successor(
-    members: &[Member],
+pub fn choose_next_leader(
+    members: &[SurveyedMember],
     leader: u64,
     wanted: Option<&str>,
-    preference: &Preference,
+    preference: &LeaderPreference,
 ) -> Result<Option<u64>, String> {
     if let Some(name) = wanted {
         let Some(one) = members.iter().find(|one| one.name == name) else {
@@ -178,22 +181,22 @@ pub fn successor(
         };
         return match one {
             one if one.id == leader => Ok(None),
-            one if !one.voter => Err(format!(
+            one if !one.is_voter => Err(format!(
                 "the member on {name} is a learner: it has no vote, so it cannot become the leader. Name a server that has a voting member"
             )),
-            one if one.status.is_none() => Err(Unsafe::Unresponsive(name.to_owned()).to_string()),
+            one if one.status.is_none() => Err(MaintenanceRefusal::Unresponsive(name.to_owned()).to_string()),
             one => Ok(Some(one.id)),
         };
     }
-    let fit = members.iter().filter(|one| one.voter && one.id != leader);
+    let fit = members.iter().filter(|one| one.is_voter && one.id != leader);
     let fit = fit.filter_map(|one| {
-        Some(Candidate {
+        Some(LeaderCandidate {
             id: one.id,
             server: &one.name,
-            applied: one.status.as_ref()?.applied,
+            applied_index: one.status.as_ref()?.applied_index,
         })
     });
-    match preference.successor(fit.collect()) {
+    match preference.choose_successor(fit.collect()) {
         Some(id) => Ok(Some(id)),
         None => Err("no voting member other than the leader answers, so no member can take over the leadership. Bring the other members back, and run this \
             action again".to_owned()),
@@ -202,24 +205,26 @@ pub fn successor(
 
 /// The history that a compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum History {
+pub enum HistoryToKeep {
     /// Everything from this revision on.
-    From(i64),
+    FromRevision(i64),
     /// So many revisions.
-    Keep(i64),
+    LastRevisions(i64),
 }
 
 /// Up to which revision to compact; `None` if there is nothing to drop.
 ///
 /// # Errors
 /// If that revision has not been yet.
-pub fn compaction(current: i64, history: History) -> Result<Option<i64>, String> {
+pub fn compaction_revision(current: i64, history: HistoryToKeep) -> Result<Option<i64>, String> {
     match history {
-        History::From(revision) if revision > current => Err(format!(
+        HistoryToKeep::FromRevision(revision) if revision > current => Err(format!(
             "revision {revision} does not exist yet: the cluster is at revision {current}. Name that revision or an earlier one"
         )),
-        History::From(revision) => Ok((revision > 0).then_some(revision)),
-        History::Keep(revisions) => Ok(Some(current.saturating_sub(revisions)).filter(|revision| *revision > 0)),
+        HistoryToKeep::FromRevision(revision) => Ok((revision > 0).then_some(revision)),
+        HistoryToKeep::LastRevisions(revisions) => {
+            Ok(Some(current.saturating_sub(revisions)).filter(|revision| *revision > 0))
+        }
     }
 }
 
@@ -239,15 +244,15 @@ pub fn check_db_is_below_quota(name: &str, size: u64, quota: u64) -> Result<(), 
 
 /// The alarm CORRUPT has this in place of a member's ID where no majority agrees, so that etcd can't tell whose data are right
 /// (`etcdserver/corrupt.go`, etcd 3.5 and later).
-pub const UNKNOWN_MEMBER: u64 = 0;
+pub const UNKNOWN_CORRUPT_MEMBER_ID: u64 = 0;
 
 /// The members whose data differ from the others', and that keep `own` from being restarted, removed or added: all but itself, as long as
-/// they are listed. One that joins in the place of such a member fetches the data of the others. With [`UNKNOWN_MEMBER`] among
+/// they are listed. One that joins in the place of such a member fetches the data of the others. With [`UNKNOWN_CORRUPT_MEMBER_ID`] among
 /// them no member may be disturbed: any of them may have the only right ones.
 #[must_use]
-pub fn differing(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> {
-    if corrupt.contains(&UNKNOWN_MEMBER) {
-        return vec![UNKNOWN_MEMBER];
+pub fn blocking_corrupt_members(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> {
+    if corrupt.contains(&UNKNOWN_CORRUPT_MEMBER_ID) {
+        return vec![UNKNOWN_CORRUPT_MEMBER_ID];
     }
     if own.is_some_and(|own| corrupt.contains(&own)) {
         return Vec::new();
@@ -267,101 +272,135 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_differs_is_disturbed() {
-        assert_eq!(differing(&[1], &[1, 2, 3], Some(2)), [1]);
-        assert_eq!(differing(&[1], &[1, 2, 3], Some(1)), Vec::<u64>::new());
-        assert_eq!(differing(&[1], &[1, 2, 3], None), [1]);
+    fn with_a_corrupt_alarm_only_corrupt_members_may_be_changed() {
+        assert_eq!(blocking_corrupt_members(&[1], &[1, 2, 3], Some(2)), [1]);
+        assert_eq!(blocking_corrupt_members(&[1], &[1, 2, 3], Some(1)), Vec::<u64>::new());
+        assert_eq!(blocking_corrupt_members(&[1], &[1, 2, 3], None), [1]);
         // It was taken out, and another one is to come.
-        assert_eq!(differing(&[1], &[2, 3], None), Vec::<u64>::new());
-        assert_eq!(differing(&[0, 1], &[1, 2, 3], Some(1)), [UNKNOWN_MEMBER]);
+        assert_eq!(blocking_corrupt_members(&[1], &[2, 3], None), Vec::<u64>::new());
+        assert_eq!(
+            blocking_corrupt_members(&[0, 1], &[1, 2, 3], Some(1)),
+            [UNKNOWN_CORRUPT_MEMBER_ID]
+        );
     }
 
-    fn member(id: u64, voter: bool, version: Option<(u64, u64, u64)>) -> Member {
-        Member {
+    fn member(id: u64, is_voter: bool, version: Option<(u64, u64, u64)>) -> SurveyedMember {
+        SurveyedMember {
             id,
             name: format!("s{id}"),
-            voter,
+            is_voter,
             status: version.map(|version| VersionAndProgress {
                 version,
-                applied: 10_000,
-                committed: 10_000,
+                applied_index: 10_000,
+                committed_index: 10_000,
             }),
         }
     }
 
-    fn all(members: &[Member]) -> BTreeSet<String> {
+    fn member_names(members: &[SurveyedMember]) -> BTreeSet<String> {
         members.iter().map(|one| one.name.clone()).collect()
     }
 
-    const NEW: Option<(u64, u64, u64)> = Some((3, 6, 16));
+    const RECENT_VERSION: Option<(u64, u64, u64)> = Some((3, 6, 16));
 
     #[test]
-    fn a_follower_that_a_peer_has_lost_leads_only_as_the_last_resort() {
+    fn a_disconnected_follower_leads_only_as_the_last_resort() {
         let next = |lost: &[u64]| {
-            let mut members = vec![member(1, true, NEW), member(2, true, NEW), member(3, true, NEW)];
-            avoid_lost(&mut members, 1, &lost.iter().copied().collect());
-            successor(&members, 1, None, &Preference::default())
+            let mut members = vec![
+                member(1, true, RECENT_VERSION),
+                member(2, true, RECENT_VERSION),
+                member(3, true, RECENT_VERSION),
+            ];
+            exclude_disconnected_followers(&mut members, 1, &lost.iter().copied().collect());
+            choose_next_leader(&members, 1, None, &LeaderPreference::default())
         };
         assert_eq!([next(&[]), next(&[3]), next(&[2, 3])], [3, 2, 3].map(|id| Ok(Some(id))));
     }
 
     #[test]
-    fn the_leader_is_the_last_and_leads_no_more() {
-        let members = [member(1, true, NEW), member(2, true, NEW), member(3, true, NEW)];
+    fn the_leader_is_defragmented_last_after_a_leader_move() {
+        let members = [
+            member(1, true, RECENT_VERSION),
+            member(2, true, RECENT_VERSION),
+            member(3, true, RECENT_VERSION),
+        ];
         let mut done = BTreeSet::new();
-        let wanted = all(&members);
-        assert_eq!(defragment(&members, 1, &wanted, &done, false), Next::Defragment(2));
+        let wanted = member_names(&members);
+        assert_eq!(
+            next_defragment_step(&members, 1, &wanted, &done, false),
+            DefragmentStep::Defragment(2)
+        );
         done.insert(2);
-        assert_eq!(defragment(&members, 1, &wanted, &done, false), Next::Defragment(3));
+        assert_eq!(
+            next_defragment_step(&members, 1, &wanted, &done, false),
+            DefragmentStep::Defragment(3)
+        );
         done.insert(3);
-        assert_eq!(defragment(&members, 1, &wanted, &done, false), Next::MoveLeader(1));
-        assert_eq!(defragment(&members, 2, &wanted, &done, true), Next::Defragment(1));
+        assert_eq!(
+            next_defragment_step(&members, 1, &wanted, &done, false),
+            DefragmentStep::MoveLeader(1)
+        );
+        assert_eq!(
+            next_defragment_step(&members, 2, &wanted, &done, true),
+            DefragmentStep::Defragment(1)
+        );
         done.insert(1);
-        assert_eq!(defragment(&members, 2, &wanted, &done, true), Next::Done);
+        assert_eq!(
+            next_defragment_step(&members, 2, &wanted, &done, true),
+            DefragmentStep::Done
+        );
     }
 
     #[test]
     fn a_member_is_not_defragmented_if_its_pause_costs_the_quorum() {
-        let members = [member(1, true, NEW), member(2, true, NEW), member(3, true, None)];
-        let refused = defragment(&members, 1, &all(&members), &BTreeSet::new(), false);
-        let Next::Refuse(why @ Unsafe::Quorum { .. }) = refused else {
+        let members = [
+            member(1, true, RECENT_VERSION),
+            member(2, true, RECENT_VERSION),
+            member(3, true, None),
+        ];
+        let refused = next_defragment_step(&members, 1, &member_names(&members), &BTreeSet::new(), false);
+        let DefragmentStep::Refuse(why @ MaintenanceRefusal::WouldLoseQuorum { .. }) = refused else {
             panic!("{refused:?}")
         };
         assert!(why.to_string().contains("(s3)"), "{why}");
     }
 
     #[test]
-    fn a_delicate_version_that_is_behind_is_left_alone() {
+    fn a_lagging_member_with_the_snapshot_bug_is_not_defragmented() {
         let mut members = vec![
-            member(1, true, NEW),
+            member(1, true, RECENT_VERSION),
             member(2, true, Some((3, 5, 22))),
-            member(3, true, NEW),
+            member(3, true, RECENT_VERSION),
         ];
         let wanted = ["s2".to_owned()].into();
-        let next = |members: &[Member]| defragment(members, 1, &wanted, &BTreeSet::new(), false);
-        assert_eq!(next(&members), Next::Defragment(2));
+        let next = |members: &[SurveyedMember]| next_defragment_step(members, 1, &wanted, &BTreeSet::new(), false);
+        assert_eq!(next(&members), DefragmentStep::Defragment(2));
         if let Some(says) = &mut members[1].status {
-            says.applied = 100;
+            says.applied_index = 100;
         }
-        assert!(matches!(next(&members), Next::Refuse(Unsafe::Behind { by: 9900, .. })));
+        assert!(matches!(
+            next(&members),
+            DefragmentStep::Refuse(MaintenanceRefusal::MayBeReceivingSnapshot { lag_entries: 9900, .. })
+        ));
         if let Some(says) = &mut members[1].status {
             says.version = (3, 5, 23);
         }
-        assert_eq!(next(&members), Next::Defragment(2));
+        assert_eq!(next(&members), DefragmentStep::Defragment(2));
     }
 
     #[test]
-    fn only_a_fit_member_may_lead() {
+    fn only_a_healthy_voter_may_become_the_leader() {
         let mut members = vec![
-            member(1, true, NEW),
-            member(2, true, NEW),
-            member(3, false, NEW),
+            member(1, true, RECENT_VERSION),
+            member(2, true, RECENT_VERSION),
+            member(3, false, RECENT_VERSION),
             member(4, true, None),
         ];
         if let Some(says) = &mut members[0].status {
-            says.applied = 9;
+            says.applied_index = 9;
         }
-        let successor = |members, leader, wanted| successor(members, leader, wanted, &Preference::default());
+        let successor =
+            |members, leader, wanted| choose_next_leader(members, leader, wanted, &LeaderPreference::default());
         assert_eq!(successor(&members, 2, None), Ok(Some(1)));
         assert_eq!(successor(&members, 1, None), Ok(Some(2)));
         assert_eq!(successor(&members, 1, Some("s1")), Ok(None));
@@ -371,12 +410,15 @@ mod tests {
     }
 
     #[test]
-    fn history_ends_in_the_past() {
-        assert_eq!(compaction(100, History::From(90)), Ok(Some(90)));
-        assert_eq!(compaction(100, History::From(100)), Ok(Some(100)));
-        assert!(compaction(100, History::From(101)).is_err());
-        assert_eq!(compaction(100, History::Keep(30)), Ok(Some(70)));
-        assert_eq!(compaction(100, History::Keep(100)), Ok(None));
+    fn compaction_refuses_a_future_revision() {
+        assert_eq!(compaction_revision(100, HistoryToKeep::FromRevision(90)), Ok(Some(90)));
+        assert_eq!(
+            compaction_revision(100, HistoryToKeep::FromRevision(100)),
+            Ok(Some(100))
+        );
+        assert!(compaction_revision(100, HistoryToKeep::FromRevision(101)).is_err());
+        assert_eq!(compaction_revision(100, HistoryToKeep::LastRevisions(30)), Ok(Some(70)));
+        assert_eq!(compaction_revision(100, HistoryToKeep::LastRevisions(100)), Ok(None));
     }
 
     #[test]
@@ -388,28 +430,28 @@ mod tests {
     proptest! {
         /// With any members down, a defragmentation never leaves fewer healthy voters than a quorum, but where one or two are all there are.
         #[test]
-        fn a_quorum_always_stays(voters in 1_usize..8, down in proptest::collection::btree_set(0_u64..8, 0..8), leader in 0_u64..8) {
+        fn defragmentation_always_keeps_a_quorum(voters in 1_usize..8, down in proptest::collection::btree_set(0_u64..8, 0..8), leader in 0_u64..8) {
             let voters = u64::try_from(voters).unwrap_or_default();
             let leader = leader % voters;
-            let members: Vec<Member> = (0..voters)
-                .map(|id| member(id, true, NEW.filter(|_| !down.contains(&id) || id == leader)))
+            let members: Vec<SurveyedMember> = (0..voters)
+                .map(|id| member(id, true, RECENT_VERSION.filter(|_| !down.contains(&id) || id == leader)))
                 .collect();
             let healthy = |without: u64| members.iter().filter(|one| one.id != without && one.status.is_some()).count();
             let mut done = BTreeSet::new();
             loop {
-                match defragment(&members, leader, &all(&members), &done, true) {
-                    Next::Defragment(id) => {
+                match next_defragment_step(&members, leader, &member_names(&members), &done, true) {
+                    DefragmentStep::Defragment(id) => {
                         let unavoidable = members.len() <= 2 && healthy(id) + 1 == members.len();
                         prop_assert!(healthy(id) >= quorum(members.len()) || unavoidable);
                         prop_assert!(id != leader || done.len() + 1 == members.len(), "the leader before others");
                         prop_assert!(done.insert(id), "twice");
                     }
-                    Next::Refuse(_) => break,
-                    Next::Done => {
+                    DefragmentStep::Refuse(_) => break,
+                    DefragmentStep::Done => {
                         prop_assert_eq!(done.len(), members.len());
                         break;
                     }
-                    Next::MoveLeader(_) => prop_assert!(false, "it was moved"),
+                    DefragmentStep::MoveLeader(_) => prop_assert!(false, "it was moved"),
                 }
             }
         }

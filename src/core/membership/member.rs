@@ -4,39 +4,39 @@
 #![doc = include_str!("member.md")]
 
 mod adoption;
+mod data_ownership;
 mod memory;
-mod own_data;
 mod peer_url;
 mod refusal;
 mod step;
 mod versions;
 
-pub use adoption::Adoption;
-pub use memory::Memory;
-pub use own_data::{Ids, Inquiry, is_damaged_token};
-pub use peer_url::PeerUrl;
+pub use adoption::AdoptionStage;
+pub use data_ownership::{ClusterAndMemberId, OwnershipEvidence, is_damaged_token};
+pub use memory::RunMemory;
+pub use peer_url::ListedPeerUrls;
 pub use refusal::MemberRefusal;
-pub use step::{Operation, Start, Step};
-pub use versions::{MemberVersionReport, Versions, WayBack, joins_without_restart};
+pub use step::{Operation, StartMode, Step};
+pub use versions::{ClusterVersions, DowngradePath, MemberVersionReport, can_join_without_restart};
 
-use super::ordering::Size;
-use super::{may_pause, quorum};
+use super::ordering::ClusterSize;
+use super::{quorum, voter_may_pause};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Data {
+pub enum DataDirState {
     /// Nothing, or it is not there.
     Empty,
     /// The data of an etcd member.
-    Member,
+    MemberData,
     /// The data of a member that k3s has marked as removed.
-    Removed,
+    RemovedMemberData,
     /// The member runs, and its write-ahead log is gone. It has its data until it stops.
-    Deleted,
-    Other,
+    WalDeleted,
+    ForeignFiles,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Service {
+pub enum MemberServiceState {
     Stopped,
     /// Its process runs; it may still wait for its peers.
     Running,
@@ -45,71 +45,71 @@ pub enum Service {
 
 /// The observed state of the member's server, compared with the desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Observed {
+pub struct ObservedMember {
     /// The token of the founding permit that the server holds.
-    pub permit: Option<String>,
+    pub bootstrap_permit_token: Option<String>,
     /// Whether that was issued for the cluster's peer URLs as they are wanted. With others the member would found another cluster.
-    pub permit_fits: bool,
+    pub permit_matches_peer_urls: bool,
     /// The token that is written down on the server.
-    pub token: Option<String>,
+    pub cluster_token: Option<String>,
     /// Whether its file is there, and is empty or cut off. `token` is `None` then.
-    pub token_damaged: bool,
+    pub token_file_is_damaged: bool,
     /// The IDs in its data, if they were read.
-    pub ids: Option<Ids>,
+    pub ids_in_data: Option<ClusterAndMemberId>,
     /// A mount point for its data at which nothing is mounted.
-    pub unmounted: Option<String>,
+    pub unmounted_mount_point: Option<String>,
     /// A mount point inside the data of a member that does not run.
-    pub disk_inside: Option<String>,
+    pub nested_mount_point: Option<String>,
     /// Whether no member was ever installed there: a token, and perhaps a permit, is all that an interrupted create of a cluster leaves.
-    pub bare: bool,
-    pub data: Data,
+    pub was_never_installed: bool,
+    pub data: DataDirState,
     /// Another directory that its files are for, if that has a member's data.
-    pub elsewhere: Option<String>,
+    pub other_data_dir: Option<String>,
     /// Whether the data was restored from a snapshot for this cluster. Such data may exist together with a permit.
-    pub restored: bool,
-    pub service: Service,
+    pub data_is_from_snapshot: bool,
+    pub service: MemberServiceState,
     /// Whether binary, configuration, certificates and unit are as wanted.
-    pub installed: bool,
+    pub files_are_up_to_date: bool,
     /// Whether what is not as wanted needs a restart of a running member.
     pub restart_needed: bool,
     /// Whether a certificate has ended that it shows, which etcd reads again at each handshake, and nothing else of its trust changes.
-    pub expired: bool,
+    pub certificate_has_expired: bool,
     /// Whether an authority has ended that it trusts alone, and another one takes its place. No new connection between members can be made.
     pub ca_has_expired: bool,
     /// Another process that has one of the member's ports.
-    pub port_taken: Option<(u16, String)>,
+    pub port_in_use: Option<(u16, String)>,
     /// The minor version of etcd that a member which does not run ran last, as far as that is known.
-    pub last_minor: Option<u64>,
+    pub last_minor_version: Option<u64>,
     /// How far it has come, if the member ran under another service and is being adopted from it.
-    pub adoption: Option<Adoption>,
+    pub adoption: Option<AdoptionStage>,
     /// Whether its files are for another peer URL than the wanted one. The others may know it by that alone.
-    pub other_peer_url: bool,
+    pub files_have_old_peer_url: bool,
 }
 
-impl Observed {
+impl ObservedMember {
     /// A member that runs, with everything in place, and has to be restarted.
-    pub fn to_be_restarted(token: &str) -> Self {
+    pub fn needing_restart(token: &str) -> Self {
         Self {
-            permit: None,
-            permit_fits: false,
-            token: Some(token.to_owned()),
-            token_damaged: false,
-            ids: None,
-            unmounted: None,
-            disk_inside: None,
-            bare: false,
-            data: Data::Member,
-            elsewhere: None,
-            restored: false,
-            service: Service::Running,
-            installed: true,
+            bootstrap_permit_token: None,
+            permit_matches_peer_urls: false,
+            cluster_token: Some(token.to_owned()),
+            token_file_is_damaged: false,
+            ids_in_data: None,
+            unmounted_mount_point: None,
+            nested_mount_point: None,
+            was_never_installed: false,
+            data: DataDirState::MemberData,
+            other_data_dir: None,
+            data_is_from_snapshot: false,
+            service: MemberServiceState::Running,
+            files_are_up_to_date: true,
             restart_needed: true,
-            expired: false,
+            certificate_has_expired: false,
             ca_has_expired: false,
-            port_taken: None,
-            last_minor: None,
+            port_in_use: None,
+            last_minor_version: None,
             adoption: None,
-            other_peer_url: false,
+            files_have_old_peer_url: false,
         }
     }
 }
@@ -124,7 +124,7 @@ pub enum ReportedRole {
 
 /// The cluster as the other members see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cluster {
+pub enum ObservedCluster {
     /// No member reports a leader.
     NoQuorum,
     /// It has a leader.
@@ -135,23 +135,23 @@ pub enum Cluster {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterWithLeader {
     /// This member's entry in the member list.
-    pub own: Listed,
-    pub others: usize,
-    pub healthy: usize,
-    pub leads: bool,
+    pub own_status: MemberListStatus,
+    pub other_voters: usize,
+    pub healthy_other_voters: usize,
+    pub this_member_leads: bool,
     /// The oldest and the newest minor version among the other members that answer: 5 for etcd 3.5.
-    pub minors: Option<(u64, u64)>,
+    pub minor_version_range: Option<(u64, u64)>,
     /// Another server's learner, if there is one.
-    pub learner: Option<OtherLearner>,
+    pub other_learner: Option<OtherLearner>,
     /// Whether one of the other voters never started, and is of a server that the cluster does not have any more: a founder that was
     /// given up. It counts for every quorum.
-    pub given_up: bool,
+    pub has_abandoned_voter: bool,
     /// Whether no other member is listed at a peer URL that names a server, as after a start by hand. A member that joins would find none to ask.
-    pub unnamed: bool,
+    pub no_peer_url_names_a_server: bool,
     /// A voter that was added by hand and never started. If its peer URL leads to a new server, etcd there takes that voter's ID.
-    pub unstarted_voter: Option<u64>,
+    pub unstarted_voter_id: Option<u64>,
     /// Which peer URL the list has of this member.
-    pub peer_url: PeerUrl,
+    pub listed_peer_urls: ListedPeerUrls,
 }
 
 /// A learner that is not this member's. etcd takes one at a time, so it is in the way of the next one.
@@ -165,8 +165,8 @@ pub enum OtherLearner {
 
 /// A member's status in etcd's member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Listed {
-    Not,
+pub enum MemberListStatus {
+    NotListed,
     /// Added, and never started.
     Unstarted,
     /// Started before, as a voter.
@@ -176,330 +176,394 @@ pub enum Listed {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Desired {
-    pub token: String,
+pub struct DesiredMember {
+    pub cluster_token: String,
     pub initial_member_count: usize,
     /// Whether this member is one of them.
     pub is_initial_member: bool,
     /// Whether to see that every directed pair is connected, once it runs.
-    pub verify: bool,
+    pub verify_peer_connections: bool,
     /// The minor version of etcd: 5 for 3.5.
-    pub minor: u64,
+    pub minor_version: u64,
     /// Whether the user asks for a downgrade of the cluster, if going back needs one.
-    pub may_downgrade: bool,
+    pub allows_downgrade: bool,
     /// Whether peers, or it itself, have another address than before.
-    pub peers_moved: bool,
+    pub peer_addresses_changed: bool,
     /// Whether the member list may have another peer URL of it than the wanted one.
-    pub peer_url_differs: bool,
+    pub listed_peer_url_may_differ: bool,
     /// The IDs that the state has of it, or else those that it has as a founder.
-    pub ids: Option<Ids>,
-    pub size: Size,
+    pub expected_ids: Option<ClusterAndMemberId>,
+    pub cluster_size: ClusterSize,
     /// The server whose member begins the cluster alone from a snapshot, if that is another one.
-    pub first_member: Option<String>,
+    pub restoring_server: Option<String>,
 }
 
-pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
-    let step = step_towards(observed, memory, desired);
+pub fn next_step(observed: &ObservedMember, memory: &RunMemory, desired: &DesiredMember) -> Step {
+    let step = next_step_ignoring_nested_mount(observed, memory, desired);
     // A first start renames what is left in the data directory.
     let leads_to_rename = matches!(
         step,
-        Step::SetAside
-            | Step::RemoveOld
+        Step::MoveDataAside
+            | Step::RemoveOldMember
             | Step::Perform(Operation::AddLearner)
-            | Step::Install(Start::Bootstrap | Start::Join)
+            | Step::InstallAndStart(StartMode::Bootstrap | StartMode::Join)
     );
-    match &observed.disk_inside {
-        Some(point) if leads_to_rename => Step::Refuse(MemberRefusal::DiskInData(point.clone())),
+    match &observed.nested_mount_point {
+        Some(point) if leads_to_rename => Step::Refuse(MemberRefusal::MountPointInsideData(point.clone())),
         _ => step,
     }
 }
 
-fn step_towards(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
-    let ours = observed.token.as_deref() == Some(desired.token.as_str());
-    if let (false, false, Some(other)) = (ours, observed.bare, &observed.token) {
+fn next_step_ignoring_nested_mount(observed: &ObservedMember, memory: &RunMemory, desired: &DesiredMember) -> Step {
+    let ours = observed.cluster_token.as_deref() == Some(desired.cluster_token.as_str());
+    if let (false, false, Some(other)) = (ours, observed.was_never_installed, &observed.cluster_token) {
         return Step::Refuse(MemberRefusal::OtherCluster(other.clone()));
     }
     if let Some(adoption) = observed.adoption {
-        return adoption::adopt(adoption, memory, desired);
+        return adoption::next_adoption_step(adoption, memory, desired);
     }
     // The data may be on that disk. A member that runs without it would not find its data after a restart.
-    if let Some(point) = &observed.unmounted
-        && (observed.service != Service::Running || observed.restart_needed)
+    if let Some(point) = &observed.unmounted_mount_point
+        && (observed.service != MemberServiceState::Running || observed.restart_needed)
     {
-        return Step::Refuse(MemberRefusal::Unmounted(point.clone()));
+        return Step::Refuse(MemberRefusal::DataDiskUnmounted(point.clone()));
     }
-    if let Some(path) = &observed.elsewhere {
-        return Step::Refuse(MemberRefusal::DataElsewhere(path.clone()));
+    if let Some(path) = &observed.other_data_dir {
+        return Step::Refuse(MemberRefusal::DataInOtherDirectory(path.clone()));
     }
     // A permit is consumed before etcd first runs: data beside an unused permit was there before, unless it was made of a snapshot.
-    let permitted = observed.permit.as_deref() == Some(desired.token.as_str());
+    let permitted = observed.bootstrap_permit_token.as_deref() == Some(desired.cluster_token.as_str());
     match observed.data {
-        Data::Deleted => return Step::Refuse(MemberRefusal::WalDeleted),
-        Data::Other | Data::Removed => return Step::Refuse(MemberRefusal::ForeignData),
-        Data::Member if permitted && !observed.restored => return Step::Refuse(MemberRefusal::ForeignData),
-        Data::Member if observed.token.is_some() && !ours => return Step::Refuse(MemberRefusal::ForeignData),
-        Data::Member if memory.stale => return own_data::replace_stale(memory),
-        Data::Member | Data::Empty => {}
+        DataDirState::WalDeleted => return Step::Refuse(MemberRefusal::WalDeleted),
+        DataDirState::ForeignFiles | DataDirState::RemovedMemberData => {
+            return Step::Refuse(MemberRefusal::ForeignData);
+        }
+        DataDirState::MemberData if permitted && !observed.data_is_from_snapshot => {
+            return Step::Refuse(MemberRefusal::ForeignData);
+        }
+        DataDirState::MemberData if observed.cluster_token.is_some() && !ours => {
+            return Step::Refuse(MemberRefusal::ForeignData);
+        }
+        DataDirState::MemberData if memory.data_is_stale => return data_ownership::step_for_stale_data(memory),
+        DataDirState::MemberData | DataDirState::Empty => {}
     }
-    if let Some(step) = own_data::recognise(observed, memory, desired) {
+    if let Some(step) = data_ownership::step_for_missing_token(observed, memory, desired) {
         return step;
     }
-    if observed.service == Service::Running && observed.restart_needed {
+    if observed.service == MemberServiceState::Running && observed.restart_needed {
         // It needs no restart and no other member, and without it the others can't be asked.
-        if observed.expired {
-            return Step::Perform(Operation::Renew);
+        if observed.certificate_has_expired {
+            return Step::Perform(Operation::RenewCertificates);
         }
         if observed.ca_has_expired {
             // These would have it started with the files that it has.
-            let as_it_is = observed.other_peer_url || memory.old_entries == Some(true);
+            let as_it_is = observed.files_have_old_peer_url || memory.has_unreadable_log_entries == Some(true);
             return match as_it_is {
                 true => Step::Refuse(MemberRefusal::CaExpired),
-                false => Step::Perform(Operation::Stop),
+                false => Step::Perform(Operation::StopForExpiredCa),
             };
         }
-        return restart(observed, memory, desired);
+        return next_restart_step(observed, memory, desired);
     }
-    if observed.service != Service::Running {
-        if let Some((port, process)) = &observed.port_taken {
-            return Step::Refuse(MemberRefusal::PortTaken(*port, process.clone()));
+    if observed.service != MemberServiceState::Running {
+        if let Some((port, process)) = &observed.port_in_use {
+            return Step::Refuse(MemberRefusal::PortInUse(*port, process.clone()));
         }
         return match observed.data {
-            Data::Member if permitted => Step::Install(Start::Bootstrap),
-            Data::Member => resume(observed, memory, desired),
+            DataDirState::MemberData if permitted => Step::InstallAndStart(StartMode::Bootstrap),
+            DataDirState::MemberData => next_step_for_stopped_member(observed, memory, desired),
             // With other names than the others have started with it would be of another cluster. One that has a quorum takes it as the
             // voter that it lists.
-            _ if permitted && observed.permit_fits => Step::Install(Start::Bootstrap),
-            _ => join(memory, desired, Step::Perform(Operation::AddLearner)),
+            _ if permitted && observed.permit_matches_peer_urls => Step::InstallAndStart(StartMode::Bootstrap),
+            _ => next_join_step(memory, desired, Step::Perform(Operation::AddLearner)),
         };
     }
     // Without a quorum, a running copy may never answer.
-    if memory.copied.is_some() {
-        return Step::Refuse(MemberRefusal::Copied);
+    if memory.copied_data_damage.is_some() {
+        return Step::Refuse(MemberRefusal::CopiedData);
     }
-    if !observed.installed {
-        return Step::Install(Start::No);
+    if !observed.files_are_up_to_date {
+        return Step::InstallAndStart(StartMode::KeepRunning);
     }
-    if desired.peers_moved && !memory.redialled {
-        return Step::Perform(Operation::Redial);
+    if desired.peer_addresses_changed && !memory.redialed_moved_peers {
+        return Step::Perform(Operation::RedialMovedPeers);
     }
-    if (desired.peer_url_differs || memory.added_url)
-        && let Some(step) = peer_url::settle(memory)
+    if (desired.listed_peer_url_may_differ || memory.added_peer_url)
+        && let Some(step) = peer_url::url_step_after_restart(memory)
     {
         return step;
     }
-    if !desired.verify && !memory.to_be_verified {
+    if !desired.verify_peer_connections && !memory.needs_verification {
         return Step::Done;
     }
     // A member that was added has a quorum to ask; one that founds may be the first of many.
-    if desired.is_initial_member && !memory.has_cluster && memory.reported_role.is_none() {
+    if desired.is_initial_member && !memory.cluster_is_known_to_exist && memory.reported_role.is_none() {
         match memory.initial_members_started {
             None => return Step::Perform(Operation::CountStartedInitialMembers),
-            Some(started) if started < quorum(desired.initial_member_count) => return Step::Leave,
+            Some(started) if started < quorum(desired.initial_member_count) => return Step::LeaveRunning,
             Some(_) => {}
         }
     }
     match memory.reported_role {
         None => Step::AwaitHealth,
-        Some(ReportedRole::Learner) => Step::Promote,
+        Some(ReportedRole::Learner) => Step::PromoteToVoter,
         Some(ReportedRole::Voter) => match memory.initial_members_started {
             Some(started) if started < desired.initial_member_count => Step::Done,
-            _ => Step::Verify,
+            _ => Step::VerifyPeerConnections,
         },
     }
 }
 
 /// A member with data goes on with it, unless the cluster says that it was taken out: then it would end by itself, and
 /// joins again.
-fn resume(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
-    let minor = desired.minor;
-    let way_back = memory.way_back(desired);
-    let goes_back = matches!(way_back, Some(WayBack::Open | WayBack::StartFirst));
+fn next_step_for_stopped_member(observed: &ObservedMember, memory: &RunMemory, desired: &DesiredMember) -> Step {
+    let desired_minor = desired.minor_version;
+    let way_back = memory.downgrade_path(desired);
+    let goes_back = matches!(
+        way_back,
+        Some(DowngradePath::ReadyForOlderVersion | DowngradePath::StartCurrentVersionFirst)
+    );
     let unfit = observed
-        .last_minor
-        .filter(|last| (minor < *last && !goes_back) || minor > last + 1);
+        .last_minor_version
+        .filter(|last_minor| (desired_minor < *last_minor && !goes_back) || desired_minor > last_minor + 1);
     match (memory.cluster, unfit) {
         (None, _) => Step::ObserveCluster,
         // Two processes would have one ID, and vote twice.
-        (Some(_), _) if memory.copied.is_some() => Step::Refuse(MemberRefusal::Copied),
-        (Some(Cluster::HasLeader(lives)), _) if lives.own == Listed::Not => Step::SetAside,
-        (Some(_), Some(last)) => Step::Refuse(MemberRefusal::Version { minor, last }),
-        (Some(Cluster::HasLeader(lives)), None) if lives.peer_url == PeerUrl::Other => Step::Perform(Operation::AddUrl),
+        (Some(_), _) if memory.copied_data_damage.is_some() => Step::Refuse(MemberRefusal::CopiedData),
+        (Some(ObservedCluster::HasLeader(lives)), _) if lives.own_status == MemberListStatus::NotListed => {
+            Step::MoveDataAside
+        }
+        (Some(_), Some(last_minor)) => Step::Refuse(MemberRefusal::DataVersionIncompatible {
+            desired_minor,
+            last_minor,
+        }),
+        (Some(ObservedCluster::HasLeader(lives)), None) if lives.listed_peer_urls == ListedPeerUrls::OnlyOld => {
+            Step::Perform(Operation::AddPeerUrl)
+        }
         // The others know only its old peer URL, and changing that needs a quorum.
-        (Some(Cluster::NoQuorum), None) if observed.other_peer_url => Step::Install(Start::AsItIs),
-        (Some(_), None) if memory.old_entries == Some(true) || way_back == Some(WayBack::StartFirst) => {
-            Step::Install(Start::AsItIs)
+        (Some(ObservedCluster::NoQuorum), None) if observed.files_have_old_peer_url => {
+            Step::InstallAndStart(StartMode::WithOldFiles)
+        }
+        (Some(_), None)
+            if memory.has_unreadable_log_entries == Some(true)
+                || way_back == Some(DowngradePath::StartCurrentVersionFirst) =>
+        {
+            Step::InstallAndStart(StartMode::WithOldFiles)
         }
         // One that is listed as never started may have been cut off before it said its name: the data is its own.
-        (Some(_), None) => Step::Install(Start::Resume),
+        (Some(_), None) => Step::InstallAndStart(StartMode::ResumeWithData),
     }
 }
 
 /// Whether a stopped member with data may start while another call has the turn. Starting does not change the member list, and the other call may be
 /// waiting for this member's vote.
-pub fn may_start_without_turn(observed: &Observed, memory: &Memory, desired: &Desired, cluster: Cluster) -> bool {
-    let stopped = observed.data == Data::Member && observed.service != Service::Running;
-    let looked = Memory {
+pub fn may_start_without_turn(
+    observed: &ObservedMember,
+    memory: &RunMemory,
+    desired: &DesiredMember,
+    cluster: ObservedCluster,
+) -> bool {
+    let stopped = observed.data == DataDirState::MemberData && observed.service != MemberServiceState::Running;
+    let looked = RunMemory {
         cluster: Some(cluster),
         ..memory.clone()
     };
     let next = || next_step(observed, &looked, desired);
-    stopped && matches!(next(), Step::Install(Start::Resume | Start::AsItIs))
+    stopped
+        && matches!(
+            next(),
+            Step::InstallAndStart(StartMode::ResumeWithData | StartMode::WithOldFiles)
+        )
 }
 
 /// A running member is restarted when a quorum stays healthy without it, the leader as the last one and only when it leads
 /// no more.
-fn restart(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
-    if let Some((port, process)) = &observed.port_taken {
-        return Step::Refuse(MemberRefusal::PortTaken(*port, process.clone()));
+fn next_restart_step(observed: &ObservedMember, memory: &RunMemory, desired: &DesiredMember) -> Step {
+    if let Some((port, process)) = &observed.port_in_use {
+        return Step::Refuse(MemberRefusal::PortInUse(*port, process.clone()));
     }
-    let first = before_restart(memory, desired).or_else(|| before_other_version(memory, desired));
-    let first = first.or_else(|| peer_url::before_restart(memory));
-    first.unwrap_or_else(|| Step::Install(restart_mode(memory)))
+    let first = step_before_restart(memory, desired).or_else(|| step_before_version_change(memory, desired));
+    let first = first.or_else(|| peer_url::url_step_before_restart(memory));
+    first.unwrap_or_else(|| Step::InstallAndStart(restart_mode(memory)))
 }
 
 /// The step that must come before a running member is restarted with another minor version.
-fn before_other_version(memory: &Memory, desired: &Desired) -> Option<Step> {
-    let minor = desired.minor;
-    match memory.way_back(desired) {
-        None if memory.versions.as_ref()?.hold_below(minor) && !memory.downgrade_set => {
+fn step_before_version_change(memory: &RunMemory, desired: &DesiredMember) -> Option<Step> {
+    let desired_minor = desired.minor_version;
+    match memory.downgrade_path(desired) {
+        None if memory.reported_versions.as_ref()?.has_downgrade_below(desired_minor)
+            && !memory.began_or_canceled_downgrade =>
+        {
             Some(Step::Perform(Operation::CancelDowngrade))
         }
-        None | Some(WayBack::Open) => None,
-        Some(WayBack::Downgrade) if !memory.downgrade_set => Some(Step::Perform(Operation::BeginDowngrade)),
-        Some(WayBack::Downgrade | WayBack::Wait | WayBack::StartFirst) => {
-            Some(Step::Refuse(MemberRefusal::DowngradeNotReady))
+        None | Some(DowngradePath::ReadyForOlderVersion) => None,
+        Some(DowngradePath::NeedsClusterDowngrade) if !memory.began_or_canceled_downgrade => {
+            Some(Step::Perform(Operation::BeginDowngrade))
         }
-        Some(WayBack::Closed) => Some(Step::Refuse(MemberRefusal::Version { minor, last: minor + 1 })),
+        Some(
+            DowngradePath::NeedsClusterDowngrade
+            | DowngradePath::WaitForDataConversion
+            | DowngradePath::StartCurrentVersionFirst,
+        ) => Some(Step::Refuse(MemberRefusal::DowngradeNotReady)),
+        Some(DowngradePath::NotPossible) => Some(Step::Refuse(MemberRefusal::DataVersionIncompatible {
+            desired_minor,
+            last_minor: desired_minor + 1,
+        })),
     }
 }
 
 /// The step that must come before a running member is restarted; `None` if it may restart now.
-pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<Step<O>> {
+pub(super) fn step_before_restart<O>(memory: &RunMemory, desired: &DesiredMember) -> Option<Step<O>> {
     let ClusterWithLeader {
-        own,
-        others,
-        healthy,
-        leads,
-        minors,
-        given_up,
+        own_status,
+        other_voters,
+        healthy_other_voters,
+        this_member_leads,
+        minor_version_range,
+        has_abandoned_voter,
         ..
     } = match memory.cluster {
         None => return Some(Step::ObserveCluster),
-        Some(_) if memory.copied.is_some() => return Some(Step::Refuse(MemberRefusal::Copied)),
-        Some(Cluster::NoQuorum) if memory.started_as_it_was => return Some(Step::Refuse(MemberRefusal::StartedOnly)),
-        Some(Cluster::NoQuorum) => return Some(Step::Refuse(MemberRefusal::NoQuorum)),
-        Some(Cluster::HasLeader(lives)) => lives,
+        Some(_) if memory.copied_data_damage.is_some() => return Some(Step::Refuse(MemberRefusal::CopiedData)),
+        Some(ObservedCluster::NoQuorum) if memory.started_with_old_files => {
+            return Some(Step::Refuse(MemberRefusal::StartedWithOldSettings));
+        }
+        Some(ObservedCluster::NoQuorum) => return Some(Step::Refuse(MemberRefusal::NoQuorum)),
+        Some(ObservedCluster::HasLeader(lives)) => lives,
     };
-    if let Some(other) = minors.and_then(|minors| too_far(desired.minor, minors)) {
-        let minor = desired.minor;
-        return Some(Step::Refuse(MemberRefusal::Skew { minor, other }));
-    }
-    match own {
-        Listed::Not => return Some(Step::Refuse(MemberRefusal::Unlisted)),
-        Listed::Unstarted | Listed::Learner => return None,
-        Listed::Voter => {}
-    }
-    // All the others, and this one while it runs.
-    if given_up && healthy + 1 >= quorum(others) {
-        return Some(Step::RemoveOther);
-    }
-    let voters = others + 1;
-    if !may_pause(voters, healthy) {
-        return Some(Step::Refuse(MemberRefusal::Restart { voters, healthy }));
-    }
-    // A member joins only with a minor version that another one runs.
-    let brings_version = memory.changes_from.is_some()
-        && minors.is_none_or(|(oldest, newest)| !(oldest..=newest).contains(&desired.minor));
-    let blocks_join = brings_version || memory.precedes_joins;
-    let join_needs_restart = blocks_join || !memory.closed.is_empty();
-    if desired.size.join_comes_first(voters, join_needs_restart) {
-        return Some(Step::Refuse(MemberRefusal::JoinFirst {
-            voters,
-            servers: desired.size.planned,
-            blocks_join,
+    if let Some(other_minor) = minor_version_range
+        .and_then(|minor_version_range| incompatible_minor_version(desired.minor_version, minor_version_range))
+    {
+        let desired_minor = desired.minor_version;
+        return Some(Step::Refuse(MemberRefusal::VersionSkew {
+            desired_minor,
+            other_minor,
         }));
     }
-    if leads && memory.others_wait {
-        return Some(Step::LetOthersFirst);
+    match own_status {
+        MemberListStatus::NotListed => return Some(Step::Refuse(MemberRefusal::RunningButNotListed)),
+        MemberListStatus::Unstarted | MemberListStatus::Learner => return None,
+        MemberListStatus::Voter => {}
     }
-    if leads && healthy > 0 && memory.leader_moves < LEADER_MOVES {
+    // All the others, and this one while it runs.
+    if has_abandoned_voter && healthy_other_voters + 1 >= quorum(other_voters) {
+        return Some(Step::RemoveLeftoverMember);
+    }
+    let voters = other_voters + 1;
+    if !voter_may_pause(voters, healthy_other_voters) {
+        return Some(Step::Refuse(MemberRefusal::RestartWouldLoseQuorum {
+            voters,
+            healthy: healthy_other_voters,
+        }));
+    }
+    // A member joins only with a minor version that another one runs.
+    let brings_version = memory.previous_minor_version.is_some()
+        && minor_version_range.is_none_or(|(oldest, newest)| !(oldest..=newest).contains(&desired.minor_version));
+    let change_blocks_join = brings_version || memory.restart_must_precede_joins;
+    let join_needs_restart = change_blocks_join || !memory.servers_refusing_connections.is_empty();
+    if desired
+        .cluster_size
+        .restart_must_wait_for_join(voters, join_needs_restart)
+    {
+        return Some(Step::Refuse(MemberRefusal::OthersMustJoinFirst {
+            voters,
+            planned_servers: desired.cluster_size.planned_servers,
+            change_blocks_join,
+        }));
+    }
+    if this_member_leads && memory.others_await_restart {
+        return Some(Step::LetOthersRestartFirst);
+    }
+    if this_member_leads && healthy_other_voters > 0 && memory.leader_move_attempts < MAX_LEADER_MOVES {
         return Some(Step::MoveLeader);
     }
     None
 }
 
-fn restart_mode(memory: &Memory) -> Start {
-    if memory.old_entries == Some(true) {
-        Start::Snapshot
+fn restart_mode(memory: &RunMemory) -> StartMode {
+    if memory.has_unreadable_log_entries == Some(true) {
+        StartMode::RestartForRaftSnapshot
     } else {
-        Start::Restart
+        StartMode::Restart
     }
 }
 
 /// How often it is tried to move the leadership away. A leader that is restarted all the same costs an election and nothing more.
-const LEADER_MOVES: u8 = 3;
+const MAX_LEADER_MOVES: u8 = 3;
 
 /// The minor version among the others that is more than one away from this one.
-fn too_far(minor: u64, (oldest, newest): (u64, u64)) -> Option<u64> {
+fn incompatible_minor_version(minor: u64, (oldest, newest): (u64, u64)) -> Option<u64> {
     [oldest, newest].into_iter().find(|other| other.abs_diff(minor) > 1)
 }
 
 /// A member without data and without a founding permit joins the cluster, if there is one. `add` is the step that adds it to the member list.
-pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<O> {
+pub(super) fn next_join_step<O>(memory: &RunMemory, desired: &DesiredMember, add: Step<O>) -> Step<O> {
     let ClusterWithLeader {
-        own,
-        others,
-        healthy,
-        minors,
-        learner,
-        given_up,
-        unnamed,
-        unstarted_voter,
-        peer_url,
+        own_status,
+        other_voters,
+        healthy_other_voters,
+        minor_version_range,
+        other_learner,
+        has_abandoned_voter,
+        no_peer_url_names_a_server,
+        unstarted_voter_id,
+        listed_peer_urls,
         ..
     } = match memory.cluster {
         None => return Step::ObserveCluster,
-        Some(Cluster::NoQuorum) => return Step::Refuse(MemberRefusal::NoCluster),
-        Some(Cluster::HasLeader(lives)) => lives,
+        Some(ObservedCluster::NoQuorum) => return Step::Refuse(MemberRefusal::NoClusterToJoin),
+        Some(ObservedCluster::HasLeader(lives)) => lives,
     };
     // etcd refuses who is older than all; and one who is newer than all may be sent log entries that it can't read.
-    let other = minors.and_then(|(oldest, newest)| match desired.minor {
-        minor if minor < oldest => Some(oldest),
-        minor if minor > newest => Some(newest),
-        minor => too_far(minor, (oldest, newest)),
+    let other_minor = minor_version_range.and_then(|(oldest, newest)| match desired.minor_version {
+        desired_minor if desired_minor < oldest => Some(oldest),
+        desired_minor if desired_minor > newest => Some(newest),
+        desired_minor => incompatible_minor_version(desired_minor, (oldest, newest)),
     });
-    if let Some(other) = other {
-        let minor = desired.minor;
-        return Step::Refuse(MemberRefusal::JoinsApart { minor, other });
+    if let Some(other_minor) = other_minor {
+        let desired_minor = desired.minor_version;
+        return Step::Refuse(MemberRefusal::JoinVersionMismatch {
+            desired_minor,
+            other_minor,
+        });
     }
-    if let Some(id) = unstarted_voter {
+    if let Some(id) = unstarted_voter_id {
         return Step::Refuse(MemberRefusal::UnstartedVoter(id));
     }
-    match own {
-        _ if unnamed => Step::Refuse(MemberRefusal::JoinUnreachable),
-        Listed::Not if given_up && healthy >= quorum(others - 1) => Step::RemoveOther,
+    match own_status {
+        _ if no_peer_url_names_a_server => Step::Refuse(MemberRefusal::NoPeerToJoinThrough),
+        MemberListStatus::NotListed if has_abandoned_voter && healthy_other_voters >= quorum(other_voters - 1) => {
+            Step::RemoveLeftoverMember
+        }
         // `isConnectedToQuorumAfterAddingNewMemberSince` in etcd's `etcdserver/util.go`.
-        Listed::Not if others > 1 && healthy < quorum(others + 1) => {
+        MemberListStatus::NotListed if other_voters > 1 && healthy_other_voters < quorum(other_voters + 1) => {
             Step::Refuse(MemberRefusal::TooFewHealthyToAddMember {
-                voters: others,
-                healthy,
+                voters: other_voters,
+                healthy: healthy_other_voters,
             })
         }
-        Listed::Not => match learner {
-            Some(OtherLearner::Healthy) => Step::PromoteOther,
-            Some(OtherLearner::Down) => Step::RemoveOther,
-            None if memory.closed.is_empty() => add,
-            None => Step::Refuse(MemberRefusal::RestartFirst(memory.closed.clone())),
+        MemberListStatus::NotListed => match other_learner {
+            Some(OtherLearner::Healthy) => Step::PromoteOtherLearner,
+            Some(OtherLearner::Down) => Step::RemoveLeftoverMember,
+            None if memory.servers_refusing_connections.is_empty() => add,
+            None => Step::Refuse(MemberRefusal::PeersMustRestartFirst(
+                memory.servers_refusing_connections.clone(),
+            )),
         },
-        Listed::Unstarted if peer_url == PeerUrl::OnlyDesired => Step::Install(Start::Join),
+        MemberListStatus::Unstarted if listed_peer_urls == ListedPeerUrls::OnlyDesired => {
+            Step::InstallAndStart(StartMode::Join)
+        }
         // A member that lost its data must not come back under its old ID: it may have voted.
-        Listed::Learner => Step::RemoveOld,
+        MemberListStatus::Learner => Step::RemoveOldMember,
         // etcd does not start with another peer URL than the list has (`advertiseMatchesCluster` in its `embed/config.go`). It never ran, so it is
         // added again.
-        Listed::Unstarted | Listed::Voter if healthy < quorum(others) => {
-            Step::Refuse(MemberRefusal::Quorum { others, healthy })
+        MemberListStatus::Unstarted | MemberListStatus::Voter if healthy_other_voters < quorum(other_voters) => {
+            Step::Refuse(MemberRefusal::NoQuorumToRemoveOldMember {
+                other_voters,
+                healthy: healthy_other_voters,
+            })
         }
-        Listed::Unstarted | Listed::Voter => Step::RemoveOld,
+        MemberListStatus::Unstarted | MemberListStatus::Voter => Step::RemoveOldMember,
     }
 }
 

@@ -2,13 +2,13 @@
 //! thousands of clusters.
 //!
 //! * [`consistency`]: whether the members hold the same data.
-//! * [`older_state`]: whether a state is older than its cluster.
+//! * [`outdated_state`]: whether a state is older than its cluster.
 //! * [`ordering`]: the order of joins and restarts in one apply.
 //! * [`damage`]: damage to one member's data.
 //! * [`bootstrap`]: whether a cluster may be founded, decided once for all its servers.
 //! * [`member`]: the next step of one member.
 //! * [`identity`]: the IDs that etcd will compute, before it does.
-//! * [`incarnation`]: which of several objects of Terraform's a thing belongs to.
+//! * [`object_id`]: which of several objects of Terraform's a thing belongs to.
 //! * [`intent`]: what a run will do with a cluster.
 //! * [`joining`]: what stops a join, and is known before an old member leaves.
 //! * [`k3s`]: the same decisions for the servers of a k3s cluster, whose etcd k3s itself starts and joins.
@@ -31,33 +31,33 @@
 //! * [`server_removal`]: whether a server may leave the map of servers.
 
 pub mod bootstrap;
+pub mod bootstrap_phase;
 pub mod consent;
 pub mod consistency;
 pub mod damage;
-pub mod disk_inside;
 pub mod health;
 pub mod identity;
-pub mod incarnation;
 pub mod intent;
 pub mod joining;
 pub mod k3s;
 pub mod leadership;
 pub mod leaving;
-pub mod lost;
+pub mod lost_cluster;
+pub mod machine_replacement;
 pub mod maintenance;
 pub mod member;
 pub mod member_list;
 pub mod member_state;
-pub mod older_state;
+pub mod nested_mount;
+pub mod object_id;
 pub mod ordering;
+pub mod outdated_state;
 pub mod pairs;
-pub mod phase;
 pub mod preflight;
 pub mod reboot;
 pub mod rebootstrap;
 pub mod recovery;
 pub mod remedy;
-pub mod replacing;
 pub mod rerouting;
 pub mod restart_reason;
 pub mod rollback;
@@ -65,7 +65,7 @@ pub mod server_location;
 pub mod server_removal;
 pub mod snapshot;
 pub mod sockets;
-pub mod unmounted;
+pub mod unmounted_disk;
 pub mod voters;
 
 /// How many voters a cluster of `voters` needs to commit: more than half.
@@ -76,33 +76,33 @@ pub fn quorum(voters: usize) -> usize {
 /// The voters of a cluster, as far as they were seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedVoters {
-    pub all: usize,
+    pub total: usize,
     /// How many are known to take part.
-    pub well: usize,
+    pub healthy: usize,
     /// How many have servers that were not reached.
-    pub unreached: usize,
+    pub unreachable: usize,
     /// Whether a member that answered knows a leader; `None` if none was asked for it.
-    pub leader: Option<bool>,
+    pub has_leader: Option<bool>,
 }
 
 impl ObservedVoters {
     /// Whether they have a quorum; `None` if those that were not reached may hold one, or complete it.
     pub fn have_quorum(&self) -> Option<bool> {
-        let needed = quorum(self.all);
-        if self.well >= needed {
+        let needed = quorum(self.total);
+        if self.healthy >= needed {
             return Some(true);
         }
-        if self.well + self.unreached < needed {
+        if self.healthy + self.unreachable < needed {
             return Some(false);
         }
         // The others may have a quorum. A leader that lost its quorum steps down only after an election timeout.
-        self.leader
+        self.has_leader
     }
 }
 
 /// Whether a voter may pause: the healthy others must be a quorum. With one or two voters, every pause interrupts the quorum. Then all must be
 /// healthy before it.
-pub fn may_pause(voters: usize, others_healthy: usize) -> bool {
+pub fn voter_may_pause(voters: usize, others_healthy: usize) -> bool {
     others_healthy >= quorum(voters) || (voters <= 2 && others_healthy + 1 == voters)
 }
 
@@ -117,14 +117,14 @@ mod tests {
     }
 
     #[test]
-    fn unreachable_servers_are_no_lost_quorum() {
-        let seen = |well, unreached, leader| {
-            let all = 3;
+    fn unreachable_servers_do_not_prove_quorum_loss() {
+        let seen = |healthy, unreachable, has_leader| {
+            let total = 3;
             let voters = ObservedVoters {
-                all,
-                well,
-                unreached,
-                leader,
+                total,
+                healthy,
+                unreachable,
+                has_leader,
             };
             voters.have_quorum()
         };

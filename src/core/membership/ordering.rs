@@ -5,31 +5,35 @@
 use std::collections::BTreeSet;
 
 /// The fewest voters of which one can restart while the others are a quorum.
-const ENOUGH: usize = 3;
+const MIN_VOTERS_FOR_SAFE_RESTART: usize = 3;
 
 /// The numbers of a cluster's servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
+pub struct ClusterSize {
     /// By the member's prior state.
-    pub before: usize,
-    pub planned: usize,
+    pub prior_servers: usize,
+    pub planned_servers: usize,
 }
 
-impl Size {
+impl ClusterSize {
     /// Whether a restart has to wait for a join. `join_needs_restart`: new members can't join before this restart. A cluster that was small all along
     /// then restarts as small clusters do.
-    pub fn join_comes_first(self, voters: usize, join_needs_restart: bool) -> bool {
-        voters < ENOUGH && self.planned >= ENOUGH && !(join_needs_restart && self.before < ENOUGH)
+    pub fn restart_must_wait_for_join(self, voters: usize, join_needs_restart: bool) -> bool {
+        voters < MIN_VOTERS_FOR_SAFE_RESTART
+            && self.planned_servers >= MIN_VOTERS_FOR_SAFE_RESTART
+            && !(join_needs_restart && self.prior_servers < MIN_VOTERS_FOR_SAFE_RESTART)
     }
 }
 
 /// Whether a change of servers leaves too few voters for restarts that its joins need. Terraform removes members before it creates any.
-pub fn is_deadlock(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> bool {
-    before.len() >= ENOUGH && planned.len() >= ENOUGH && before.intersection(planned).count() < ENOUGH
+pub fn joins_and_restarts_deadlock(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> bool {
+    before.len() >= MIN_VOTERS_FOR_SAFE_RESTART
+        && planned.len() >= MIN_VOTERS_FOR_SAFE_RESTART
+        && before.intersection(planned).count() < MIN_VOTERS_FOR_SAFE_RESTART
 }
 
 /// How many servers stay, if a plan adds servers while fewer than a quorum of the old ones stay. A plan that keeps none is refused.
-pub fn too_few_stay(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> Option<usize> {
+pub fn staying_count_if_below_quorum(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> Option<usize> {
     let staying = before.intersection(planned).count();
     (planned.len() > staying && (1..super::quorum(before.len())).contains(&staying)).then_some(staying)
 }
@@ -39,8 +43,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_cluster_that_was_small_restarts_without_a_quorum() {
-        for (before, planned, voters, needed, waits) in [
+    fn only_a_cluster_that_was_already_small_may_interrupt_its_quorum() {
+        for (prior_servers, planned_servers, voters, needed, waits) in [
             (3, 3, 3, false, false),
             (3, 3, 2, false, true),
             (3, 3, 2, true, true),
@@ -50,9 +54,12 @@ mod tests {
             (2, 3, 2, true, false),
             (5, 5, 4, false, false),
         ] {
-            let size = Size { before, planned };
+            let size = ClusterSize {
+                prior_servers,
+                planned_servers,
+            };
             assert_eq!(
-                size.join_comes_first(voters, needed),
+                size.restart_must_wait_for_join(voters, needed),
                 waits,
                 "{size:?} {voters} {needed}"
             );

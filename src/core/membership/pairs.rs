@@ -4,18 +4,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The names of the members that one member reports as connected.
-pub type Reached = BTreeSet<String>;
+pub type ConnectedPeers = BTreeSet<String>;
 
 /// Replaces the IDs of each member's connected peers with their names. An ID without a name is left out.
-pub fn by_name(active: &BTreeMap<String, BTreeSet<u64>>, names: &BTreeMap<u64, String>) -> BTreeMap<String, Reached> {
+pub fn connected_peers_by_name(
+    active: &BTreeMap<String, BTreeSet<u64>>,
+    names: &BTreeMap<u64, String>,
+) -> BTreeMap<String, ConnectedPeers> {
     let named = |ids: &BTreeSet<u64>| ids.iter().filter_map(|id| names.get(id).cloned()).collect();
     active.iter().map(|(from, ids)| (from.clone(), named(ids))).collect()
 }
 
 /// The directed pairs (from, to) that are not connected, of those among `members`. A member that could not be asked (not in `seen`) counts as
 /// reaching no peer.
-pub fn missing(members: &[String], seen: &BTreeMap<String, Reached>) -> Vec<(String, String)> {
-    let no_peers = Reached::new();
+pub fn disconnected_pairs(members: &[String], seen: &BTreeMap<String, ConnectedPeers>) -> Vec<(String, String)> {
+    let no_peers = ConnectedPeers::new();
     members
         .iter()
         .flat_map(|from| {
@@ -30,7 +33,7 @@ pub fn missing(members: &[String], seen: &BTreeMap<String, Reached>) -> Vec<(Str
 
 /// Whether a member is listed by its name at another port, and so is still to be moved. If its name has another address too, as behind a link,
 /// a peer that restarts can't dial it until then. Its own change verifies those pairs.
-pub fn is_still_to_move(listed: &[String], wanted: &str) -> bool {
+pub fn is_listed_at_old_port(listed: &[String], wanted: &str) -> bool {
     let name = |url: &str| url.rsplit_once(':').map(|(name, _)| name.to_owned());
     listed.iter().all(|url| url != wanted) && listed.iter().any(|url| name(url) == name(wanted))
 }
@@ -40,10 +43,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_member_at_its_previous_port_is_still_to_move() {
+    fn only_a_member_at_its_previous_port_has_a_pending_port_change() {
         let moves = |listed: &[&str]| {
             let listed: Vec<String> = listed.iter().map(|url| format!("https://{url}")).collect();
-            is_still_to_move(&listed, "https://a1:2390")
+            is_listed_at_old_port(&listed, "https://a1:2390")
         };
         assert!(moves(&["a1:2380"]));
         assert!(!moves(&["a1:2390"]) && !moves(&["a1:2380", "a1:2390"]));
@@ -51,20 +54,23 @@ mod tests {
     }
 
     #[test]
-    fn ids_get_their_names() {
+    fn peer_ids_are_replaced_with_names() {
         let active = BTreeMap::from([("a1".to_owned(), BTreeSet::from([2, 9]))]);
         let names = BTreeMap::from([(1, "a1".to_owned()), (2, "b1".to_owned())]);
-        let named = BTreeMap::from([("a1".to_owned(), Reached::from(["b1".to_owned()]))]);
-        assert_eq!(by_name(&active, &names), named);
+        let named = BTreeMap::from([("a1".to_owned(), ConnectedPeers::from(["b1".to_owned()]))]);
+        assert_eq!(connected_peers_by_name(&active, &names), named);
     }
 
     #[test]
-    fn one_dead_direction_is_named() {
+    fn a_pair_that_is_disconnected_in_one_direction_is_reported() {
         let members = ["a1", "b1"].map(str::to_owned).to_vec();
         let seen = BTreeMap::from([
-            ("a1".to_owned(), Reached::from(["b1".to_owned()])),
-            ("b1".to_owned(), Reached::new()),
+            ("a1".to_owned(), ConnectedPeers::from(["b1".to_owned()])),
+            ("b1".to_owned(), ConnectedPeers::new()),
         ]);
-        assert_eq!(missing(&members, &seen), [("b1".to_owned(), "a1".to_owned())]);
+        assert_eq!(
+            disconnected_pairs(&members, &seen),
+            [("b1".to_owned(), "a1".to_owned())]
+        );
     }
 }

@@ -14,17 +14,17 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-pub use clock::clock_difference;
-pub use disk::{Disk, WRITE_REFUSED_MS};
-pub use firewall::{Filtered, Firewall};
-pub use mtu::CODE as MTU_CODE;
+pub use clock::describe_clock_difference;
+pub use disk::{DiskMeasurements, FSYNC_ERROR_MS};
+pub use firewall::{Firewall, SuspectFirewall};
+pub use mtu::LARGE_MESSAGES_LOST_CODE as MTU_CODE;
 pub use peer_ports::CHECK as PEER_PORTS;
 pub use ports::CHECK as PORTS;
-pub use round_trips::{CHECK as ROUND_TRIPS, percent};
+pub use round_trips::{CHECK as ROUND_TRIPS, packet_loss_percent};
 pub use table::table;
 
 /// All checks. The list gives the switches of the attribute `preflight`, the scripts that servers run, and the verdict.
-pub const CHECKS: &[Check] = &[
+pub const CHECKS: &[PreflightCheck] = &[
     peer_ports::CHECK,
     ports::CHECK,
     clock::CHECK,
@@ -34,14 +34,14 @@ pub const CHECKS: &[Check] = &[
     round_trips::CHECK,
 ];
 
-pub struct Check {
+pub struct PreflightCheck {
     /// The name of its switch.
     pub name: &'static str,
     /// The text of its switch in the schema.
     pub description: &'static str,
     /// `None` if the observation of the servers, or the probe in [`network`], already has the facts.
     pub probe: Option<Probe>,
-    judge: Judge,
+    evaluator: Evaluator,
 }
 
 /// A script for each new server. It runs in the background of the server's observation, so it costs no round trip.
@@ -49,17 +49,17 @@ pub struct Probe {
     /// It may use `host/privilege.sh`, `host/places.sh`, and the data directory in `$disk_of`.
     pub script: &'static str,
     /// The function of the script that the server calls.
-    pub function: &'static str,
+    pub shell_function: &'static str,
     /// Reads the script's answers. There are none if it did not run.
-    pub parse: fn(&dyn ProbeOutput, &mut Server),
+    pub parse: fn(&dyn ProbeOutput, &mut ServerMeasurements),
 }
 
 /// The shell function `is_free`. Probes and the listener run only on a server that has nothing of a member.
-pub const IS_FREE: &str = include_str!("preflight/is_free.sh");
+pub const IS_FREE_SCRIPT: &str = include_str!("preflight/is_free.sh");
 
 /// The facts that the probes of the checks found on a server.
-pub fn checked(answers: &dyn ProbeOutput) -> Server {
-    let mut server = Server::default();
+pub fn parse_probe_results(answers: &dyn ProbeOutput) -> ServerMeasurements {
+    let mut server = ServerMeasurements::default();
     for probe in CHECKS.iter().filter_map(|check| check.probe.as_ref()) {
         (probe.parse)(answers, &mut server);
     }
@@ -69,54 +69,54 @@ pub fn checked(answers: &dyn ProbeOutput) -> Server {
 /// The output of a script. It also lends the rules of other rooms, which this one may not use.
 pub trait ProbeOutput {
     /// The value of a `tell`.
-    fn one(&self, key: &str) -> Option<&str>;
+    fn value(&self, key: &str) -> Option<&str>;
     /// The values of a `tell_each` or `tell_lines`.
-    fn each(&self, key: &str) -> Vec<&str>;
+    fn values(&self, key: &str) -> Vec<&str>;
     /// Converts seconds of an answer to milliseconds, if the number makes sense.
-    fn seconds(&self, text: &str) -> Option<f64>;
+    fn parse_seconds_as_ms(&self, text: &str) -> Option<f64>;
     /// Reads milliseconds of an answer, if the number makes sense.
-    fn milliseconds(&self, text: &str) -> Option<f64>;
+    fn parse_milliseconds(&self, text: &str) -> Option<f64>;
     /// Reads the exit code and the message of a shell that tried to connect.
-    fn attempt(&self, exit: &str) -> Option<network::Attempt>;
+    fn parse_connect_attempt(&self, exit: &str) -> Option<network::ConnectAttempt>;
 }
 
-enum Judge {
-    EachPair(fn(&Pair, &mut Verdict)),
-    EachServer(fn(&str, &Server, &mut Verdict)),
-    Cluster(fn(&Findings, &mut Verdict)),
+enum Evaluator {
+    EachPair(fn(&DialedPair, &mut PreflightReport)),
+    EachServer(fn(&str, &ServerMeasurements, &mut PreflightReport)),
+    WholeCluster(fn(&PreflightMeasurements, &mut PreflightReport)),
 }
 
 /// The results of the checks that ran.
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
+pub struct PreflightMeasurements {
     /// By the names of the servers.
-    pub servers: BTreeMap<String, Server>,
+    pub servers: BTreeMap<String, ServerMeasurements>,
     /// The directed pairs that were dialled.
-    pub pairs: Vec<Pair>,
+    pub pairs: Vec<DialedPair>,
     /// Of the servers that others did not reach.
     pub firewalls: BTreeMap<String, Firewall>,
     /// The names of the checks that the user does not want.
-    pub switched_off: BTreeSet<&'static str>,
+    pub disabled_checks: BTreeSet<&'static str>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Server {
+pub struct ServerMeasurements {
     pub network: String,
     /// Whether it is to get its member yet.
-    pub new: bool,
+    pub is_new: bool,
     /// Its clock minus ours in ms, and how much of that may be wrong.
-    pub clock: Option<(i64, i64)>,
+    pub clock_offset_ms: Option<(i64, i64)>,
     /// The ports that its member needs and another process has.
-    pub ports_taken: Vec<(u16, String)>,
+    pub ports_in_use: Vec<(u16, String)>,
     /// The disk of its data.
-    pub disk: Option<Disk>,
+    pub disk: Option<DiskMeasurements>,
     /// A folder that the member's user can't enter, with its owner and mode.
-    pub closed_folder: Option<String>,
+    pub inaccessible_dir: Option<String>,
 }
 
 /// One server dialled another one's peer port.
 #[derive(Clone, Debug)]
-pub struct Pair {
+pub struct DialedPair {
     pub from: String,
     /// The server that it connected to.
     pub to: String,
@@ -124,77 +124,77 @@ pub struct Pair {
     pub address: String,
     pub port: u16,
     /// Whether the address is a private one, and the servers' public addresses differ. They may be at two sites then.
-    pub may_be_apart: bool,
+    pub may_be_at_different_sites: bool,
     /// Whether that is the near end of a link.
-    pub linked: bool,
+    pub uses_ssh_link: bool,
     /// The addresses that it may come from, the likeliest first.
     pub expected_sources: Vec<IpAddr>,
-    pub outcome: Outcome,
+    pub outcome: DialOutcome,
 }
 
 /// The result of an attempt to connect.
 #[derive(Clone, Debug)]
-pub enum Outcome {
+pub enum DialOutcome {
     /// It could not be tried, for this reason.
-    Untried(String),
+    NotTested(String),
     /// No connection, for this reason.
-    Closed(String),
+    PortClosed(String),
     /// The link is not up by which it would be reached.
-    Unlinked {
+    LinkDown {
         /// The server that connects to the relay.
-        keeper: String,
+        outbound_server: String,
         /// The server that takes the link.
         relay: String,
         /// The address for links of that server, with the port.
-        at: String,
+        relay_endpoint: String,
         port: u16,
         /// The last message of ssh, or another cause.
-        why: String,
+        reason: String,
     },
     /// The link does not work for a reason that no firewall has.
     LinkUnusable {
-        keeper: String,
+        outbound_server: String,
         relay: String,
         /// The cause, and what to do.
-        why: String,
+        reason: String,
     },
     /// This DNS name has no IPv4 address on the server that connects. Members use no other.
-    Unresolved(String),
+    NameNotResolved(String),
     /// Something that is no server of the cluster answered.
-    Stranger,
+    UnknownServiceResponded,
     /// Another server of the cluster answered.
-    Other(String),
-    Open(Trip),
+    WrongServerResponded(String),
+    Open(ConnectionStats),
 }
 
 /// The measurements of one connection.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Trip {
+pub struct ConnectionStats {
     pub round_trip_ms: Option<f64>,
     /// The address that the one who was dialled saw it come from.
-    pub source: Option<IpAddr>,
+    pub source_address: Option<IpAddr>,
     /// How many packets with data were sent, and how many of these again because they were lost.
-    pub packets: Option<(u64, u64)>,
+    pub packets_sent_and_lost: Option<(u64, u64)>,
     /// How much of a larger message arrived at the one who was dialled.
-    pub out: Option<Bulk>,
+    pub outbound_transfer: Option<BulkTransfer>,
     /// How much of one arrived at the one who dialled.
-    pub back: Option<Bulk>,
+    pub return_transfer: Option<BulkTransfer>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bulk {
+pub struct BulkTransfer {
     /// Its bytes.
-    pub sent: u64,
+    pub sent_bytes: u64,
     /// Those that arrived in time.
-    pub arrived: u64,
+    pub arrived_bytes: u64,
 }
 
 /// The notes of all checks.
 #[derive(Clone, Debug, Default)]
-pub struct Verdict {
-    notes: Vec<Note>,
+pub struct PreflightReport {
+    issues: Vec<PreflightIssue>,
     /// Firewalls that may be the cause.
-    pub filtered: Vec<Filtered>,
+    pub suspect_firewalls: Vec<SuspectFirewall>,
 }
 
 /// The effect of a note on the apply.
@@ -208,35 +208,35 @@ pub enum Severity {
 
 /// A finding as users see it. Each check has an enum `Finding`, and one `From` that gives code, severity and text.
 #[derive(Clone, Debug, PartialEq)]
-struct Note {
+struct PreflightIssue {
     /// It never changes, so users can search for it. `docs/guides/codes.md` lists all codes.
     code: &'static str,
     severity: Severity,
-    body: Body,
+    body: IssueBody,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Body {
-    Row(table::Row),
+enum IssueBody {
+    TableRow(table::Row),
     Text(String),
 }
 
-impl Note {
+impl PreflightIssue {
     fn new(code: &'static str, severity: Severity, text: String) -> Self {
-        let body = Body::Text(text);
+        let body = IssueBody::Text(text);
         Self { code, severity, body }
     }
 
     /// An error about a pair of servers.
-    fn row(code: &'static str, row: table::Row) -> Self {
-        let (severity, body) = (Severity::Error, Body::Row(row));
+    fn table_row_error(code: &'static str, row: table::Row) -> Self {
+        let (severity, body) = (Severity::Error, IssueBody::TableRow(row));
         Self { code, severity, body }
     }
 }
 
-impl Verdict {
+impl PreflightReport {
     /// Whether the apply must not continue.
-    pub fn refuses(&self) -> bool {
+    pub fn has_errors(&self) -> bool {
         self.issues_with_severity(Severity::Error).next().is_some()
     }
 
@@ -246,53 +246,53 @@ impl Verdict {
     }
 
     /// The notes of this severity that are not in the [`table()`]. An error begins with the name of its server.
-    pub fn texts(&self, wanted: Severity) -> impl Iterator<Item = &str> {
+    pub fn messages(&self, wanted: Severity) -> impl Iterator<Item = &str> {
         self.issues_with_severity(wanted).filter_map(|note| match &note.body {
-            Body::Text(text) => Some(text.as_str()),
-            Body::Row(_) => None,
+            IssueBody::Text(text) => Some(text.as_str()),
+            IssueBody::TableRow(_) => None,
         })
     }
 
-    fn issues_with_severity(&self, wanted: Severity) -> impl Iterator<Item = &Note> {
-        self.notes.iter().filter(move |note| note.severity == wanted)
+    fn issues_with_severity(&self, wanted: Severity) -> impl Iterator<Item = &PreflightIssue> {
+        self.issues.iter().filter(move |note| note.severity == wanted)
     }
 
-    fn note(&mut self, finding: impl Into<Note>) {
+    fn add_issue(&mut self, finding: impl Into<PreflightIssue>) {
         let note = finding.into();
         // Several members may be reached by one link.
-        if !self.notes.contains(&note) {
-            self.notes.push(note);
+        if !self.issues.contains(&note) {
+            self.issues.push(note);
         }
     }
 }
 
 /// Runs the checks that are switched on. The notes of one pair stay together.
-pub fn judge(findings: &Findings) -> Verdict {
-    let mut verdict = Verdict {
-        notes: Vec::new(),
-        filtered: firewall::filtered(findings),
+pub fn evaluate_checks(findings: &PreflightMeasurements) -> PreflightReport {
+    let mut verdict = PreflightReport {
+        issues: Vec::new(),
+        suspect_firewalls: firewall::suspect_firewalls(findings),
     };
     let checks = || {
         CHECKS
             .iter()
-            .filter(|check| !findings.switched_off.contains(check.name))
+            .filter(|check| !findings.disabled_checks.contains(check.name))
     };
     for pair in &findings.pairs {
         for check in checks() {
-            if let Judge::EachPair(judge) = check.judge {
+            if let Evaluator::EachPair(judge) = check.evaluator {
                 judge(pair, &mut verdict);
             }
         }
     }
     for check in checks() {
-        match check.judge {
-            Judge::EachPair(_) => {}
-            Judge::EachServer(judge) => {
+        match check.evaluator {
+            Evaluator::EachPair(_) => {}
+            Evaluator::EachServer(judge) => {
                 for (name, server) in &findings.servers {
                     judge(name, server, &mut verdict);
                 }
             }
-            Judge::Cluster(judge) => judge(findings, &mut verdict),
+            Evaluator::WholeCluster(judge) => judge(findings, &mut verdict),
         }
     }
     verdict

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 /// What a machine says of itself.
 #[derive(Clone, Debug)]
-pub struct Machine {
+pub struct MachineRebootInfo {
     /// The kernel's boot ID.
-    pub boot: String,
+    pub boot_id: String,
     /// What else runs there that has a quorum or a workload of its own.
-    pub shares: BTreeSet<String>,
-    pub starts_at_boot: bool,
+    pub other_workloads: BTreeSet<String>,
+    pub member_starts_at_boot: bool,
     pub has_data_in_memory: bool,
 }
 
@@ -22,7 +22,7 @@ pub enum RebootRefusal {
     SharedMachine(String),
     #[error("its etcd member is not set to start at boot. Run `terraform apply`, then invoke this action again")]
     #[strum(serialize = "not-enabled")]
-    NotEnabled,
+    NotEnabledAtBoot,
     #[error("its member's data is in memory (tmpfs), and a reboot would delete it. Move `data_dir` to a disk first")]
     DataInMemory,
     #[error(
@@ -31,19 +31,19 @@ pub enum RebootRefusal {
          this action again"
     )]
     #[strum(serialize = "only-relay")]
-    OnlyRelay,
+    IsOnlyRelay,
 }
 
 /// # Errors
 /// If the member would not come back, or a reboot would stop what the user may not have thought of.
-pub fn check_machine(machine: &Machine, allows_shared: bool) -> Result<(), RebootRefusal> {
+pub fn check_machine_may_reboot(machine: &MachineRebootInfo, allows_shared: bool) -> Result<(), RebootRefusal> {
     if machine.has_data_in_memory {
         return Err(RebootRefusal::DataInMemory);
     }
-    if !machine.starts_at_boot {
-        return Err(RebootRefusal::NotEnabled);
+    if !machine.member_starts_at_boot {
+        return Err(RebootRefusal::NotEnabledAtBoot);
     }
-    let shares: Vec<&str> = machine.shares.iter().map(String::as_str).collect();
+    let shares: Vec<&str> = machine.other_workloads.iter().map(String::as_str).collect();
     match shares.is_empty() || allows_shared {
         true => Ok(()),
         false => Err(RebootRefusal::SharedMachine(shares.join(" and "))),
@@ -54,10 +54,10 @@ pub fn check_machine(machine: &Machine, allows_shared: bool) -> Result<(), Reboo
 ///
 /// # Errors
 /// If the others reach each other only through the server that is to reboot.
-pub fn check_links(others: &[(&str, bool)]) -> Result<(), RebootRefusal> {
+pub fn check_is_not_only_relay(others: &[(&str, bool)]) -> Result<(), RebootRefusal> {
     let networks: BTreeSet<&str> = others.iter().map(|(network, _)| *network).collect();
     match networks.len() > 1 && others.iter().all(|(_, outbound_only)| *outbound_only) {
-        true => Err(RebootRefusal::OnlyRelay),
+        true => Err(RebootRefusal::IsOnlyRelay),
         false => Ok(()),
     }
 }
@@ -67,34 +67,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_only_relay_of_two_homes_stays() {
-        assert_eq!(check_links(&[("a", true), ("b", true)]), Err(RebootRefusal::OnlyRelay));
-        assert_eq!(check_links(&[("a", true), ("a", true)]), Ok(()));
-        assert_eq!(check_links(&[("a", true), ("b", true), ("c", false)]), Ok(()));
+    fn the_only_relay_of_two_networks_is_not_rebooted() {
+        assert_eq!(
+            check_is_not_only_relay(&[("a", true), ("b", true)]),
+            Err(RebootRefusal::IsOnlyRelay)
+        );
+        assert_eq!(check_is_not_only_relay(&[("a", true), ("a", true)]), Ok(()));
+        assert_eq!(
+            check_is_not_only_relay(&[("a", true), ("b", true), ("c", false)]),
+            Ok(())
+        );
     }
 
     #[test]
     fn the_override_is_for_shared_machines_only() {
-        let shared = Machine {
-            boot: String::new(),
-            shares: ["k3s".to_owned()].into(),
-            starts_at_boot: true,
+        let shared = MachineRebootInfo {
+            boot_id: String::new(),
+            other_workloads: ["k3s".to_owned()].into(),
+            member_starts_at_boot: true,
             has_data_in_memory: false,
         };
         assert_eq!(
-            check_machine(&shared, false),
+            check_machine_may_reboot(&shared, false),
             Err(RebootRefusal::SharedMachine("k3s".into()))
         );
-        assert_eq!(check_machine(&shared, true), Ok(()));
-        let disabled = Machine {
-            starts_at_boot: false,
+        assert_eq!(check_machine_may_reboot(&shared, true), Ok(()));
+        let disabled = MachineRebootInfo {
+            member_starts_at_boot: false,
             ..shared.clone()
         };
-        assert_eq!(check_machine(&disabled, true), Err(RebootRefusal::NotEnabled));
-        let in_memory = Machine {
+        assert_eq!(
+            check_machine_may_reboot(&disabled, true),
+            Err(RebootRefusal::NotEnabledAtBoot)
+        );
+        let in_memory = MachineRebootInfo {
             has_data_in_memory: true,
             ..shared
         };
-        assert_eq!(check_machine(&in_memory, true), Err(RebootRefusal::DataInMemory));
+        assert_eq!(
+            check_machine_may_reboot(&in_memory, true),
+            Err(RebootRefusal::DataInMemory)
+        );
     }
 }

@@ -6,47 +6,47 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Planned {
+pub struct PlannedCluster {
     pub name: String,
     /// Where its servers are, as far as that is known.
     #[serde(rename = "places")]
-    pub places: BTreeSet<String>,
+    pub server_locations: BTreeSet<String>,
 }
 
-impl Planned {
+impl PlannedCluster {
     /// Whether they have a server in common.
     #[must_use]
     pub fn shares_servers(&self, other: &Self) -> bool {
-        !self.places.is_disjoint(&other.places)
+        !self.server_locations.is_disjoint(&other.server_locations)
     }
 }
 
 /// The clusters of one plan. Each cluster is checked against those that were planned before it.
 #[derive(Debug, Default)]
-pub struct Clusters {
-    destroyed: Vec<(String, Planned)>,
-    retained: Vec<(String, Planned)>,
-    created: Vec<Planned>,
+pub struct ClustersInPlan {
+    destroyed: Vec<(String, PlannedCluster)>,
+    retained: Vec<(String, PlannedCluster)>,
+    created: Vec<PlannedCluster>,
 }
 
-impl Clusters {
+impl ClustersInPlan {
     /// A founded cluster is to go; says which new one is to take its place.
-    pub fn goes(&mut self, token: &str, cluster: Planned) -> Option<Planned> {
+    pub fn record_destroy(&mut self, token: &str, cluster: PlannedCluster) -> Option<PlannedCluster> {
         self.reset_if_already_planned(token);
-        let in_place = |new: &&Planned| new.name == cluster.name || new.shares_servers(&cluster);
+        let in_place = |new: &&PlannedCluster| new.name == cluster.name || new.shares_servers(&cluster);
         let found = self.created.iter().find(in_place).cloned();
         self.destroyed.push((token.to_owned(), cluster));
         found
     }
 
     /// A founded cluster is to stay, or is to be replaced: then the plan of the new one follows.
-    pub fn stays(&mut self, token: &str, cluster: Planned) {
+    pub fn record_retain(&mut self, token: &str, cluster: PlannedCluster) {
         self.reset_if_already_planned(token);
         self.retained.push((token.to_owned(), cluster));
     }
 
     /// A cluster is to be made; says in which founded one's place.
-    pub fn comes(&mut self, cluster: Planned) -> Option<Planned> {
+    pub fn record_create(&mut self, cluster: PlannedCluster) -> Option<PlannedCluster> {
         let destroyed = self
             .destroyed
             .iter()
@@ -61,7 +61,7 @@ impl Clusters {
     }
 
     /// Another run begins.
-    pub fn forget(&mut self) {
+    pub fn reset(&mut self) {
         *self = Self::default();
     }
 
@@ -69,7 +69,7 @@ impl Clusters {
     fn reset_if_already_planned(&mut self, token: &str) {
         let mut before = self.destroyed.iter().chain(&self.retained);
         if before.any(|(known, _)| known == token) {
-            self.forget();
+            self.reset();
         }
     }
 }
@@ -78,48 +78,55 @@ impl Clusters {
 mod tests {
     use super::*;
 
-    fn cluster(name: &str, places: &[&str]) -> Planned {
-        Planned {
+    fn planned_cluster(name: &str, places: &[&str]) -> PlannedCluster {
+        PlannedCluster {
             name: name.to_owned(),
-            places: places.iter().map(|place| (*place).to_owned()).collect(),
+            server_locations: places.iter().map(|place| (*place).to_owned()).collect(),
         }
     }
 
     #[test]
     fn a_rebootstrap_is_detected_in_either_planning_order() {
-        let (main, renamed) = (cluster("main", &["1", "2"]), cluster("prod", &["2", "3"]));
-        let mut plan = Clusters::default();
-        assert_eq!(plan.goes("t", main.clone()), None);
-        assert_eq!(plan.comes(main.clone()), Some(main.clone()), "moved without `moved`");
-        let mut plan = Clusters::default();
-        assert_eq!(plan.comes(renamed.clone()), None);
+        let (main, renamed) = (
+            planned_cluster("main", &["1", "2"]),
+            planned_cluster("prod", &["2", "3"]),
+        );
+        let mut plan = ClustersInPlan::default();
+        assert_eq!(plan.record_destroy("t", main.clone()), None);
         assert_eq!(
-            plan.goes("t", main.clone()),
+            plan.record_create(main.clone()),
+            Some(main.clone()),
+            "moved without `moved`"
+        );
+        let mut plan = ClustersInPlan::default();
+        assert_eq!(plan.record_create(renamed.clone()), None);
+        assert_eq!(
+            plan.record_destroy("t", main.clone()),
             Some(renamed),
             "renamed, on the same servers"
         );
-        let mut plan = Clusters::default();
-        plan.stays("t", main.clone());
-        assert_eq!(plan.comes(main.clone()), Some(main.clone()), "-replace");
+        let mut plan = ClustersInPlan::default();
+        plan.record_retain("t", main.clone());
+        assert_eq!(plan.record_create(main.clone()), Some(main.clone()), "-replace");
         // Clusters of the same name at other places, one after the other, need another plan only if one goes.
-        let elsewhere = cluster("main", &["7"]);
-        let mut plan = Clusters::default();
-        plan.stays("t", main.clone());
-        assert_eq!(plan.comes(elsewhere.clone()), None);
-        let mut plan = Clusters::default();
-        plan.goes("t", main);
-        assert_eq!(plan.comes(cluster("other", &["9"])), None);
-        assert!(plan.comes(elsewhere).is_some());
+        let elsewhere = planned_cluster("main", &["7"]);
+        let mut plan = ClustersInPlan::default();
+        plan.record_retain("t", main.clone());
+        assert_eq!(plan.record_create(elsewhere.clone()), None);
+        let mut plan = ClustersInPlan::default();
+        plan.record_destroy("t", main);
+        assert_eq!(plan.record_create(planned_cluster("other", &["9"])), None);
+        assert!(plan.record_create(elsewhere).is_some());
     }
 
     #[test]
     fn a_later_plan_ignores_the_clusters_of_an_earlier_one() {
-        let main = cluster("main", &["1"]);
-        let mut plans = Clusters::default();
-        plans.stays("t", main.clone());
-        plans.comes(cluster("other", &["2"]));
-        plans.stays("t", main.clone());
+        let main = planned_cluster("main", &["1"]);
+        let mut plans = ClustersInPlan::default();
+        plans.record_retain("t", main.clone());
+        plans.record_create(planned_cluster("other", &["2"]));
+        plans.record_retain("t", main.clone());
         assert_eq!(plans.created, []);
-        assert_eq!(plans.goes("t", main), None);
+        assert_eq!(plans.record_destroy("t", main), None);
     }
 }

@@ -6,59 +6,59 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::member_state::{Cause, MemberObservation, MemberState};
+use super::member_state::{MemberObservation, MemberState, StartFailure};
 use super::remedy::Remedy;
 use super::voters::{self, MembershipReport};
-use super::{disk_inside, quorum};
+use super::{nested_mount, quorum};
 
 /// By how much a new cluster's revision is raised. It is marked as compacted, so that watches fail and clients list again, instead of missing writes.
-pub const BUMP: i64 = 1_000_000_000;
+pub const REVISION_BUMP: i64 = 1_000_000_000;
 
 /// The observed state of one of the cluster's servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObservedServer {
     /// It could not be observed; the text says why.
-    Unreached(String),
-    Reached(Holding),
+    Unreachable(String),
+    Reachable(ServerContents),
     /// The state lacks it, and its member accepts connections.
-    Stranger,
+    LiveVoterNotInState,
 }
 
 /// The cluster's state on a reachable server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Holding {
+pub struct ServerContents {
     pub member: MemberObservation,
     /// Whether its data was made for the cluster that is to be: an earlier run has come that far.
-    pub recovered: bool,
+    pub has_recovered_data: bool,
     /// Whether a foreign service may have its member, which a recovery could neither count nor stop.
-    pub is_unadopted: bool,
+    pub adoption_is_unfinished: bool,
     /// `None` if its member does not answer.
     pub membership_report: Option<MembershipReport>,
     /// The revision that its member reports.
     pub revision: Option<i64>,
     /// A mount point inside its data.
-    pub disk_inside: Option<String>,
+    pub nested_mount_point: Option<String>,
 }
 
 /// The recovery that the user asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryRequest {
     /// The token of the cluster that lost its quorum.
-    pub before: String,
+    pub old_token: String,
     /// The token of the one that is to be.
-    pub after: String,
+    pub new_token: String,
     /// The server whose data it goes on from.
     pub survivor: String,
     /// The servers that are said to be gone for good.
-    pub lost: BTreeSet<String>,
+    pub lost_servers: BTreeSet<String>,
     /// The servers that the state knows to have left the cluster. A member that was cut off may still list them.
-    pub removed: BTreeSet<String>,
+    pub removed_servers: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Recovery {
+pub enum RecoveryDecision {
     /// Stop the members on these servers for good, then make the survivor's data that of a cluster of its own.
-    Go(BTreeSet<String>),
+    Proceed(BTreeSet<String>),
     /// Not allowed, for these reasons, a list for each server.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
 }
@@ -71,51 +71,51 @@ pub enum RecoveryRefusal {
     LostServerResponds,
     /// It is not said to be lost, and does not answer.
     #[strum(serialize = "unreached")]
-    Unreached(String),
+    Unreachable(String),
     /// It is named in `lost`, and neither the state nor a member knows it.
     #[strum(serialize = "unknown-server")]
-    UnknownServer,
+    UnknownLostServer,
     #[strum(serialize = "unknown-voter-answers")]
     UnknownVoterResponds,
     AdoptionUnfinished,
     /// Its member knows a leader.
     #[strum(serialize = "leader-exists")]
-    Leader,
+    ClusterHasLeader,
     /// There is nothing to go on from.
     #[strum(serialize = "no-data")]
-    NoData,
+    SurvivorHasNoData,
     /// It is to be the survivor, which has to start once.
-    SurvivorCannotStart(Cause),
+    SurvivorCannotStart(StartFailure),
     OtherCluster(Option<String>),
     /// It and others hold the data of a quorum.
     #[strum(serialize = "quorum-remains")]
-    Quorum {
-        with_data: usize,
-        members: usize,
+    QuorumStillHasData {
+        voters_with_data: usize,
+        voters: usize,
         /// How they get their quorum back.
         remedy: Remedy,
     },
     /// A disk is mounted at this place inside its data.
     #[strum(serialize = "disk-in-data")]
-    DiskInData(String),
+    MountPointInsideData(String),
     /// The server has new addresses, and its member is still at the old ones. This and the following are for rollbacks.
     #[strum(serialize = "old-machine-answers")]
     OldMachineResponds,
     /// It has data of the new cluster, from the snapshot with this checksum.
     #[strum(serialize = "other-snapshot")]
-    OtherSnapshot(Option<String>),
+    RestoredFromOtherSnapshot(Option<String>),
     VersionTooOld {
-        minor: u64,
-        needs: u64,
+        installed_minor: u64,
+        required_minor: u64,
     },
     QuotaTooSmall {
         quota: u64,
-        size: u64,
+        snapshot_size: u64,
     },
     #[strum(serialize = "no-room")]
     NotEnoughFreeSpace {
-        free: u64,
-        needed: u64,
+        free_bytes: u64,
+        needed_bytes: u64,
     },
 }
 
@@ -126,12 +126,12 @@ impl fmt::Display for RecoveryRefusal {
                 "is named in `lost`, but the server responds. If the lost servers are back, remove `recovery` and put them back into `servers`. \
                  If only this server's data is gone, remove it from `lost` and keep it in `servers`: its member then joins again",
             ),
-            RecoveryRefusal::Unreached(why) => write!(
+            RecoveryRefusal::Unreachable(why) => write!(
                 f,
                 "could not be inspected, and is not named in `lost`. Its member may still be running and form a quorum with other members. Bring the \
                  server back, or name it in `lost` if it is permanently lost. Then apply again. The error was: {why}"
             ),
-            RecoveryRefusal::UnknownServer => f.write_str("was not a server of the cluster. Correct the name in `lost`"),
+            RecoveryRefusal::UnknownLostServer => f.write_str("was not a server of the cluster. Correct the name in `lost`"),
             RecoveryRefusal::UnknownVoterResponds => f.write_str(
                 "is not in the state, but its member votes and accepts connections on its peer port. Remove `recovery`, and import the cluster into an \
                  empty state together with this server. To give the server up instead, shut it down and name it in `lost`",
@@ -140,40 +140,40 @@ impl fmt::Display for RecoveryRefusal {
                 "has not finished its adoption, so its old service may still have the member. Remove `recovery`, bring back a quorum, and apply. If that \
                  is not possible, see \"Recover or restore an adopted cluster\" in the guide \"Import and adoption\"",
             ),
-            RecoveryRefusal::Leader => f.write_str(
+            RecoveryRefusal::ClusterHasLeader => f.write_str(
                 "has a member that has a leader, so the cluster has a quorum, and there is nothing to recover. Remove `recovery` from the configuration, \
                  and apply",
             ),
-            RecoveryRefusal::NoData => f.write_str(
+            RecoveryRefusal::SurvivorHasNoData => f.write_str(
                 "holds no member data, so the cluster can't be recovered from this server. Name a different server as the survivor. If no server holds \
                  data, see \"Restore from a snapshot\" in the guide \"Disaster recovery\"",
             ),
             RecoveryRefusal::OtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}"),
-            RecoveryRefusal::DiskInData(point) => write!(f, "can't have its data renamed: {}", disk_inside::advice(point)),
+            RecoveryRefusal::MountPointInsideData(point) => write!(f, "can't have its data renamed: {}", nested_mount::advice(point)),
             RecoveryRefusal::OldMachineResponds => f.write_str(
                 "has new addresses, but a machine at its old ones still has data of the cluster, and could keep it running. Shut that machine down, or \
                  put the old addresses back. Then apply again",
             ),
-            RecoveryRefusal::OtherSnapshot(Some(sha256)) => write!(
+            RecoveryRefusal::RestoredFromOtherSnapshot(Some(sha256)) => write!(
                 f,
                 "already has the data of an interrupted rollback to the snapshot with the SHA-256 {sha256}. Finish that rollback with its file, and then \
                  roll back again. If the file is gone, remove `recovery`, and import the cluster into an empty state"
             ),
-            RecoveryRefusal::OtherSnapshot(None) => f.write_str(
+            RecoveryRefusal::RestoredFromOtherSnapshot(None) => f.write_str(
                 "already belongs to a newer cluster than the state has. Switch to the newest state, or remove `recovery` and import the cluster into an \
                  empty state",
             ),
-            RecoveryRefusal::VersionTooOld { minor, needs } => write!(
+            RecoveryRefusal::VersionTooOld { installed_minor, required_minor } => write!(
                 f,
-                "has etcd 3.{minor}, which can't read a snapshot of etcd 3.{needs}. Use a different snapshot, or first upgrade the cluster without `recovery`"
+                "has etcd 3.{installed_minor}, which can't read a snapshot of etcd 3.{required_minor}. Use a different snapshot, or first upgrade the cluster without `recovery`"
             ),
-            RecoveryRefusal::QuotaTooSmall { quota, size } => write!(
+            RecoveryRefusal::QuotaTooSmall { quota, snapshot_size } => write!(
                 f,
-                "has a quota of {quota} bytes, and the snapshot has {size}. First raise `quota-backend-bytes` in an apply without `recovery`"
+                "has a quota of {quota} bytes, and the snapshot has {snapshot_size}. First raise `quota-backend-bytes` in an apply without `recovery`"
             ),
-            RecoveryRefusal::NotEnoughFreeSpace { free, needed } => write!(
+            RecoveryRefusal::NotEnoughFreeSpace { free_bytes, needed_bytes } => write!(
                 f,
-                "has {free} bytes free for its data, and needs {needed}, since the old data is kept. Free space on that disk, and apply again"
+                "has {free_bytes} bytes free for its data, and needs {needed_bytes}, since the old data is kept. Free space on that disk, and apply again"
             ),
             RecoveryRefusal::OtherCluster(None) => f.write_str("holds data of an unknown cluster"),
             RecoveryRefusal::SurvivorCannotStart(cause) => write!(
@@ -181,14 +181,14 @@ impl fmt::Display for RecoveryRefusal {
                 "can't be the survivor, since its member can't start. {cause} Name a different server as the survivor, or correct the cause and apply \
                  again. If all members are damaged, see \"Restore the database of a damaged member\" in the guide \"Disaster recovery\""
             ),
-            RecoveryRefusal::Quorum { with_data, members, remedy } => {
+            RecoveryRefusal::QuorumStillHasData { voters_with_data, voters, remedy } => {
                 write!(
                     f,
-                    "holds data. In all, {with_data} of {members} voting members were reached and hold data that is not known to be damaged, and a quorum is {}. \
+                    "holds data. In all, {voters_with_data} of {voters} voting members were reached and hold data that is not known to be damaged, and a quorum is {}. \
                      Nothing is lost. Remove `recovery` from the configuration, and apply: the apply starts the members on these servers. ",
-                    quorum(*members)
+                    quorum(*voters)
                 )?;
-                if let Remedy::Repair { server, cause } = remedy {
+                if let Remedy::RepairMember { server, cause } = remedy {
                     write!(f, "The member on {server} can't start yet. {cause} {remedy} ")?;
                 }
                 f.write_str(
@@ -201,42 +201,50 @@ impl fmt::Display for RecoveryRefusal {
 }
 
 /// What a server holds, if a recovery or a rollback may stop its member. `None` for a lost server. `tokens` are the old and the new cluster's.
-pub(super) fn admit<'a>(
+pub(super) fn check_member_may_be_stopped<'a>(
     seen: &'a ObservedServer,
     is_lost: bool,
     tokens: [&str; 2],
-) -> Result<Option<&'a Holding>, RecoveryRefusal> {
+) -> Result<Option<&'a ServerContents>, RecoveryRefusal> {
     let holding = match seen {
-        ObservedServer::Unreached(_) if is_lost => return Ok(None),
-        ObservedServer::Unreached(why) => return Err(RecoveryRefusal::Unreached(why.clone())),
-        ObservedServer::Stranger => return Err(RecoveryRefusal::UnknownVoterResponds),
-        ObservedServer::Reached(_) if is_lost => return Err(RecoveryRefusal::LostServerResponds),
-        ObservedServer::Reached(holding) if holding.is_unadopted => return Err(RecoveryRefusal::AdoptionUnfinished),
-        ObservedServer::Reached(holding) => holding,
+        ObservedServer::Unreachable(_) if is_lost => return Ok(None),
+        ObservedServer::Unreachable(why) => return Err(RecoveryRefusal::Unreachable(why.clone())),
+        ObservedServer::LiveVoterNotInState => return Err(RecoveryRefusal::UnknownVoterResponds),
+        ObservedServer::Reachable(_) if is_lost => return Err(RecoveryRefusal::LostServerResponds),
+        ObservedServer::Reachable(holding) if holding.adoption_is_unfinished => {
+            return Err(RecoveryRefusal::AdoptionUnfinished);
+        }
+        ObservedServer::Reachable(holding) => holding,
     };
-    match (holding.member.member_state(&tokens), &holding.disk_inside) {
+    match (holding.member.member_state(&tokens), &holding.nested_mount_point) {
         (MemberState::OtherCluster(token), _) => Err(RecoveryRefusal::OtherCluster(Some(token))),
-        _ if holding.member.data && holding.member.token.is_none() => Err(RecoveryRefusal::OtherCluster(None)),
-        (_, Some(point)) => Err(RecoveryRefusal::DiskInData(point.clone())),
+        _ if holding.member.has_data && holding.member.cluster_token.is_none() => {
+            Err(RecoveryRefusal::OtherCluster(None))
+        }
+        (_, Some(point)) => Err(RecoveryRefusal::MountPointInsideData(point.clone())),
         _ => Ok(Some(holding)),
     }
 }
 
 /// Decides. `servers` are those of the state, and the voters that the state lacks.
-pub fn recover(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServer>) -> Recovery {
+pub fn decide_recovery(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServer>) -> RecoveryDecision {
     let mut refused: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
     let (mut standings, mut said) = (BTreeMap::new(), BTreeMap::new());
     for (name, seen) in servers {
-        let Holding {
+        let ServerContents {
             member,
-            recovered,
+            has_recovered_data,
             membership_report,
             ..
-        } = match admit(seen, wanted.lost.contains(name), [&wanted.before, &wanted.after]) {
+        } = match check_member_may_be_stopped(
+            seen,
+            wanted.lost_servers.contains(name),
+            [&wanted.old_token, &wanted.new_token],
+        ) {
             Ok(Some(holding)) => holding,
             Ok(None) => {
-                standings.insert(name.clone(), MemberState::NotReached);
+                standings.insert(name.clone(), MemberState::Unreachable);
                 continue;
             }
             Err(refusal) => {
@@ -245,15 +253,15 @@ pub fn recover(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServ
             }
         };
         let (standing, is_survivor) = (
-            member.member_state(&[&wanted.before, &wanted.after]),
+            member.member_state(&[&wanted.old_token, &wanted.new_token]),
             *name == wanted.survivor,
         );
         match &standing {
             // A survivor that an earlier run has recovered is its own leader, and no vote of the old cluster.
-            _ if *recovered => continue,
-            MemberState::Serves => refuse(name, RecoveryRefusal::Leader),
+            _ if *has_recovered_data => continue,
+            MemberState::Serving => refuse(name, RecoveryRefusal::ClusterHasLeader),
             MemberState::CannotStart(cause)
-                if is_survivor && (standing.has_damaged_files() || *cause == Cause::DiskFull) =>
+                if is_survivor && (standing.has_damaged_files() || *cause == StartFailure::DiskFull) =>
             {
                 refuse(name, RecoveryRefusal::SurvivorCannotStart(cause.clone()));
             }
@@ -267,39 +275,41 @@ pub fn recover(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServ
         );
     }
     let survivor = match servers.get(&wanted.survivor) {
-        Some(ObservedServer::Reached(holding)) => Some(holding),
+        Some(ObservedServer::Reachable(holding)) => Some(holding),
         _ => None,
     };
-    if survivor.is_none_or(|holding| !holding.member.data && !holding.is_unadopted) {
-        refuse(&wanted.survivor, RecoveryRefusal::NoData);
+    if survivor.is_none_or(|holding| !holding.member.has_data && !holding.adoption_is_unfinished) {
+        refuse(&wanted.survivor, RecoveryRefusal::SurvivorHasNoData);
     }
-    let votes = standings.iter().filter(|(_, standing)| standing.has_vote());
+    let votes = standings
+        .iter()
+        .filter(|(_, standing)| standing.has_data_to_vote_with());
     let with_data: BTreeSet<String> = votes.map(|(name, _)| name.clone()).collect();
-    let mut voters = voters::count(servers.keys().cloned().collect(), &with_data, &said);
+    let mut voters = voters::voters_for_quorum_check(servers.keys().cloned().collect(), &with_data, &said);
     let present: BTreeSet<String> = servers
         .keys()
-        .filter(|name| !wanted.removed.contains(*name))
+        .filter(|name| !wanted.removed_servers.contains(*name))
         .cloned()
         .collect();
-    if !voters.is_disjoint(&wanted.removed) && (&present & &with_data).len() >= quorum(present.len()) {
+    if !voters.is_disjoint(&wanted.removed_servers) && (&present & &with_data).len() >= quorum(present.len()) {
         voters = present;
     }
     let votes: Vec<&String> = voters.intersection(&with_data).collect();
     standings.retain(|name, _| voters.contains(name));
-    let is_recovered = survivor.is_some_and(|holding| holding.recovered);
+    let is_recovered = survivor.is_some_and(|holding| holding.has_recovered_data);
     for name in wanted
-        .lost
+        .lost_servers
         .iter()
         .filter(|name| !is_recovered && !servers.contains_key(*name))
     {
-        refuse(name, RecoveryRefusal::UnknownServer);
+        refuse(name, RecoveryRefusal::UnknownLostServer);
     }
     if !is_recovered && votes.len() >= quorum(voters.len()) {
-        let quorum = RecoveryRefusal::Quorum {
-            with_data: votes.len(),
-            members: voters.len(),
+        let quorum = RecoveryRefusal::QuorumStillHasData {
+            voters_with_data: votes.len(),
+            voters: voters.len(),
             // A quorum of votes needs no remedy that names the cluster or a folder.
-            remedy: Remedy::for_quorum("", "", &standings),
+            remedy: Remedy::to_regain_quorum("", "", &standings),
         };
         // One message is enough.
         refuse(
@@ -311,39 +321,39 @@ pub fn recover(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServ
         );
     }
     if !refused.is_empty() {
-        return Recovery::Refused(refused);
+        return RecoveryDecision::Refused(refused);
     }
     let others = servers
         .keys()
-        .filter(|name| **name != wanted.survivor && !wanted.lost.contains(*name));
-    Recovery::Go(others.cloned().collect())
+        .filter(|name| **name != wanted.survivor && !wanted.lost_servers.contains(*name));
+    RecoveryDecision::Proceed(others.cloned().collect())
 }
 
 /// How far a restarted member has applied its log. After a crash, some entries reach the database only by this replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Log {
+pub struct LogReplayProgress {
     /// Up to which index its log says that entries are committed.
-    pub committed: u64,
+    pub committed_index: u64,
     /// Up to which index its last raft snapshot goes: all of that is in the database.
-    pub from: u64,
+    pub snapshot_index: u64,
     /// Up to which index it has applied what is committed since it started; 0 before the first.
-    pub applied: u64,
+    pub applied_index: u64,
 }
 
-impl Log {
+impl LogReplayProgress {
     /// Whether everything is in the database that the log says is committed.
-    pub fn is_read(&self) -> bool {
-        self.from.max(self.applied) >= self.committed
+    pub fn is_fully_applied(&self) -> bool {
+        self.snapshot_index.max(self.applied_index) >= self.committed_index
     }
 }
 
-impl fmt::Display for Log {
+impl fmt::Display for LogReplayProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "it has applied {} of {} committed entries",
-            self.from.max(self.applied),
-            self.committed
+            self.snapshot_index.max(self.applied_index),
+            self.committed_index
         )
     }
 }
@@ -356,106 +366,118 @@ mod tests {
 
     fn recovery_request(lost: &[&str]) -> RecoveryRequest {
         RecoveryRequest {
-            before: "t".into(),
-            after: "u".into(),
+            old_token: "t".into(),
+            new_token: "u".into(),
             survivor: "a".into(),
-            lost: lost.iter().map(|name| (*name).to_owned()).collect(),
-            removed: BTreeSet::new(),
+            lost_servers: lost.iter().map(|name| (*name).to_owned()).collect(),
+            removed_servers: BTreeSet::new(),
         }
     }
 
-    fn member_with_token(token: &str, data: bool) -> MemberObservation {
+    fn member_with_token(token: &str, has_data: bool) -> MemberObservation {
         MemberObservation {
-            token: Some(token.into()),
-            data,
+            cluster_token: Some(token.into()),
+            has_data,
             ..MemberObservation::default()
         }
     }
 
-    fn reached(member: MemberObservation) -> ObservedServer {
-        ObservedServer::Reached(Holding {
+    fn reachable_server(member: MemberObservation) -> ObservedServer {
+        ObservedServer::Reachable(ServerContents {
             member,
-            recovered: false,
-            ..Holding::default()
+            has_recovered_data: false,
+            ..ServerContents::default()
         })
     }
 
-    fn holds() -> ObservedServer {
-        reached(member_with_token("t", true))
+    fn server_with_data() -> ObservedServer {
+        reachable_server(member_with_token("t", true))
     }
 
-    fn fails(cause: Cause) -> ObservedServer {
-        reached(MemberObservation {
-            failure: Some(cause),
+    fn server_failing_with(cause: StartFailure) -> ObservedServer {
+        reachable_server(MemberObservation {
+            start_failure: Some(cause),
             ..member_with_token("t", true)
         })
     }
 
-    fn gone() -> ObservedServer {
-        ObservedServer::Unreached("no route".into())
+    fn unreachable_server() -> ObservedServer {
+        ObservedServer::Unreachable("no route".into())
     }
 
-    fn servers(seen: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
+    fn server_map(seen: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
         seen.iter()
             .map(|(name, seen)| ((*name).to_owned(), seen.clone()))
             .collect()
     }
 
-    fn refusals(wanted: &RecoveryRequest, seen: &[(&str, ObservedServer)], name: &str) -> Vec<RecoveryRefusal> {
-        match recover(wanted, &servers(seen)) {
-            Recovery::Go(_) => Vec::new(),
-            Recovery::Refused(mut reasons) => reasons.remove(name).unwrap_or_default(),
+    fn refusals_for_server(
+        wanted: &RecoveryRequest,
+        seen: &[(&str, ObservedServer)],
+        name: &str,
+    ) -> Vec<RecoveryRefusal> {
+        match decide_recovery(wanted, &server_map(seen)) {
+            RecoveryDecision::Proceed(_) => Vec::new(),
+            RecoveryDecision::Refused(mut reasons) => reasons.remove(name).unwrap_or_default(),
         }
     }
 
     #[test]
-    fn one_of_three_goes_on_when_two_are_gone() {
-        let seen = [("a", holds()), ("b", gone()), ("c", gone())];
+    fn one_of_three_members_recovers_when_two_are_lost() {
+        let seen = [
+            ("a", server_with_data()),
+            ("b", unreachable_server()),
+            ("c", unreachable_server()),
+        ];
         assert_eq!(
-            recover(&recovery_request(&["b", "c"]), &servers(&seen)),
-            Recovery::Go(BTreeSet::new())
+            decide_recovery(&recovery_request(&["b", "c"]), &server_map(&seen)),
+            RecoveryDecision::Proceed(BTreeSet::new())
         );
         assert_eq!(
-            refusals(&recovery_request(&["b"]), &seen, "c"),
-            [RecoveryRefusal::Unreached("no route".into())]
+            refusals_for_server(&recovery_request(&["b"]), &seen, "c"),
+            [RecoveryRefusal::Unreachable("no route".into())]
         );
     }
 
     #[test]
     fn a_responding_server_cannot_be_declared_lost() {
-        let seen = [("a", holds()), ("b", holds()), ("c", gone())];
+        let seen = [
+            ("a", server_with_data()),
+            ("b", server_with_data()),
+            ("c", unreachable_server()),
+        ];
         assert_eq!(
-            refusals(&recovery_request(&["b", "c"]), &seen, "b"),
+            refusals_for_server(&recovery_request(&["b", "c"]), &seen, "b"),
             [RecoveryRefusal::LostServerResponds]
         );
-        let two = RecoveryRefusal::Quorum {
-            with_data: 2,
-            members: 3,
-            remedy: Remedy::Apply,
+        let two = RecoveryRefusal::QuorumStillHasData {
+            voters_with_data: 2,
+            voters: 3,
+            remedy: Remedy::ApplyToStartMembers,
         };
-        assert_eq!(refusals(&recovery_request(&["c"]), &seen, "a"), [two]);
+        assert_eq!(refusals_for_server(&recovery_request(&["c"]), &seen, "a"), [two]);
     }
 
     #[test]
-    fn a_member_with_damaged_files_is_no_vote_and_no_survivor() {
-        let files = || Cause::Damaged(super::super::damage::Damage::Files);
+    fn a_member_with_damaged_files_has_no_vote_and_cannot_be_the_survivor() {
+        let files = || StartFailure::DataDamaged(super::super::damage::DataDamage::CorruptFiles);
         let refused = |a, b| {
-            refusals(
+            refusals_for_server(
                 &recovery_request(&[]),
-                &[("a", a), ("b", b), ("c", fails(files()))],
+                &[("a", a), ("b", b), ("c", server_failing_with(files()))],
                 "a",
             )
         };
-        assert_eq!(refused(holds(), fails(files())), []);
+        assert_eq!(refused(server_with_data(), server_failing_with(files())), []);
         assert_eq!(
-            refused(fails(files()), holds()),
+            refused(server_failing_with(files()), server_with_data()),
             [RecoveryRefusal::SurvivorCannotStart(files())]
         );
-        let full = refused(holds(), fails(Cause::DiskFull));
+        let full = refused(server_with_data(), server_failing_with(StartFailure::DiskFull));
         assert!(matches!(
             &full[..],
-            [RecoveryRefusal::Quorum {
-                remedy: Remedy::Repair { .. },
+            [RecoveryRefusal::QuorumStillHasData {
+                remedy: Remedy::RepairMember { .. },
                 ..
             }]
         ));
@@ -463,113 +485,117 @@ mod tests {
     }
 
     #[test]
-    fn survivors_that_are_no_quorum_are_stopped() {
+    fn other_members_with_data_are_stopped_if_they_are_no_quorum() {
         let seen = [
-            ("a", holds()),
-            ("b", holds()),
-            ("c", gone()),
-            ("d", gone()),
-            ("e", gone()),
+            ("a", server_with_data()),
+            ("b", server_with_data()),
+            ("c", unreachable_server()),
+            ("d", unreachable_server()),
+            ("e", unreachable_server()),
         ];
-        let go = recover(&recovery_request(&["c", "d", "e"]), &servers(&seen));
-        assert_eq!(go, Recovery::Go(BTreeSet::from(["b".to_owned()])));
+        let go = decide_recovery(&recovery_request(&["c", "d", "e"]), &server_map(&seen));
+        assert_eq!(go, RecoveryDecision::Proceed(BTreeSet::from(["b".to_owned()])));
     }
 
     /// a was cut off while d and e left. b is stopped, and c is lost.
     #[test]
-    fn an_old_member_list_hides_no_quorum() {
+    fn an_outdated_member_list_does_not_hide_a_quorum() {
         let names = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
-        let stale = ObservedServer::Reached(Holding {
+        let stale = ObservedServer::Reachable(ServerContents {
             member: member_with_token("t", true),
             membership_report: Some(MembershipReport::Voters(names("abcde"))),
-            ..Holding::default()
+            ..ServerContents::default()
         });
         let seen = [
             ("a", stale),
-            ("b", holds()),
-            ("c", gone()),
-            ("d", gone()),
-            ("e", gone()),
+            ("b", server_with_data()),
+            ("c", unreachable_server()),
+            ("d", unreachable_server()),
+            ("e", unreachable_server()),
         ];
         let imported = recovery_request(&["c", "d", "e"]);
-        assert_eq!(refusals(&imported, &seen, "a"), []);
+        assert_eq!(refusals_for_server(&imported, &seen, "a"), []);
         let shrunk = RecoveryRequest {
-            removed: names("de"),
+            removed_servers: names("de"),
             ..imported
         };
-        let quorum = RecoveryRefusal::Quorum {
-            with_data: 2,
-            members: 3,
-            remedy: Remedy::Apply,
+        let quorum = RecoveryRefusal::QuorumStillHasData {
+            voters_with_data: 2,
+            voters: 3,
+            remedy: Remedy::ApplyToStartMembers,
         };
-        assert_eq!(refusals(&shrunk, &seen, "a"), [quorum]);
+        assert_eq!(refusals_for_server(&shrunk, &seen, "a"), [quorum]);
     }
 
     #[test]
-    fn an_earlier_run_is_carried_on() {
-        let done = ObservedServer::Reached(Holding {
+    fn an_interrupted_recovery_is_continued() {
+        let done = ObservedServer::Reachable(ServerContents {
             member: MemberObservation {
                 has_leader: true,
                 ..member_with_token("u", true)
             },
-            recovered: true,
-            ..Holding::default()
+            has_recovered_data: true,
+            ..ServerContents::default()
         });
-        let fenced = reached(member_with_token("u", false));
-        let seen = [("a", done), ("b", fenced), ("c", gone())];
+        let fenced = reachable_server(member_with_token("u", false));
+        let seen = [("a", done), ("b", fenced), ("c", unreachable_server())];
         assert_eq!(
-            recover(&recovery_request(&["c"]), &servers(&seen)),
-            Recovery::Go(BTreeSet::from(["b".to_owned()]))
+            decide_recovery(&recovery_request(&["c"]), &server_map(&seen)),
+            RecoveryDecision::Proceed(BTreeSet::from(["b".to_owned()]))
         );
     }
 
     #[test]
-    fn a_log_is_read_when_all_that_is_committed_is_applied() {
-        let log = |committed, from, applied| Log {
-            committed,
-            from,
-            applied,
+    fn replay_is_complete_when_all_committed_entries_are_applied() {
+        let log = |committed_index, snapshot_index, applied_index| LogReplayProgress {
+            committed_index,
+            snapshot_index,
+            applied_index,
         };
         // The first thing that it measures may be a part: etcd applies by the megabyte.
-        assert!(!log(28, 0, 0).is_read() && !log(28, 0, 27).is_read() && log(28, 0, 28).is_read());
+        assert!(
+            !log(28, 0, 0).is_fully_applied()
+                && !log(28, 0, 27).is_fully_applied()
+                && log(28, 0, 28).is_fully_applied()
+        );
         // After a raft snapshot of everything there is nothing to apply, and nothing is ever measured.
-        assert!(log(28, 28, 0).is_read() && !log(29, 28, 0).is_read());
+        assert!(log(28, 28, 0).is_fully_applied() && !log(29, 28, 0).is_fully_applied());
         assert_eq!(log(29, 28, 0).to_string(), "it has applied 28 of 29 committed entries");
     }
 
     fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
-        let token = prop_oneof![
+        let cluster_token = prop_oneof![
             Just(None),
             Just(Some("t".to_owned())),
             Just(Some("u".to_owned())),
             Just(Some("x".to_owned()))
         ];
-        let holding = (token, any::<bool>(), any::<bool>()).prop_map(|(token, data, leader)| {
-            reached(MemberObservation {
-                token,
-                data,
-                has_leader: leader && data,
+        let holding = (cluster_token, any::<bool>(), any::<bool>()).prop_map(|(cluster_token, has_data, leader)| {
+            reachable_server(MemberObservation {
+                cluster_token,
+                has_data,
+                has_leader: leader && has_data,
                 ..MemberObservation::default()
             })
         });
-        prop_oneof![2 => Just(gone()), 3 => holding]
+        prop_oneof![2 => Just(unreachable_server()), 3 => holding]
     }
 
     proptest! {
         #[test]
-        fn never_beside_what_may_be_a_quorum(seen in prop::collection::vec((any_observed_server(), any::<bool>()), 1..8)) {
+        fn no_recovery_while_other_members_may_be_a_quorum(seen in prop::collection::vec((any_observed_server(), any::<bool>()), 1..8)) {
             let servers: BTreeMap<String, ObservedServer> =
                 seen.iter().enumerate().map(|(at, (seen, _))| (["a", "b", "c", "d", "e", "f", "g"][at].to_owned(), seen.clone())).collect();
-            let lost = servers.keys().zip(&seen).filter(|(name, (_, lost))| *lost && *name != "a").map(|(name, _)| name.clone()).collect();
-            let wanted = RecoveryRequest { lost, ..recovery_request(&[]) };
-            if let Recovery::Go(fenced) = recover(&wanted, &servers) {
+            let lost_servers = servers.keys().zip(&seen).filter(|(name, (_, lost_servers))| *lost_servers && *name != "a").map(|(name, _)| name.clone()).collect();
+            let wanted = RecoveryRequest { lost_servers, ..recovery_request(&[]) };
+            if let RecoveryDecision::Proceed(fenced) = decide_recovery(&wanted, &servers) {
                 // No server has a leader, none is unknown, and fewer than a quorum have data.
-                let reached = servers.values().filter_map(|seen| match seen { ObservedServer::Reached(one) => Some(one), _ => None });
+                let reached = servers.values().filter_map(|seen| match seen { ObservedServer::Reachable(one) => Some(one), _ => None });
                 prop_assert!(reached.clone().all(|one| !one.member.has_leader));
-                prop_assert!(reached.filter(|one| one.member.data).count() < quorum(servers.len()));
+                prop_assert!(reached.filter(|one| one.member.has_data).count() < quorum(servers.len()));
                 for (name, seen) in &servers {
-                    let known = matches!(seen, ObservedServer::Reached(_));
-                    prop_assert_eq!(known, !wanted.lost.contains(name));
+                    let known = matches!(seen, ObservedServer::Reachable(_));
+                    prop_assert_eq!(known, !wanted.lost_servers.contains(name));
                     prop_assert_eq!(fenced.contains(name), known && name != "a");
                 }
             }

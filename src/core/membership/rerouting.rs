@@ -4,30 +4,30 @@
 
 use std::collections::BTreeSet;
 
-use super::preflight::{Findings, Outcome, Pair, Verdict, judge};
+use super::preflight::{DialOutcome, DialedPair, PreflightMeasurements, PreflightReport, evaluate_checks};
 
 /// The test of one directed pair whose old path works.
 #[derive(Clone, Debug)]
-pub struct NewPath {
-    pub pair: Pair,
+pub struct NewPathTest {
+    pub pair: DialedPair,
     /// Whether the member that is dialed listens at the new address only after its restart.
-    pub awaits_listener: bool,
+    pub listens_only_after_restart: bool,
 }
 
 /// The preflight's verdict on the new paths that don't lead to their members. A path that could not be tested is not held against the change.
-pub fn verdict(paths: &[NewPath]) -> Verdict {
+pub fn report_failed_paths(paths: &[NewPathTest]) -> PreflightReport {
     let pairs = paths.iter().map(|path| path.pair.clone());
-    let failed = pairs.filter(|pair| !matches!(pair.outcome, Outcome::Open(_) | Outcome::Untried(_)));
-    judge(&Findings {
+    let failed = pairs.filter(|pair| !matches!(pair.outcome, DialOutcome::Open(_) | DialOutcome::NotTested(_)));
+    evaluate_checks(&PreflightMeasurements {
         pairs: failed.collect(),
-        ..Findings::default()
+        ..PreflightMeasurements::default()
     })
 }
 
 /// The servers whose members have to listen at their new addresses in an earlier apply. One such member is no problem: it restarts, and reaches all
 /// others. Of two, the first to restart would not reach the second, and no restart follows one that can't be verified.
-pub fn late_listeners(paths: &[NewPath]) -> BTreeSet<String> {
-    let late = paths.iter().filter(|path| path.awaits_listener);
+pub fn servers_that_must_listen_first(paths: &[NewPathTest]) -> BTreeSet<String> {
+    let late = paths.iter().filter(|path| path.listens_only_after_restart);
     let late: BTreeSet<String> = late.map(|path| path.pair.to.clone()).collect();
     if late.len() > 1 { late } else { BTreeSet::new() }
 }

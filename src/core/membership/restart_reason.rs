@@ -8,31 +8,31 @@ pub enum RestartReason {
     /// etcd's configuration file differs in what etcd reads only when it starts.
     Configuration,
     #[strum(serialize = "unit")]
-    Unit,
+    ServiceUnit,
     #[strum(serialize = "authorities")]
     TrustedCas,
     /// Only a restart closes the connections that were accepted with a revoked certificate.
     #[strum(serialize = "revocations")]
-    Revocations,
+    RevokedCertificates,
     /// The process runs another binary than the desired one.
     #[strum(serialize = "process")]
-    Process,
+    RunningBinaryDiffers,
     /// The binary comes from another place or is installed again, and may turn out to differ.
     #[strum(serialize = "binary")]
-    Binary,
+    BinaryReinstalled,
     /// The previous service still runs the member.
     Adoption,
     /// An apply has written the files, and was interrupted before the restart.
     #[strum(serialize = "pending")]
-    Pending,
+    PendingRestart,
 }
 
 impl RestartReason {
     /// Its name in `last_change` and in messages.
     pub fn label(self) -> &'static str {
         match self {
-            Self::Unit => "configuration",
-            Self::Revocations => "revoked certificates",
+            Self::ServiceUnit => "configuration",
+            Self::RevokedCertificates => "revoked certificates",
             other => other.into(),
         }
     }

@@ -3,132 +3,135 @@
 //! A rollback is a recovery whose data comes from a snapshot, so it may end a cluster that has a quorum. Its token follows from the old one.
 //!
 //! 1. The snapshot is brought to the first server. If a member is installed there, the snapshot is restored next to its data. Nothing has stopped yet.
-//! 2. Each server gets the [`Record`]. Its member stops for good, its data is renamed, and it gets the new token.
+//! 2. Each server gets the [`RollbackRecord`]. Its member stops for good, its data is renamed, and it gets the new token.
 //! 3. The first member starts with the restored data. If none is installed, its server gets a permit to bootstrap alone from the snapshot.
 //!
 //! The other members join. Once a server has data under the new token, a later attempt restores nothing, and accepts only the recorded snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::member_state::Cause;
-use super::recovery::{BUMP, Holding, ObservedServer, RecoveryRefusal, admit};
+use super::member_state::StartFailure;
+use super::recovery::{ObservedServer, REVISION_BUMP, RecoveryRefusal, ServerContents, check_member_may_be_stopped};
 
 /// The bytes that a new member's write-ahead log takes: etcd allocates two files of 64 MB.
-const LOG_SIZE: u64 = 128_000_000;
+const INITIAL_WAL_BYTES: u64 = 128_000_000;
 
 /// The rollback that the user asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rollback {
+pub struct RollbackRequest {
     /// The token of the cluster that is given up.
-    pub before: String,
+    pub old_token: String,
     /// The token of the new cluster.
-    pub after: String,
+    pub new_token: String,
     /// The servers that are said to be gone for good.
-    pub lost: BTreeSet<String>,
-    pub snapshot: Snapshot,
+    pub lost_servers: BTreeSet<String>,
+    pub snapshot: SnapshotInfo,
     /// A revision that the old cluster has had, by its state.
-    pub known_revision: i64,
+    pub revision_in_state: i64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct SnapshotInfo {
     pub sha256: String,
     /// In bytes.
-    pub size: u64,
+    pub size_bytes: u64,
     pub revision: i64,
     /// The oldest minor version of etcd that reads it, if the snapshot says.
-    pub needs_minor: Option<u64>,
+    pub min_minor_version: Option<u64>,
 }
 
 /// What a rollback writes on each server before it stops the member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct RollbackRecord {
     /// The token of the new cluster.
     pub token: String,
     /// The snapshot's checksum.
-    pub sha256: String,
+    pub snapshot_sha256: String,
     /// The highest revision that the old cluster is known to have had. Its data can't be asked after the rename.
     pub old_revision: i64,
     /// The server on which the new cluster begins.
-    pub first: String,
+    pub first_server: String,
 }
 
 /// A member's program and options, as its server has them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Installed {
-    pub minor: u64,
+pub struct InstalledMember {
+    pub minor_version: u64,
     /// In bytes.
-    pub quota: u64,
+    pub quota_bytes: u64,
 }
 
 /// What a rollback needs to know of a reached server, beyond what a recovery does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServerFacts {
+pub struct RollbackServerFacts {
     /// `None` if no member could start there without its own apply.
-    pub installed: Option<Installed>,
+    pub installed: Option<InstalledMember>,
     /// The bytes that are free for its data.
-    pub free: Option<u64>,
+    pub free_bytes: Option<u64>,
     /// The revision in the database of a stopped member.
-    pub revision: Option<i64>,
-    pub record: Option<Record>,
+    pub stopped_member_revision: Option<i64>,
+    pub record: Option<RollbackRecord>,
     /// The server has new addresses, and a machine at the old ones has data of the old cluster.
     pub old_machine_has_data: bool,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Observed {
+pub struct ObservedServers {
     /// The planned servers, the lost ones, and the voters that the state lacks.
     pub servers: BTreeMap<String, ObservedServer>,
-    pub facts: BTreeMap<String, ServerFacts>,
+    pub facts: BTreeMap<String, RollbackServerFacts>,
 }
 
 /// How the first member of the new cluster gets its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FirstMember {
+pub enum FirstMemberStatus {
     /// It is installed. The rollback restores the snapshot, and starts it.
-    Installed,
+    AlreadyInstalled,
     /// Its own apply installs it, and restores the snapshot.
-    New,
+    NotYetInstalled,
     /// An earlier attempt has restored the snapshot.
-    Restored,
+    AlreadyRestored,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Steps {
+pub struct RollbackSteps {
     /// The servers whose members stop for good.
-    pub fence: BTreeSet<String>,
-    pub first: FirstMember,
-    pub record: Record,
+    pub servers_to_stop: BTreeSet<String>,
+    pub first_member: FirstMemberStatus,
+    pub record: RollbackRecord,
 }
 
-impl Record {
+impl RollbackRecord {
     /// The revision at which the new cluster begins.
     pub fn new_revision(&self) -> i64 {
-        self.old_revision.saturating_add(BUMP)
+        self.old_revision.saturating_add(REVISION_BUMP)
     }
 }
 
-type Refusals = BTreeMap<String, Vec<RecoveryRefusal>>;
+type RefusalsByServer = BTreeMap<String, Vec<RecoveryRefusal>>;
 
 /// A server that was reached, and may take part.
-struct Reached<'a> {
+struct ReachableServer<'a> {
     name: &'a String,
-    holding: &'a Holding,
-    facts: &'a ServerFacts,
+    contents: &'a ServerContents,
+    facts: &'a RollbackServerFacts,
 }
 
-impl Reached<'_> {
+impl ReachableServer<'_> {
     fn has_data_for_token(&self, token: &str) -> bool {
-        self.holding.member.data && self.holding.member.token.as_deref() == Some(token)
+        self.contents.member.has_data && self.contents.member.cluster_token.as_deref() == Some(token)
     }
 
-    fn record_for_token(&self, token: &str) -> Option<&Record> {
+    fn record_for_token(&self, token: &str) -> Option<&RollbackRecord> {
         self.facts.record.as_ref().filter(|record| record.token == token)
     }
 
     /// Its installation, unless more than its data keeps the member from starting.
-    fn startable(&self) -> Option<Installed> {
-        let starts = matches!(self.holding.member.failure, None | Some(Cause::Damaged(_)));
+    fn startable_member(&self) -> Option<InstalledMember> {
+        let starts = matches!(
+            self.contents.member.start_failure,
+            None | Some(StartFailure::DataDamaged(_))
+        );
         self.facts.installed.filter(|_| starts)
     }
 }
@@ -137,90 +140,134 @@ impl Reached<'_> {
 ///
 /// # Errors
 /// The reasons against it, for each server.
-pub fn decide(rollback: &Rollback, observed: &Observed) -> Result<Steps, Refusals> {
-    let (mut refused, mut reached, none) = (Refusals::new(), Vec::new(), ServerFacts::default());
+pub fn decide_rollback(
+    rollback: &RollbackRequest,
+    observed: &ObservedServers,
+) -> Result<RollbackSteps, RefusalsByServer> {
+    let (mut refused, mut reached, none) = (RefusalsByServer::new(), Vec::new(), RollbackServerFacts::default());
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
     for (name, seen) in &observed.servers {
         let facts = observed.facts.get(name).unwrap_or(&none);
-        match admit(seen, rollback.lost.contains(name), [&rollback.before, &rollback.after]) {
+        match check_member_may_be_stopped(
+            seen,
+            rollback.lost_servers.contains(name),
+            [&rollback.old_token, &rollback.new_token],
+        ) {
             Ok(_) if facts.old_machine_has_data => refuse(name, RecoveryRefusal::OldMachineResponds),
-            Ok(holding) => reached.extend(holding.map(|holding| Reached { name, holding, facts })),
+            Ok(contents) => reached.extend(contents.map(|contents| ReachableServer { name, contents, facts })),
             Err(refusal) => refuse(name, refusal),
         }
     }
-    let (begun, old): (Vec<&Reached>, Vec<&Reached>) =
-        reached.iter().partition(|one| one.has_data_for_token(&rollback.after));
+    let (begun, old): (Vec<&ReachableServer>, Vec<&ReachableServer>) = reached
+        .iter()
+        .partition(|one| one.has_data_for_token(&rollback.new_token));
     let steps = match begun.first() {
-        Some(_) => resume(rollback, &begun, &old, &mut refuse),
+        Some(_) => steps_for_resumed_rollback(rollback, &begun, &old, &mut refuse),
         None => {
             for name in rollback
-                .lost
+                .lost_servers
                 .iter()
                 .filter(|name| !observed.servers.contains_key(*name))
             {
-                refuse(name, RecoveryRefusal::UnknownServer);
+                refuse(name, RecoveryRefusal::UnknownLostServer);
             }
-            begin(rollback, &old, &mut refuse)
+            steps_for_new_rollback(rollback, &old, &mut refuse)
         }
     };
     steps.filter(|_| refused.is_empty()).ok_or(refused)
 }
 
-fn begin(rollback: &Rollback, all: &[&Reached], refuse: &mut impl FnMut(&String, RecoveryRefusal)) -> Option<Steps> {
-    let Snapshot { size, needs_minor, .. } = rollback.snapshot;
+fn steps_for_new_rollback(
+    rollback: &RollbackRequest,
+    all: &[&ReachableServer],
+    refuse: &mut impl FnMut(&String, RecoveryRefusal),
+) -> Option<RollbackSteps> {
+    let SnapshotInfo {
+        size_bytes,
+        min_minor_version,
+        ..
+    } = rollback.snapshot;
     for one in all {
-        let needed = size.saturating_add(LOG_SIZE);
-        if let Some(free) = one.facts.free.filter(|free| *free < needed) {
-            refuse(one.name, RecoveryRefusal::NotEnoughFreeSpace { free, needed });
+        let needed_bytes = size_bytes.saturating_add(INITIAL_WAL_BYTES);
+        if let Some(free_bytes) = one.facts.free_bytes.filter(|free_bytes| *free_bytes < needed_bytes) {
+            refuse(
+                one.name,
+                RecoveryRefusal::NotEnoughFreeSpace {
+                    free_bytes,
+                    needed_bytes,
+                },
+            );
         }
     }
     let first = all.iter().min_by_key(|one| {
-        let sight = &one.holding.member;
-        (one.startable().is_none(), !sight.has_leader, !sight.runs)
+        let sight = &one.contents.member;
+        (one.startable_member().is_none(), !sight.has_leader, !sight.is_running)
     })?;
-    if let Some(Installed { minor, quota }) = first.startable() {
-        if let Some(needs) = needs_minor.filter(|needs| minor < *needs) {
-            refuse(first.name, RecoveryRefusal::VersionTooOld { minor, needs });
+    if let Some(InstalledMember {
+        minor_version,
+        quota_bytes,
+    }) = first.startable_member()
+    {
+        if let Some(required_minor) = min_minor_version.filter(|required_minor| minor_version < *required_minor) {
+            refuse(
+                first.name,
+                RecoveryRefusal::VersionTooOld {
+                    installed_minor: minor_version,
+                    required_minor,
+                },
+            );
         }
-        if quota <= size {
-            refuse(first.name, RecoveryRefusal::QuotaTooSmall { quota, size });
+        if quota_bytes <= size_bytes {
+            refuse(
+                first.name,
+                RecoveryRefusal::QuotaTooSmall {
+                    quota: quota_bytes,
+                    snapshot_size: size_bytes,
+                },
+            );
         }
     }
     let revisions = all.iter().flat_map(|one| {
-        let recorded = one.record_for_token(&rollback.after).map(|record| record.old_revision);
-        [one.holding.revision, one.facts.revision, recorded]
+        let recorded = one
+            .record_for_token(&rollback.new_token)
+            .map(|record| record.old_revision);
+        [one.contents.revision, one.facts.stopped_member_revision, recorded]
     });
-    let known = rollback.known_revision.max(rollback.snapshot.revision);
-    Some(Steps {
-        fence: all.iter().map(|one| one.name.clone()).collect(),
-        first: first.startable().map_or(FirstMember::New, |_| FirstMember::Installed),
-        record: Record {
-            token: rollback.after.clone(),
-            sha256: rollback.snapshot.sha256.clone(),
+    let known = rollback.revision_in_state.max(rollback.snapshot.revision);
+    Some(RollbackSteps {
+        servers_to_stop: all.iter().map(|one| one.name.clone()).collect(),
+        first_member: first
+            .startable_member()
+            .map_or(FirstMemberStatus::NotYetInstalled, |_| {
+                FirstMemberStatus::AlreadyInstalled
+            }),
+        record: RollbackRecord {
+            token: rollback.new_token.clone(),
+            snapshot_sha256: rollback.snapshot.sha256.clone(),
             old_revision: revisions.flatten().fold(known, i64::max),
-            first: first.name.clone(),
+            first_server: first.name.clone(),
         },
     })
 }
 
 /// `begun` have data of the new cluster.
-fn resume(
-    rollback: &Rollback,
-    begun: &[&Reached],
-    others: &[&Reached],
+fn steps_for_resumed_rollback(
+    rollback: &RollbackRequest,
+    begun: &[&ReachableServer],
+    others: &[&ReachableServer],
     refuse: &mut impl FnMut(&String, RecoveryRefusal),
-) -> Option<Steps> {
-    let record = begun.iter().find_map(|one| one.record_for_token(&rollback.after));
-    let Some(record) = record.filter(|record| record.sha256 == rollback.snapshot.sha256) else {
-        let sha256 = record.map(|record| record.sha256.clone());
-        refuse(begun.first()?.name, RecoveryRefusal::OtherSnapshot(sha256));
+) -> Option<RollbackSteps> {
+    let record = begun.iter().find_map(|one| one.record_for_token(&rollback.new_token));
+    let Some(record) = record.filter(|record| record.snapshot_sha256 == rollback.snapshot.sha256) else {
+        let sha256 = record.map(|record| record.snapshot_sha256.clone());
+        refuse(begun.first()?.name, RecoveryRefusal::RestoredFromOtherSnapshot(sha256));
         return None;
     };
     // A member that is joining the new cluster keeps its permit.
-    let is_old = |one: &&&Reached| one.holding.member.token.as_ref() != Some(&rollback.after);
-    Some(Steps {
-        fence: others.iter().filter(is_old).map(|one| one.name.clone()).collect(),
-        first: FirstMember::Restored,
+    let is_old = |one: &&&ReachableServer| one.contents.member.cluster_token.as_ref() != Some(&rollback.new_token);
+    Some(RollbackSteps {
+        servers_to_stop: others.iter().filter(is_old).map(|one| one.name.clone()).collect(),
+        first_member: FirstMemberStatus::AlreadyRestored,
         record: record.clone(),
     })
 }

@@ -7,39 +7,39 @@ use std::net::IpAddr;
 
 /// A server of the map, with the machine that answered for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
+pub struct LocatedServer {
     pub network: String,
-    pub private: IpAddr,
-    pub public: Option<IpAddr>,
+    pub private_address: IpAddr,
+    pub public_address: Option<IpAddr>,
     /// Whether it is new in the map, or its place in it changed.
-    pub moved: bool,
+    pub is_new_or_moved: bool,
     /// The machine that answered; `None` if none did.
-    pub machine: Option<Machine>,
+    pub machine: Option<MachineIdentity>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Machine {
+pub struct MachineIdentity {
     /// An ID that is unique among running machines. `None` if it could not be read.
-    pub system: Option<String>,
+    pub system_id: Option<String>,
     /// The name of the member of this cluster that its files are of.
-    pub member: Option<String>,
+    pub member_name: Option<String>,
     /// The token of another cluster of the same name.
-    pub other_token: Option<String>,
+    pub other_cluster_token: Option<String>,
     /// The addresses on its interfaces; empty if they could not be read.
-    pub addresses: BTreeSet<IpAddr>,
+    pub interface_addresses: BTreeSet<IpAddr>,
 }
 
 /// Why the machine that answered for a server is not the right one, or an address is not that server's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Misplaced {
+pub enum LocationError {
     /// The machine holds the member of another name.
-    OtherMember(String),
+    HoldsOtherMember(String),
     /// The machine holds the member of another name, and so does that server's own machine.
-    CopyOf(String),
+    CopyOfOtherServer(String),
     /// The machine belongs to another cluster of the same name.
     OtherCluster(String),
     /// The same machine answers for another server.
-    SameMachine(String),
+    SameMachineAsOtherServer(String),
     /// The machine does not have the private address, and the machine of another server does.
     PrivateAddressOnOtherServer(IpAddr, String),
     /// The machine does not have the public address, and the machine of another server does.
@@ -48,14 +48,14 @@ pub enum Misplaced {
     OtherMemberResponds(IpAddr, String),
 }
 
-impl Misplaced {
+impl LocationError {
     /// A stable name for what is wrong.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::OtherMember(_) => "other-member",
-            Self::CopyOf(_) => "copy-of-another",
+            Self::HoldsOtherMember(_) => "other-member",
+            Self::CopyOfOtherServer(_) => "copy-of-another",
             Self::OtherCluster(_) => "other-cluster",
-            Self::SameMachine(_) => "same-machine",
+            Self::SameMachineAsOtherServer(_) => "same-machine",
             Self::PrivateAddressOnOtherServer(..) => "private-address-of-another",
             Self::PublicAddressOnOtherServer(..) => "public-address-of-another",
             Self::OtherMemberResponds(..) => "answered-by-another",
@@ -63,11 +63,11 @@ impl Misplaced {
     }
 }
 
-impl fmt::Display for Misplaced {
+impl fmt::Display for LocationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::OtherMember(name) => write!(f, "leads to the machine that holds the member {name}"),
-            Self::CopyOf(name) => write!(
+            Self::HoldsOtherMember(name) => write!(f, "leads to the machine that holds the member {name}"),
+            Self::CopyOfOtherServer(name) => write!(
                 f,
                 "leads to a copy of the machine of {name}: both hold the member {name}"
             ),
@@ -75,7 +75,7 @@ impl fmt::Display for Misplaced {
                 f,
                 "leads to a machine of a different cluster of the same name, whose token is {token:?}"
             ),
-            Self::SameMachine(other) => write!(f, "leads to the same machine as the server {other}"),
+            Self::SameMachineAsOtherServer(other) => write!(f, "leads to the same machine as the server {other}"),
             Self::PrivateAddressOnOtherServer(address, other) => write!(
                 f,
                 "has the private_address {address}, which is on an interface of {other} and not on its own machine"
@@ -93,72 +93,87 @@ impl fmt::Display for Misplaced {
 }
 
 /// The problems, by server name. Servers that did not answer are not judged.
-pub fn misplaced(servers: &BTreeMap<String, Server>) -> BTreeMap<String, Vec<Misplaced>> {
+pub fn find_location_errors(servers: &BTreeMap<String, LocatedServer>) -> BTreeMap<String, Vec<LocationError>> {
     let judged = servers.iter().map(|(name, server)| {
         let wrong = server
             .machine
             .as_ref()
-            .map(|machine| judge(name, server, machine, servers));
+            .map(|machine| errors_for_server(name, server, machine, servers));
         (name.clone(), wrong.unwrap_or_default())
     });
     judged.filter(|(_, wrong)| !wrong.is_empty()).collect()
 }
 
-fn judge(name: &str, server: &Server, machine: &Machine, all: &BTreeMap<String, Server>) -> Vec<Misplaced> {
+fn errors_for_server(
+    name: &str,
+    server: &LocatedServer,
+    machine: &MachineIdentity,
+    all: &BTreeMap<String, LocatedServer>,
+) -> Vec<LocationError> {
     let mut wrong = Vec::new();
-    if let Some(member) = machine.member.as_ref().filter(|member| *member != name) {
+    if let Some(member) = machine.member_name.as_ref().filter(|member| *member != name) {
         // If that server has moved too, either machine may be the original.
-        let original = all.get(member).filter(|original| !original.moved);
+        let original = all.get(member).filter(|original| !original.is_new_or_moved);
         let original = original.and_then(|original| original.machine.as_ref());
-        let is_copy =
-            original.is_some_and(|original| original.member == machine.member && original.system != machine.system);
+        let is_copy = original.is_some_and(|original| {
+            original.member_name == machine.member_name && original.system_id != machine.system_id
+        });
         wrong.push(match is_copy {
-            true => Misplaced::CopyOf(member.clone()),
-            false => Misplaced::OtherMember(member.clone()),
+            true => LocationError::CopyOfOtherServer(member.clone()),
+            false => LocationError::HoldsOtherMember(member.clone()),
         });
     }
-    if let Some(token) = machine.other_token.as_ref().filter(|_| server.moved) {
-        wrong.push(Misplaced::OtherCluster(token.clone()));
+    if let Some(token) = machine.other_cluster_token.as_ref().filter(|_| server.is_new_or_moved) {
+        wrong.push(LocationError::OtherCluster(token.clone()));
     }
     let others = || {
         let others = all.iter().filter(|(other, _)| *other != name);
         others.filter_map(|(other, there)| Some((other, there, there.machine.as_ref()?)))
     };
-    if machine.system.is_some() {
-        let same = others().filter(|(_, _, there)| there.system == machine.system);
-        wrong.extend(same.map(|(other, ..)| Misplaced::SameMachine(other.clone())));
+    if machine.system_id.is_some() {
+        let same = others().filter(|(_, _, there)| there.system_id == machine.system_id);
+        wrong.extend(same.map(|(other, ..)| LocationError::SameMachineAsOtherServer(other.clone())));
     }
-    if machine.addresses.is_empty() {
+    if machine.interface_addresses.is_empty() {
         return wrong;
     }
-    let lacks = |address: &IpAddr| !machine.addresses.contains(&address.to_canonical());
+    let lacks = |address: &IpAddr| !machine.interface_addresses.contains(&address.to_canonical());
     // Several networks may have the same private addresses.
-    if lacks(&server.private)
+    if lacks(&server.private_address)
         && let Some((other, ..)) = others().find(|(_, there, machine)| {
-            there.network == server.network && machine.addresses.contains(&server.private.to_canonical())
+            there.network == server.network
+                && machine
+                    .interface_addresses
+                    .contains(&server.private_address.to_canonical())
         })
     {
-        wrong.push(Misplaced::PrivateAddressOnOtherServer(server.private, other.clone()));
+        wrong.push(LocationError::PrivateAddressOnOtherServer(
+            server.private_address,
+            other.clone(),
+        ));
     }
     // A server that has the address by its own account passes connections on to those behind it.
-    if let Some(public) = server.public.filter(lacks)
+    if let Some(public) = server.public_address.filter(lacks)
         && let Some((other, ..)) = others().find(|(_, there, machine)| {
-            machine.addresses.contains(&public.to_canonical())
-                && there.public.map(|address| address.to_canonical()) != Some(public.to_canonical())
-                && there.private.to_canonical() != public.to_canonical()
+            machine.interface_addresses.contains(&public.to_canonical())
+                && there.public_address.map(|address| address.to_canonical()) != Some(public.to_canonical())
+                && there.private_address.to_canonical() != public.to_canonical()
         })
     {
-        wrong.push(Misplaced::PublicAddressOnOtherServer(public, other.clone()));
+        wrong.push(LocationError::PublicAddressOnOtherServer(public, other.clone()));
     }
     wrong
 }
 
 /// The server of the map at whose machine another name's machine is; `None` if it is a machine of its own.
-pub fn stays_as<'s>(machine: &Machine, servers: &'s BTreeMap<String, Server>) -> Option<&'s str> {
-    machine.system.as_ref()?;
+pub fn server_on_same_machine<'s>(
+    machine: &MachineIdentity,
+    servers: &'s BTreeMap<String, LocatedServer>,
+) -> Option<&'s str> {
+    machine.system_id.as_ref()?;
     let found = servers.iter().find(|(_, server)| {
         let there = server.machine.as_ref();
-        there.is_some_and(|there| there.system == machine.system)
+        there.is_some_and(|there| there.system_id == machine.system_id)
     });
     found.map(|(name, _)| name.as_str())
 }
@@ -174,34 +189,41 @@ mod tests {
     }
 
     /// A server with a machine that is called `system`, and on which `member` lies.
-    fn server(network: &str, private: &str, public: &str, system: &str, member: &str, addresses: &[&str]) -> Server {
-        Server {
+    fn server(
+        network: &str,
+        private: &str,
+        public: &str,
+        system: &str,
+        member: &str,
+        addresses: &[&str],
+    ) -> LocatedServer {
+        LocatedServer {
             network: network.to_owned(),
-            private: ip(private),
-            public: Some(ip(public)),
-            moved: true,
-            machine: Some(Machine {
-                system: Some(system.to_owned()),
-                member: Some(member.to_owned()).filter(|member| !member.is_empty()),
-                other_token: None,
-                addresses: addresses.iter().map(|address| ip(address)).collect(),
+            private_address: ip(private),
+            public_address: Some(ip(public)),
+            is_new_or_moved: true,
+            machine: Some(MachineIdentity {
+                system_id: Some(system.to_owned()),
+                member_name: Some(member.to_owned()).filter(|member| !member.is_empty()),
+                other_cluster_token: None,
+                interface_addresses: addresses.iter().map(|address| ip(address)).collect(),
             }),
         }
     }
 
-    fn codes(servers: &[(&str, Server)]) -> Vec<(String, Vec<&'static str>)> {
+    fn error_codes(servers: &[(&str, LocatedServer)]) -> Vec<(String, Vec<&'static str>)> {
         let servers = servers
             .iter()
             .map(|(name, server)| ((*name).to_owned(), server.clone()))
             .collect();
-        let wrong = misplaced(&servers).into_iter();
+        let wrong = find_location_errors(&servers).into_iter();
         wrong
-            .map(|(name, wrong)| (name, wrong.iter().map(Misplaced::code).collect()))
+            .map(|(name, wrong)| (name, wrong.iter().map(LocationError::code).collect()))
             .collect()
     }
 
     #[test]
-    fn every_server_at_its_own_machine_is_right() {
+    fn servers_on_their_own_machines_have_no_errors() {
         // Two networks with the same private addresses, public ones that a NAT has, and one that does not answer.
         let mut unidentified = server("A", "10.0.0.12", "203.0.113.12", "", "", &[]);
         unidentified.machine = None;
@@ -223,11 +245,11 @@ mod tests {
                 server("B", "10.0.0.11", "203.0.113.21", "m3", "", &["10.0.0.11", "172.17.0.1"]),
             ),
         ];
-        assert_eq!(codes(&right), []);
+        assert_eq!(error_codes(&right), []);
     }
 
     #[test]
-    fn servers_that_changed_places_are_both_named() {
+    fn servers_that_swapped_machines_are_both_reported() {
         let swapped = [
             (
                 "a1",
@@ -243,11 +265,11 @@ mod tests {
             ),
         ];
         let named = |name: &str| (name.to_owned(), vec!["other-member"]);
-        assert_eq!(codes(&swapped), [named("a1"), named("b1")]);
+        assert_eq!(error_codes(&swapped), [named("a1"), named("b1")]);
     }
 
     #[test]
-    fn addresses_that_the_way_in_does_not_use_are_looked_for_at_the_others() {
+    fn an_address_on_another_servers_interface_is_reported() {
         // The provider logs in by addresses of their own, so each machine is the right one.
         let crossed = |network: &str| {
             [
@@ -277,13 +299,16 @@ mod tests {
         };
         let both = ["private-address-of-another", "public-address-of-another"];
         let named = |name: &str, codes: &[&'static str]| (name.to_owned(), codes.to_vec());
-        assert_eq!(codes(&crossed("A")), [named("a1", &both), named("a2", &both)]);
+        assert_eq!(error_codes(&crossed("A")), [named("a1", &both), named("a2", &both)]);
         // Another network may have the same private addresses.
-        assert_eq!(codes(&crossed("B")), [named("a1", &both[1..]), named("a2", &both[1..])]);
+        assert_eq!(
+            error_codes(&crossed("B")),
+            [named("a1", &both[1..]), named("a2", &both[1..])]
+        );
     }
 
     #[test]
-    fn a_server_may_pass_connections_on_to_one_behind_it() {
+    fn a_server_may_forward_connections_to_one_behind_it() {
         let behind = [
             (
                 "a1",
@@ -301,7 +326,7 @@ mod tests {
                 server("A", "10.0.0.12", "203.0.113.11", "m2", "a2", &["10.0.0.12"]),
             ),
         ];
-        assert_eq!(codes(&behind), []);
+        assert_eq!(error_codes(&behind), []);
     }
 
     #[test]
@@ -318,24 +343,24 @@ mod tests {
         ];
         let named = |name: &str, code| (name.to_owned(), vec![code]);
         assert_eq!(
-            codes(&twice),
+            error_codes(&twice),
             [named("a1", "same-machine"), named("a2", "same-machine")]
         );
         if let Some(machine) = &mut twice[1].1.machine {
-            machine.system = Some("m2".to_owned());
-            machine.other_token = Some("another".to_owned());
+            machine.system_id = Some("m2".to_owned());
+            machine.other_cluster_token = Some("another".to_owned());
         }
-        assert_eq!(codes(&twice), [named("a2", "other-cluster")]);
+        assert_eq!(error_codes(&twice), [named("a2", "other-cluster")]);
         // Where it always was, the member's own look says what to do.
-        twice[1].1.moved = false;
-        assert_eq!(codes(&twice), []);
+        twice[1].1.is_new_or_moved = false;
+        assert_eq!(error_codes(&twice), []);
     }
 
     proptest! {
         /// Names moved around among machines that hold members: each that is at another one's machine is named, and no other.
         #[test]
-        fn each_name_that_moved_is_named(places in Just((0usize..6).collect::<Vec<_>>()).prop_shuffle(), unidentified in 0usize..7) {
-            let servers: BTreeMap<String, Server> = places
+        fn exactly_the_servers_on_a_wrong_machine_are_reported(places in Just((0usize..6).collect::<Vec<_>>()).prop_shuffle(), unidentified in 0usize..7) {
+            let servers: BTreeMap<String, LocatedServer> = places
                 .iter()
                 .enumerate()
                 .map(|(name, place)| {
@@ -345,7 +370,7 @@ mod tests {
                     (format!("s{name}"), server)
                 })
                 .collect();
-            let wrong: BTreeSet<String> = misplaced(&servers).into_keys().collect();
+            let wrong: BTreeSet<String> = find_location_errors(&servers).into_keys().collect();
             let expected = places.iter().enumerate().filter(|(name, place)| name != *place && *name != unidentified);
             prop_assert_eq!(wrong, expected.map(|(name, _)| format!("s{name}")).collect::<BTreeSet<_>>());
         }

@@ -5,30 +5,30 @@ use std::fmt;
 
 /// A server that is to leave the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leaving {
+pub struct ServerToRemove {
     /// Its observed state; `None` if it is unreachable.
     pub contents: Option<ServerContents>,
     /// Whether the cluster lists its member.
-    pub listed: Listed,
+    pub list_status: MemberListing,
 }
 
 /// The observed state of a reachable server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerContents {
-    pub runs: bool,
+    pub member_is_running: bool,
     /// Where its member's data is.
-    pub data: Option<String>,
+    pub member_data_dir: Option<String>,
     /// The other name under which the same machine stays in the map.
-    pub stays_as: Option<String>,
+    pub stays_under_name: Option<String>,
 }
 
 /// Whether a member is in a member list that a quorum confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Listed {
+pub enum MemberListing {
     /// It has the member, with this ID.
-    Yes(u64),
+    ListedWithId(u64),
     /// It does not have it.
-    No,
+    NotListed,
     /// No quorum answered.
     Unknown,
 }
@@ -37,13 +37,13 @@ pub enum Listed {
 pub enum ServerRemovalDecision {
     /// Stop the leftover member and set its data aside: it is no longer in the member list. Only under the cluster's lock, after another look at the
     /// list: another run may add the member again.
-    Take,
+    StopAndMoveDataAside,
     /// Remove the cluster's files, unless a member appears there after all.
-    TakeIfEmpty,
+    CleanUpIfEmpty,
     /// The machine stays in the map under another name: nothing is taken away.
-    Stays(String),
+    StaysUnderOtherName(String),
     /// It was not reached, and its member is no longer the cluster's: it is left as it is.
-    LeftBehind,
+    SkipUnreachable,
     /// Nothing may be changed on any server.
     Refuse(ServerRemovalRefusal),
 }
@@ -54,28 +54,28 @@ pub enum ServerRemovalDecision {
 pub enum ServerRemovalRefusal {
     /// The cluster lists its member.
     #[strum(serialize = "member-listed")]
-    Listed(u64),
+    MemberStillListed(u64),
     /// Its member runs, and no quorum says whether the cluster lists it.
     #[strum(serialize = "member-running")]
-    Runs,
+    MemberStillRunning,
     /// It holds data, and no quorum says whether the cluster lists its member.
     #[strum(serialize = "holds-data")]
-    Holds(String),
+    HasMemberData(String),
     /// It was not reached, and no quorum says whether the cluster lists its member.
     #[strum(serialize = "unreached")]
-    Unknown,
+    UnreachableWithoutQuorum,
 }
 
 impl fmt::Display for ServerRemovalRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Listed(id) => write!(f, "the cluster still lists its member, with the ID {id:x}"),
-            Self::Runs => f.write_str("its member is still running, and no quorum of the cluster responds"),
-            Self::Holds(path) => write!(
+            Self::MemberStillListed(id) => write!(f, "the cluster still lists its member, with the ID {id:x}"),
+            Self::MemberStillRunning => f.write_str("its member is still running, and no quorum of the cluster responds"),
+            Self::HasMemberData(path) => write!(
                 f,
                 "the server holds member data in {path}, and no quorum of the cluster responds"
             ),
-            Self::Unknown => f.write_str(
+            Self::UnreachableWithoutQuorum => f.write_str(
                 "the server could not be reached, and no quorum of the cluster responds. So the provider can't tell whether the server's member is still \
                  a voting member",
             ),
@@ -84,23 +84,27 @@ impl fmt::Display for ServerRemovalRefusal {
 }
 
 /// Decides about a server that is to leave the map of a founded cluster.
-pub fn decide(leaving: &Leaving) -> ServerRemovalDecision {
+pub fn decide_server_removal(leaving: &ServerToRemove) -> ServerRemovalDecision {
     let there = leaving.contents.as_ref();
-    if let Listed::Yes(id) = leaving.listed {
-        return ServerRemovalDecision::Refuse(ServerRemovalRefusal::Listed(id));
+    if let MemberListing::ListedWithId(id) = leaving.list_status {
+        return ServerRemovalDecision::Refuse(ServerRemovalRefusal::MemberStillListed(id));
     }
-    if let Some(name) = there.and_then(|there| there.stays_as.clone()) {
-        return ServerRemovalDecision::Stays(name);
+    if let Some(name) = there.and_then(|there| there.stays_under_name.clone()) {
+        return ServerRemovalDecision::StaysUnderOtherName(name);
     }
-    match (there, leaving.listed) {
-        (Some(there), Listed::No) if there.runs || there.data.is_some() => ServerRemovalDecision::Take,
-        (None, Listed::No) => ServerRemovalDecision::LeftBehind,
-        (Some(there), _) if there.runs => ServerRemovalDecision::Refuse(ServerRemovalRefusal::Runs),
-        (Some(there), _) => match &there.data {
-            Some(path) => ServerRemovalDecision::Refuse(ServerRemovalRefusal::Holds(path.clone())),
-            None => ServerRemovalDecision::TakeIfEmpty,
+    match (there, leaving.list_status) {
+        (Some(there), MemberListing::NotListed) if there.member_is_running || there.member_data_dir.is_some() => {
+            ServerRemovalDecision::StopAndMoveDataAside
+        }
+        (None, MemberListing::NotListed) => ServerRemovalDecision::SkipUnreachable,
+        (Some(there), _) if there.member_is_running => {
+            ServerRemovalDecision::Refuse(ServerRemovalRefusal::MemberStillRunning)
+        }
+        (Some(there), _) => match &there.member_data_dir {
+            Some(path) => ServerRemovalDecision::Refuse(ServerRemovalRefusal::HasMemberData(path.clone())),
+            None => ServerRemovalDecision::CleanUpIfEmpty,
         },
-        (None, _) => ServerRemovalDecision::Refuse(ServerRemovalRefusal::Unknown),
+        (None, _) => ServerRemovalDecision::Refuse(ServerRemovalRefusal::UnreachableWithoutQuorum),
     }
 }
 
@@ -110,38 +114,40 @@ mod tests {
 
     use super::*;
 
-    fn any_leaving() -> impl Strategy<Value = Leaving> {
-        let listed = prop_oneof![
-            any::<u64>().prop_map(Listed::Yes),
-            Just(Listed::No),
-            Just(Listed::Unknown)
+    fn any_server_to_remove() -> impl Strategy<Value = ServerToRemove> {
+        let list_status = prop_oneof![
+            any::<u64>().prop_map(MemberListing::ListedWithId),
+            Just(MemberListing::NotListed),
+            Just(MemberListing::Unknown)
         ];
-        let contents = (any::<bool>(), any::<bool>(), any::<bool>()).prop_map(|(runs, data, stays)| ServerContents {
-            runs,
-            data: data.then(|| "/var/lib/etcd/main".to_owned()),
-            stays_as: stays.then(|| "other".to_owned()),
-        });
-        (prop::option::of(contents), listed).prop_map(|(contents, listed)| Leaving { contents, listed })
+        let contents =
+            (any::<bool>(), any::<bool>(), any::<bool>()).prop_map(|(member_is_running, data, stays)| ServerContents {
+                member_is_running,
+                member_data_dir: data.then(|| "/var/lib/etcd/main".to_owned()),
+                stays_under_name: stays.then(|| "other".to_owned()),
+            });
+        (prop::option::of(contents), list_status)
+            .prop_map(|(contents, list_status)| ServerToRemove { contents, list_status })
     }
 
     proptest! {
         #[test]
-        fn a_member_that_may_have_a_vote_keeps_its_server_in_the_map(leaving in any_leaving()) {
-            let decision = decide(&leaving);
-            if let Listed::Yes(id) = leaving.listed {
-                prop_assert_eq!(&decision, &ServerRemovalDecision::Refuse(ServerRemovalRefusal::Listed(id)));
+        fn a_server_is_not_removed_while_its_member_may_have_a_vote(leaving in any_server_to_remove()) {
+            let decision = decide_server_removal(&leaving);
+            if let MemberListing::ListedWithId(id) = leaving.list_status {
+                prop_assert_eq!(&decision, &ServerRemovalDecision::Refuse(ServerRemovalRefusal::MemberStillListed(id)));
             }
-            let holds = leaving.contents.as_ref().is_none_or(|there| there.runs || there.data.is_some());
-            let stays = leaving.contents.as_ref().is_some_and(|there| there.stays_as.is_some());
-            if leaving.listed == Listed::Unknown && holds && !stays {
+            let holds = leaving.contents.as_ref().is_none_or(|there| there.member_is_running || there.member_data_dir.is_some());
+            let stays = leaving.contents.as_ref().is_some_and(|there| there.stays_under_name.is_some());
+            if leaving.list_status == MemberListing::Unknown && holds && !stays {
                 prop_assert!(matches!(decision, ServerRemovalDecision::Refuse(_)), "{decision:?}");
             }
             // A machine that stays under another name is never cleared.
             if stays {
-                prop_assert!(matches!(decision, ServerRemovalDecision::Stays(_) | ServerRemovalDecision::Refuse(_)), "{decision:?}");
+                prop_assert!(matches!(decision, ServerRemovalDecision::StaysUnderOtherName(_) | ServerRemovalDecision::Refuse(_)), "{decision:?}");
             }
             // One that has left, as a quorum confirms, is never in the way.
-            if leaving.listed == Listed::No {
+            if leaving.list_status == MemberListing::NotListed {
                 prop_assert!(!matches!(decision, ServerRemovalDecision::Refuse(_)), "{decision:?}");
             }
         }

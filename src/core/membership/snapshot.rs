@@ -4,18 +4,18 @@ use std::fmt;
 use std::time::Duration;
 
 /// How far a member may lag behind the newest entry that anybody knows of: a moment's work.
-const LAG: u64 = 5000;
+const MAX_LAG_ENTRIES: u64 = 5000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Candidate {
+pub struct SnapshotCandidate {
     pub name: String,
     pub has_leader: bool,
-    pub leads: bool,
-    pub votes: bool,
+    pub is_leader: bool,
+    pub is_voter: bool,
     /// Whether an alarm, or a comparison with the others, says that its data is corrupt.
-    pub corrupt: bool,
+    pub is_corrupt: bool,
     /// The newest entry that it has applied.
-    pub applied: u64,
+    pub applied_index: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
@@ -27,10 +27,10 @@ pub enum SnapshotRefusal {
     NoQuorum(Vec<String>),
     /// All that answer have corrupt data.
     #[strum(serialize = "corrupt")]
-    Corrupt(Vec<String>),
+    AllMembersCorrupt(Vec<String>),
     /// The one that was asked for does not answer.
     #[strum(serialize = "member-unresponsive")]
-    Unresponsive(String),
+    RequestedMemberUnresponsive(String),
 }
 
 impl fmt::Display for SnapshotRefusal {
@@ -46,12 +46,12 @@ impl fmt::Display for SnapshotRefusal {
                  from one of them anyway, name it in `member`",
                 names.join(", ")
             ),
-            SnapshotRefusal::Corrupt(names) => write!(
+            SnapshotRefusal::AllMembersCorrupt(names) => write!(
                 f,
                 "etcd reports that the data of every member that responds is corrupt ({}). To take the snapshot from one of them anyway, name it in `member`",
                 names.join(", ")
             ),
-            SnapshotRefusal::Unresponsive(name) => write!(
+            SnapshotRefusal::RequestedMemberUnresponsive(name) => write!(
                 f,
                 "the member on {name}, which `member` names, does not answer. Name a different member, or remove `member`"
             ),
@@ -64,23 +64,26 @@ impl fmt::Display for SnapshotRefusal {
 ///
 /// # Errors
 /// If no member's data can be trusted to be current.
-pub fn choose<'c>(candidates: &'c [Candidate], wanted: Option<&str>) -> Result<&'c Candidate, SnapshotRefusal> {
+pub fn choose_snapshot_member<'c>(
+    candidates: &'c [SnapshotCandidate],
+    wanted: Option<&str>,
+) -> Result<&'c SnapshotCandidate, SnapshotRefusal> {
     if let Some(wanted) = wanted {
         let found = candidates.iter().find(|one| one.name == wanted);
-        return found.ok_or_else(|| SnapshotRefusal::Unresponsive(wanted.to_owned()));
+        return found.ok_or_else(|| SnapshotRefusal::RequestedMemberUnresponsive(wanted.to_owned()));
     }
     let names = || candidates.iter().map(|one| one.name.clone()).collect();
     if candidates.is_empty() {
         return Err(SnapshotRefusal::NoMemberResponds);
     }
-    if candidates.iter().all(|one| one.corrupt) {
-        return Err(SnapshotRefusal::Corrupt(names()));
+    if candidates.iter().all(|one| one.is_corrupt) {
+        return Err(SnapshotRefusal::AllMembersCorrupt(names()));
     }
-    let newest = candidates.iter().map(|one| one.applied).max().unwrap_or(0);
-    let fit = candidates.iter().filter(|one| one.has_leader && !one.corrupt);
+    let newest = candidates.iter().map(|one| one.applied_index).max().unwrap_or(0);
+    let fit = candidates.iter().filter(|one| one.has_leader && !one.is_corrupt);
     let best = fit.min_by_key(|one| {
-        let lags = newest.saturating_sub(one.applied) > LAG;
-        (lags, !one.votes, one.leads, &one.name)
+        let lags = newest.saturating_sub(one.applied_index) > MAX_LAG_ENTRIES;
+        (lags, !one.is_voter, one.is_leader, &one.name)
     });
     best.ok_or_else(|| SnapshotRefusal::NoQuorum(names()))
 }
@@ -88,16 +91,17 @@ pub fn choose<'c>(candidates: &'c [Candidate], wanted: Option<&str>) -> Result<&
 /// Which snapshots stay. A snapshot is deleted if either limit says so.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
-    pub keep: Option<usize>,
+    pub max_count: Option<usize>,
     pub max_age: Option<Duration>,
 }
 
 impl Retention {
     /// The snapshots to delete, of these with their ages, the oldest first. The newest one always stays.
-    pub fn superfluous<T>(self, oldest_first: Vec<(Duration, T)>) -> Vec<T> {
+    pub fn snapshots_to_delete<T>(self, oldest_first: Vec<(Duration, T)>) -> Vec<T> {
         let newer = (1..oldest_first.len()).rev();
-        let goes =
-            |newer, age| self.keep.is_some_and(|keep| newer >= keep) || self.max_age.is_some_and(|most| age > most);
+        let goes = |newer, age| {
+            self.max_count.is_some_and(|keep| newer >= keep) || self.max_age.is_some_and(|most| age > most)
+        };
         newer
             .zip(oldest_first)
             .filter_map(|(newer, (age, one))| goes(newer, age).then_some(one))
@@ -111,20 +115,21 @@ mod tests {
 
     use super::*;
 
-    fn candidate(name: &str, leads: bool, applied: u64) -> Candidate {
-        Candidate {
+    fn candidate(name: &str, is_leader: bool, applied_index: u64) -> SnapshotCandidate {
+        SnapshotCandidate {
             name: name.to_owned(),
             has_leader: true,
-            leads,
-            votes: true,
-            corrupt: false,
-            applied,
+            is_leader,
+            is_voter: true,
+            is_corrupt: false,
+            applied_index,
         }
     }
 
     #[test]
-    fn a_follower_that_has_caught_up_is_taken() {
-        let chosen = |candidates: &[Candidate]| choose(candidates, None).map(|one| one.name.clone());
+    fn a_follower_that_has_caught_up_is_chosen() {
+        let chosen =
+            |candidates: &[SnapshotCandidate]| choose_snapshot_member(candidates, None).map(|one| one.name.clone());
         let all = [
             candidate("a", true, 9000),
             candidate("b", false, 100),
@@ -143,10 +148,15 @@ mod tests {
             chosen(std::slice::from_ref(&alone)),
             Err(SnapshotRefusal::NoQuorum(vec!["a".to_owned()]))
         );
-        assert_eq!(choose(std::slice::from_ref(&alone), Some("a")).unwrap().name, "a");
         assert_eq!(
-            choose(&[alone], Some("b")),
-            Err(SnapshotRefusal::Unresponsive("b".to_owned()))
+            choose_snapshot_member(std::slice::from_ref(&alone), Some("a"))
+                .unwrap()
+                .name,
+            "a"
+        );
+        assert_eq!(
+            choose_snapshot_member(&[alone], Some("b")),
+            Err(SnapshotRefusal::RequestedMemberUnresponsive("b".to_owned()))
         );
     }
 
@@ -155,21 +165,21 @@ mod tests {
         fn a_member_that_may_be_old_or_corrupt_is_never_chosen(
             seen in prop::collection::vec((any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>(), 0u64..20_000), 0..8)
         ) {
-            let all: Vec<Candidate> = seen.into_iter().enumerate().map(|(at, (has_leader, leads, votes, corrupt, applied))| Candidate {
-                name: format!("s{at}"), has_leader, leads: leads && has_leader, votes, corrupt, applied,
+            let all: Vec<SnapshotCandidate> = seen.into_iter().enumerate().map(|(at, (has_leader, leads, is_voter, is_corrupt, applied_index))| SnapshotCandidate {
+                name: format!("s{at}"), has_leader, is_leader: leads && has_leader, is_voter, is_corrupt, applied_index,
             }).collect();
-            let fit = all.iter().any(|one| one.has_leader && !one.corrupt);
-            match choose(&all, None) {
-                Ok(one) => prop_assert!(one.has_leader && !one.corrupt),
+            let fit = all.iter().any(|one| one.has_leader && !one.is_corrupt);
+            match choose_snapshot_member(&all, None) {
+                Ok(one) => prop_assert!(one.has_leader && !one.is_corrupt),
                 Err(_) => prop_assert!(!fit),
             }
         }
 
         #[test]
-        fn the_newest_stay(count in 0u64..20, keep in 1u64..25, most in 0u64..30) {
+        fn retention_keeps_the_newest_snapshots(count in 0u64..20, keep in 1u64..25, most in 0u64..30) {
             let ages: Vec<u64> = (5..5 + count).rev().collect();
-            let retention = Retention { keep: usize::try_from(keep).ok(), max_age: Some(Duration::from_secs(most)) };
-            let gone = retention.superfluous(ages.iter().map(|age| (Duration::from_secs(*age), *age)).collect());
+            let retention = Retention { max_count: usize::try_from(keep).ok(), max_age: Some(Duration::from_secs(most)) };
+            let gone = retention.snapshots_to_delete(ages.iter().map(|age| (Duration::from_secs(*age), *age)).collect());
             let stay = keep.min(most.saturating_sub(4)).max(1);
             prop_assert_eq!(gone, (5 + stay..5 + count).rev().collect::<Vec<_>>());
         }

@@ -23,14 +23,14 @@ impl Socket {
     pub fn parse(text: &str, big_endian: bool) -> Option<Self> {
         let (local, remote) = text.split_once(' ')?;
         Some(Self {
-            local: end(local, big_endian)?,
-            remote: end(remote, big_endian)?,
+            local: parse_socket_address(local, big_endian)?,
+            remote: parse_socket_address(remote, big_endian)?,
         })
     }
 }
 
-fn end(text: &str, big_endian: bool) -> Option<SocketAddr> {
-    if let Some(end) = read_by_people(text) {
+fn parse_socket_address(text: &str, big_endian: bool) -> Option<SocketAddr> {
+    if let Some(end) = parse_ss_address(text) {
         return Some(end);
     }
     let (address, port) = text.split_once(':')?;
@@ -55,7 +55,7 @@ fn end(text: &str, big_endian: bool) -> Option<SocketAddr> {
 }
 
 /// `10.0.0.11:2380`, `[2001:db8::1]:2380`, `[fe80::1]%eth0:2380` or `[fe80::1%eth0]:2380`.
-fn read_by_people(text: &str) -> Option<SocketAddr> {
+fn parse_ss_address(text: &str) -> Option<SocketAddr> {
     let (address, port) = text.rsplit_once(':')?;
     let address = address.split('%').next()?;
     let address: IpAddr = address.trim_matches(['[', ']']).parse().ok()?;
@@ -65,7 +65,7 @@ fn read_by_people(text: &str) -> Option<SocketAddr> {
 /// The address by which the connections of one member come to another. `outgoing` are its connections to that one;
 /// `incoming` those that reached that one's peer port; `expected` is the address by which that one would dial it; `others`
 /// are the addresses of the other members, by which it can't be told.
-pub fn source(
+pub fn observed_source_address(
     outgoing: &[Socket],
     incoming: &[Socket],
     expected: Option<IpAddr>,
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernels_form_is_read() {
+    fn the_proc_net_tcp_format_is_parsed() {
         let seen = Socket::parse("0B00000A:D431 1571CBCB:094C", false).unwrap();
         assert_eq!(seen, socket("10.0.0.11:54321", "203.203.113.21:2380"));
         let mapped = "0000000000000000FFFF00000B00000A:094C 0000000000000000FFFF00001571CBCB:D431";
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_for_people_is_read() {
+    fn the_ss_format_is_parsed() {
         let seen = Socket::parse("10.0.0.11:2380 203.0.113.21:43210", false).unwrap();
         assert_eq!(seen, socket("10.0.0.11:2380", "203.0.113.21:43210"));
         let mapped = Socket::parse("[::ffff:10.0.0.11]:2380 [::ffff:203.0.113.21]:43210", false);
@@ -134,7 +134,7 @@ mod tests {
         let others = BTreeSet::from(["203.0.113.11".parse().unwrap()]);
         let expected = Some("203.0.113.21".parse().unwrap());
         assert_eq!(
-            source(&outgoing, &incoming, expected, &others),
+            observed_source_address(&outgoing, &incoming, expected, &others),
             Some("203.0.113.29".parse().unwrap())
         );
     }
@@ -144,7 +144,13 @@ mod tests {
         let outgoing = [socket("10.0.0.11:40001", "203.0.113.30:2380")];
         let incoming = [socket("192.168.7.31:2380", "203.0.113.21:999")];
         let expected: Option<IpAddr> = Some("203.0.113.21".parse().unwrap());
-        assert_eq!(source(&outgoing, &incoming, expected, &BTreeSet::new()), expected);
-        assert_eq!(source(&outgoing, &incoming, None, &BTreeSet::new()), None);
+        assert_eq!(
+            observed_source_address(&outgoing, &incoming, expected, &BTreeSet::new()),
+            expected
+        );
+        assert_eq!(
+            observed_source_address(&outgoing, &incoming, None, &BTreeSet::new()),
+            None
+        );
     }
 }

@@ -8,20 +8,20 @@ use super::quorum;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipReport {
     /// It is a learner itself. A learner gives no list.
-    Learner,
+    IsLearner,
     /// It has applied no entry of the log, so it was never promoted. It does not know whether it is a learner or a founder.
-    NothingApplied,
+    NoEntryApplied,
     /// The voters in its list: by their servers, or by their own names if the state lacks them.
     Voters(BTreeSet<String>),
 }
 
 /// The voters to count a quorum from. If there is any reading by which the members `with_data` are a quorum, it is that one.
-pub fn count(
+pub fn voters_for_quorum_check(
     servers: BTreeSet<String>,
     with_data: &BTreeSet<String>,
     said: &BTreeMap<String, MembershipReport>,
 ) -> BTreeSet<String> {
-    let may_vote = |server: &String| said.get(server) != Some(&MembershipReport::Learner);
+    let may_vote = |server: &String| said.get(server) != Some(&MembershipReport::IsLearner);
     let mut lists: Vec<BTreeSet<String>> = said.values().filter_map(MembershipReport::voters).cloned().collect();
     lists.sort_by_key(BTreeSet::len);
     // A member with data may have been added or promoted since a list was current.
@@ -51,7 +51,7 @@ pub fn count(
 impl MembershipReport {
     pub fn voters(&self) -> Option<&BTreeSet<String>> {
         match self {
-            Self::Learner | Self::NothingApplied => None,
+            Self::IsLearner | Self::NoEntryApplied => None,
             Self::Voters(voters) => Some(voters),
         }
     }
@@ -62,16 +62,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_doubt_counts_for_the_quorum() {
+    fn ambiguous_member_lists_are_read_in_favor_of_a_quorum() {
         let set = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
         let lists = |names| Some(MembershipReport::Voters(set(names)));
         for (servers, a, c, voters) in [
-            ("abc", lists("ab"), Some(MembershipReport::Learner), "ab"),
-            ("abc", None, Some(MembershipReport::Learner), "ab"),
-            ("abc", lists("ab"), Some(MembershipReport::NothingApplied), "ab"),
-            ("abc", None, Some(MembershipReport::NothingApplied), "abc"),
+            ("abc", lists("ab"), Some(MembershipReport::IsLearner), "ab"),
+            ("abc", None, Some(MembershipReport::IsLearner), "ab"),
+            ("abc", lists("ab"), Some(MembershipReport::NoEntryApplied), "ab"),
+            ("abc", None, Some(MembershipReport::NoEntryApplied), "abc"),
             ("abc", lists("ab"), None, "abc"),
-            ("abc", lists("abc"), Some(MembershipReport::Learner), "abc"),
+            ("abc", lists("abc"), Some(MembershipReport::IsLearner), "abc"),
             ("abcd", lists("abcd"), lists("abc"), "abc"),
             ("ac", lists("abcde"), lists("abcde"), "abcde"),
             ("ac", lists("abcde"), None, "ac"),
@@ -79,7 +79,10 @@ mod tests {
             let said = [("a", a), ("c", c)]
                 .into_iter()
                 .filter_map(|(name, says)| Some((name.to_owned(), says?)));
-            assert_eq!(count(set(servers), &set("ac"), &said.collect()), set(voters));
+            assert_eq!(
+                voters_for_quorum_check(set(servers), &set("ac"), &said.collect()),
+                set(voters)
+            );
         }
     }
 }

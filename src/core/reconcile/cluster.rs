@@ -15,11 +15,11 @@ use async_trait::async_trait;
 use super::cleanup::{CleanupBackend, Failure, Left};
 use super::ports::Admin;
 use super::session::Session;
-use crate::core::membership::bootstrap::{self, Holding};
-use crate::core::membership::k3s::{self, addresses::NotRetired};
-use crate::core::membership::preflight::{Findings, Verdict};
-use crate::core::membership::rerouting::NewPath;
-use crate::core::membership::server_location::{Machine, Misplaced, Server};
+use crate::core::membership::bootstrap::{self, ServerContents};
+use crate::core::membership::k3s::{self, addresses::OldMemberRemovalError};
+use crate::core::membership::preflight::{PreflightMeasurements, PreflightReport};
+use crate::core::membership::rerouting::NewPathTest;
+use crate::core::membership::server_location::{LocatedServer, LocationError, MachineIdentity};
 use crate::core::membership::server_removal::{self, ServerRemovalDecision};
 
 /// Performs the steps, on all servers at once. Its [`Admin`] asks the cluster as it was, and may need a certificate from [`Backend::observe`].
@@ -41,13 +41,13 @@ pub trait Backend: CleanupBackend + Admin<Error = String> {
         &self,
         look: &Self::Observations,
         staying: &Each,
-    ) -> BTreeMap<String, Vec<Misplaced>>;
+    ) -> BTreeMap<String, Vec<LocationError>>;
     /// Observes these servers at the addresses that the state has of them. It leaves out one whose new machine turns out to have the data too.
     async fn observe_old_machines(&self, servers: &BTreeSet<String>) -> Each;
     /// Dials the pairs whose addresses change, and returns those whose old path works. The preflight has the pairs of the servers in `empty`.
-    async fn try_new_paths(&self, look: &Self::Observations, empty: &BTreeSet<String>) -> Vec<NewPath>;
+    async fn try_new_paths(&self, look: &Self::Observations, empty: &BTreeSet<String>) -> Vec<NewPathTest>;
     /// Tries the network between the servers, and the disks of those that are `fresh`.
-    async fn preflight(&self, look: &Self::Observations, fresh: &BTreeSet<String>) -> Findings;
+    async fn preflight(&self, look: &Self::Observations, fresh: &BTreeSet<String>) -> PreflightMeasurements;
     /// Removes the previous member of a server of [`Change::renewed`]. The default is for backends that renew none.
     async fn retire(&self, _survey: &Self::Survey, id: u64) -> Result<(), String> {
         Err(format!("the member {id:x} has a name, and needs no other address"))
@@ -88,9 +88,9 @@ impl<S> Copy for Permit<'_, S> {}
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// For the decision on founding.
-    pub holding: Holding,
+    pub holding: ServerContents,
     pub runs: bool,
-    pub machine: Machine,
+    pub machine: MachineIdentity,
     /// Where data of a previous cluster of this name is, which was set aside.
     pub aside: Vec<String>,
 }
@@ -98,10 +98,10 @@ pub struct Observed {
 impl Observed {
     /// Files of another cluster of the same name are no member's of the one with this token.
     pub fn compare_token(&mut self, own: &str) {
-        if let Some(other) = self.holding.token.as_ref().filter(|token| *token != own) {
+        if let Some(other) = self.holding.cluster_token.as_ref().filter(|token| *token != own) {
             self.holding.has_bootstrapped_marker = false;
-            self.machine.other_token = Some(other.clone());
-            self.machine.member = None;
+            self.machine.other_cluster_token = Some(other.clone());
+            self.machine.member_name = None;
         }
     }
 }
@@ -115,7 +115,7 @@ pub fn interfaces(servers: &Each) -> BTreeMap<String, BTreeSet<IpAddr>> {
         .iter()
         .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?)));
     reached
-        .map(|(name, seen)| (name, seen.machine.addresses.clone()))
+        .map(|(name, seen)| (name, seen.machine.interface_addresses.clone()))
         .collect()
 }
 
@@ -148,7 +148,7 @@ pub struct Change {
     pub kind: Kind,
     pub token: String,
     /// The servers that it is to have. Their machines are not known yet.
-    pub servers: BTreeMap<String, Server>,
+    pub servers: BTreeMap<String, LocatedServer>,
     /// The cluster as the state has it. `None` if it is new.
     pub before: Option<Before>,
     /// The servers that come, or are at another place now.
@@ -183,7 +183,7 @@ pub enum ReconcileClusterError {
     Snapshot(String),
     /// Servers are at the machines or addresses of others.
     #[strum(serialize = "servers-misplaced")]
-    Misplaced(BTreeMap<String, Vec<Misplaced>>),
+    Misplaced(BTreeMap<String, Vec<LocationError>>),
     /// The cluster can't be founded.
     #[strum(serialize = "founding")]
     BootstrapRefused(BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>),
@@ -191,14 +191,14 @@ pub enum ReconcileClusterError {
     ServerRemovalRefused(BTreeMap<String, server_removal::ServerRemovalRefusal>),
     /// The previous members of [`Change::renewed`] are still listed.
     #[strum(serialize = "previous-member-listed")]
-    NotRetired(NotRetired),
+    NotRetired(OldMemberRemovalError),
     /// These servers get the addresses of empty machines, while their old machines run members that the quorum needs.
     QuorumOnOldMachines(BTreeSet<String>),
     /// The members of these servers don't listen yet where their peers are to dial them.
     #[strum(serialize = "listeners-first")]
     ListenersFirst(BTreeSet<String>),
     /// A path that works is to be replaced by one that does not.
-    NewPathClosed(Verdict),
+    NewPathClosed(PreflightReport),
     /// The preflight refuses: see [`ClusterOutcome::verdict`] and [`Backend::last_checks`].
     #[strum(serialize = "preflight-failed")]
     Preflight,
@@ -217,8 +217,8 @@ pub struct ClusterOutcome<S> {
     pub initial_members: Option<BTreeSet<String>>,
     /// Data of a previous cluster of this name, which the empty one that is founded now does not have.
     pub aside: BTreeMap<String, Vec<String>>,
-    pub findings: Findings,
-    pub verdict: Verdict,
+    pub findings: PreflightMeasurements,
+    pub verdict: PreflightReport,
     /// The snapshot that it is founded from, if it was brought to the servers.
     pub restored: Option<S>,
     /// Servers that the snapshot could not be brought to.
@@ -239,8 +239,8 @@ impl<S> Default for ClusterOutcome<S> {
             stranded: false,
             initial_members: None,
             aside: BTreeMap::new(),
-            findings: Findings::default(),
-            verdict: Verdict::default(),
+            findings: PreflightMeasurements::default(),
+            verdict: PreflightReport::default(),
             restored: None,
             not_brought: BTreeMap::new(),
             unwritten: BTreeMap::new(),
@@ -273,7 +273,7 @@ pub async fn reconcile_cluster<B: Backend>(
             let survey = backend.survey(None).await.ok().flatten();
             session
                 .observations
-                .note_voters(survey.map(|survey| backend.list(&survey).voters()));
+                .note_voters(survey.map(|survey| backend.list(&survey).voter_count()));
         }
     }
     done

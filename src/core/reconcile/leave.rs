@@ -10,7 +10,9 @@ use super::limits::{Limits, Stopped};
 use super::ports::{Compared, Fleet, RemoveMember, UnusedServers, compare_once, survey_under_lock};
 use super::session::{Removing, Session};
 use super::turn::{Late, Turn};
-use crate::core::membership::leaving::{ClusterPlan, DeleteReason, InThisRun, Leaving, LeavingRefusal, decide};
+use crate::core::membership::leaving::{
+    ClusterPlan, DeleteReason, LeaveDecision, LeavingRefusal, PlannedMembership, decide_leave,
+};
 use crate::core::membership::member_list::MemberList;
 
 /// How long to wait for other members of the cluster that are to be destroyed in the same run, before this one begins to leave alone. Terraform asks
@@ -39,8 +41,8 @@ pub trait Backend: RemoveMember + Fleet {
     async fn has_successor(&self, survey: Option<&Self::Survey>) -> Result<bool, Self::Error>;
     /// Looks whether the member could be taken off its server afterwards. If `must_rename`, its data may not stay in place.
     async fn check_removable(&self, must_rename: bool) -> Result<(), Self::Error>;
-    /// Takes the member off its server, stops it there ([`Leaving::Rest`]), or notes there that no object has it ([`Leaving::LeaveRunning`]).
-    async fn remove_from_server(&self, how: &Leaving) -> Result<Self::Outcome, Self::Error>;
+    /// Takes the member off its server, stops it there ([`LeaveDecision::StopAndKeepData`]), or notes there that no object has it ([`LeaveDecision::LeaveRunning`]).
+    async fn remove_from_server(&self, how: &LeaveDecision) -> Result<Self::Outcome, Self::Error>;
 }
 
 /// The member that leaves, and the plans for it and its cluster.
@@ -114,27 +116,28 @@ pub async fn leave_without_etcd<B: Backend>(
     desired: &DesiredState,
     limits: &Limits,
 ) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
-    if desired.delete_reason == DeleteReason::Gone {
+    if desired.delete_reason == DeleteReason::PermanentRemoval {
         session.departures.announce_leaving(&desired.server);
     }
     backend.connect().await.map_err(RemoveMemberError::Step)?;
-    if desired.delete_reason == DeleteReason::Gone {
+    if desired.delete_reason == DeleteReason::PermanentRemoval {
         limits.pause(CREATES).await?;
     }
     let _removing = session.departures.begin_removal(&desired.server);
-    if desired.delete_reason == DeleteReason::Gone
+    if desired.delete_reason == DeleteReason::PermanentRemoval
         && backend.has_successor(None).await.map_err(RemoveMemberError::Step)?
     {
         return Err(RemoveMemberError::Superseded);
     }
     let turn = match desired.delete_reason {
-        DeleteReason::Gone => None,
-        DeleteReason::Replaced => Some(turn_with_others(backend, session, desired, limits).await?),
+        DeleteReason::PermanentRemoval => None,
+        DeleteReason::Replacement => Some(turn_with_others(backend, session, desired, limits).await?),
     };
-    let is_last = desired.delete_reason == DeleteReason::Gone && session.departures.all_leave(&desired.servers);
+    let is_last =
+        desired.delete_reason == DeleteReason::PermanentRemoval && session.departures.all_leave(&desired.servers);
     let how = match desired.cluster {
-        ClusterPlan::Unknown if is_last => Leaving::LeaveRunning,
-        _ => Leaving::Gone,
+        ClusterPlan::Unknown if is_last => LeaveDecision::LeaveRunning,
+        _ => LeaveDecision::AlreadyRemoved,
     };
     let outcome = backend.remove_from_server(&how).await.map_err(RemoveMemberError::Step);
     if let Some(turn) = turn {
@@ -165,7 +168,7 @@ async fn turn_with_others<B: Backend>(
             return Ok(turn);
         }
         turn.end().await;
-        backend.report_wait(&LeavingRefusal::LastServer);
+        backend.report_wait(&LeavingRefusal::LastRunningServer);
         limits.pause(AGAIN).await?;
     }
 }
@@ -189,14 +192,14 @@ impl<B: Backend> Departure<'_, B> {
     async fn run(&self) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
         // Said before the server is reached, which takes some servers longer than others. No other call may take this member for one that
         // stays.
-        if self.desired.delete_reason == DeleteReason::Gone {
+        if self.desired.delete_reason == DeleteReason::PermanentRemoval {
             self.session.departures.announce_leaving(&self.desired.server);
         }
         self.backend.connect().await.map_err(RemoveMemberError::Step)?;
         let mut removing = None;
         let (mut how, turn) = self.remove_from_cluster(&mut removing).await?;
-        if how == Leaving::Rest && self.desired.cluster == ClusterPlan::Unknown {
-            how = Leaving::LeaveRunning;
+        if how == LeaveDecision::StopAndKeepData && self.desired.cluster == ClusterPlan::Unknown {
+            how = LeaveDecision::LeaveRunning;
         }
         let outcome = self
             .backend
@@ -214,7 +217,7 @@ impl<B: Backend> Departure<'_, B> {
     async fn remove_from_cluster<'s>(
         &'s self,
         removing: &mut Option<Removing<'s>>,
-    ) -> Result<(Leaving, Option<Turn<B::Lock>>), RemoveMemberError<B::Error>> {
+    ) -> Result<(LeaveDecision, Option<Turn<B::Lock>>), RemoveMemberError<B::Error>> {
         let mut wait = Wait::default();
         loop {
             let mut turn = match self.way().await? {
@@ -228,16 +231,16 @@ impl<B: Backend> Departure<'_, B> {
                     {
                         return Err(RemoveMemberError::Superseded);
                     }
-                    return Ok((Leaving::Rest, None));
+                    return Ok((LeaveDecision::StopAndKeepData, None));
                 }
                 Way::Alone(turn) => turn,
             };
             // Said before it is asked whether the member has a successor: a create that comes later waits.
             *removing = Some(self.session.departures.begin_removal(&self.desired.server));
             match self.alone(&mut turn).await {
-                Ok(Some(Leaving::Refuse(refusal))) => {
+                Ok(Some(LeaveDecision::Refuse(refusal))) => {
                     turn.end().await;
-                    if !refusal.may_pass() || !wait.continues(&refusal, self.limits) {
+                    if !refusal.is_transient() || !wait.continues(&refusal, self.limits) {
                         return Err(RemoveMemberError::Refused(refusal));
                     }
                     *removing = None;
@@ -245,12 +248,12 @@ impl<B: Backend> Departure<'_, B> {
                     self.limits.pause(AGAIN).await?;
                 }
                 // The lock has to be given back while there is a quorum. The next one of this process looks when this member is stopped.
-                Ok(Some(Leaving::Rest)) => {
+                Ok(Some(LeaveDecision::StopAndKeepData)) => {
                     turn.unlock().await;
-                    return Ok((Leaving::Rest, Some(turn)));
+                    return Ok((LeaveDecision::StopAndKeepData, Some(turn)));
                 }
                 // The cluster has changed, so it is decided again.
-                Ok(Some(Leaving::RemoveGivenUp) | None) => {
+                Ok(Some(LeaveDecision::RemoveAbandonedMemberFirst) | None) => {
                     turn.end().await;
                     *removing = None;
                 }
@@ -265,7 +268,7 @@ impl<B: Backend> Departure<'_, B> {
                     if self.may_go_together()
                         && (self.session.departures.all_leave(&self.desired.servers) || self.rests_with_others())
                     {
-                        return Ok((Leaving::Rest, None));
+                        return Ok((LeaveDecision::StopAndKeepData, None));
                     }
                     return Err(obstacle);
                 }
@@ -276,7 +279,7 @@ impl<B: Backend> Departure<'_, B> {
     /// Waits for this member's turn, or for all others to leave too.
     async fn way(&self) -> Result<Way<B::Lock>, RemoveMemberError<B::Error>> {
         let alone = async {
-            if self.desired.delete_reason == DeleteReason::Gone {
+            if self.desired.delete_reason == DeleteReason::PermanentRemoval {
                 self.limits.pause(TOGETHER).await?;
             }
             let turn = Turn::take(self.session, self.limits.deadline).await;
@@ -310,7 +313,7 @@ impl<B: Backend> Departure<'_, B> {
     }
 
     fn may_go_together(&self) -> bool {
-        self.desired.delete_reason == DeleteReason::Gone && !self.stays()
+        self.desired.delete_reason == DeleteReason::PermanentRemoval && !self.stays()
     }
 
     /// Whether the cluster stays, by the plan, or by what this process was asked for since.
@@ -318,11 +321,11 @@ impl<B: Backend> Departure<'_, B> {
         self.desired.cluster == ClusterPlan::Stays || self.session.plans.cluster_stays()
     }
 
-    async fn alone(&self, turn: &mut Turn<B::Lock>) -> Result<Option<Leaving>, RemoveMemberError<B::Error>> {
+    async fn alone(&self, turn: &mut Turn<B::Lock>) -> Result<Option<LeaveDecision>, RemoveMemberError<B::Error>> {
         let own = Some(self.desired.server.as_str());
         let survey = survey_under_lock(self.backend, turn, own, self.limits, ready(Ok(()))).await;
         let survey = survey.map_err(RemoveMemberError::Step)?;
-        if self.desired.delete_reason == DeleteReason::Gone {
+        if self.desired.delete_reason == DeleteReason::PermanentRemoval {
             let successor = self.backend.has_successor(survey.as_ref()).await;
             if successor.map_err(RemoveMemberError::Step)? {
                 return Err(RemoveMemberError::Superseded);
@@ -330,7 +333,9 @@ impl<B: Backend> Departure<'_, B> {
         }
         let list = survey.as_ref().map(|survey| self.backend.list(survey));
         let decision = match self.decide(list.as_ref()).await {
-            Leaving::Refuse(LeavingRefusal::NoQuorum) if self.rests_with_others() => Leaving::Rest,
+            LeaveDecision::Refuse(LeavingRefusal::NoQuorum) if self.rests_with_others() => {
+                LeaveDecision::StopAndKeepData
+            }
             decision => decision,
         };
         tracing::debug!(server = self.desired.server, ?decision, "leaving");
@@ -338,21 +343,21 @@ impl<B: Backend> Departure<'_, B> {
             return Ok(Some(decision));
         };
         match &decision {
-            Leaving::Rest => self.session.departures.note_ending(list),
-            Leaving::RemoveGivenUp => {
-                if let Some(other) = list.given_up() {
+            LeaveDecision::StopAndKeepData => self.session.departures.note_ending(list),
+            LeaveDecision::RemoveAbandonedMemberFirst => {
+                if let Some(other) = list.abandoned_voter() {
                     self.remove(survey, other.id).await?;
                 }
             }
-            Leaving::Remove => {
+            LeaveDecision::RemoveAndStop => {
                 // A destroy needs no data, and a member that is down outvotes no damage.
-                let running = list.own().filter(|own| own.voter && own.healthy);
+                let running = list.own_entry().filter(|own| own.is_voter && own.is_healthy);
                 // The delete of a replacement is told nothing of the cluster's plan.
-                let is_destroyed = self.desired.cluster == ClusterPlan::Goes && self.may_go_together();
+                let is_destroyed = self.desired.cluster == ClusterPlan::MayBeDestroyed && self.may_go_together();
                 if let Some(own) = running.filter(|_| !is_destroyed) {
                     match compare_once(self.backend, self.session, survey).await {
                         Compared::Different(found) if !found.allows_removal(own.id) => {
-                            return Ok(Some(Leaving::Refuse(LeavingRefusal::Disagree(found))));
+                            return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::DataDiffers(found))));
                         }
                         Compared::SurveyOutdated => return Ok(None),
                         Compared::Same | Compared::Different(_) => {}
@@ -362,17 +367,17 @@ impl<B: Backend> Departure<'_, B> {
                 removable.map_err(RemoveMemberError::Step)?;
                 self.backend.move_leader(survey).await;
                 // The others were seen to reach this leader. They may not reach each other.
-                if list.leads() {
+                if list.own_member_is_leader() {
                     let now = self.backend.survey(own).await.map_err(RemoveMemberError::Step)?;
                     let now = now.map(|survey| self.backend.list(&survey));
                     match self.decide(now.as_ref()).await {
-                        Leaving::Remove => {}
-                        refusal @ Leaving::Refuse(_) => return Ok(Some(refusal)),
+                        LeaveDecision::RemoveAndStop => {}
+                        refusal @ LeaveDecision::Refuse(_) => return Ok(Some(refusal)),
                         _ => return Ok(None),
                     }
                 }
                 self.backend.disconnect_member(survey).await;
-                if let Some(id) = list.own {
+                if let Some(id) = list.own_id {
                     self.remove(survey, id).await?;
                 }
             }
@@ -384,22 +389,23 @@ impl<B: Backend> Departure<'_, B> {
     /// Whether others of this run rest already, which took the quorum. A quorum had confirmed the list by which they do.
     fn rests_with_others(&self) -> bool {
         let ending = self.session.departures.ending();
-        ending.is_some_and(|list| self.decided(Some(&list), &UnusedServers::default()) == Leaving::Rest)
+        ending
+            .is_some_and(|list| self.decided(Some(&list), &UnusedServers::default()) == LeaveDecision::StopAndKeepData)
     }
 
-    fn decided(&self, list: Option<&MemberList>, without: &UnusedServers) -> Leaving {
+    fn decided(&self, list: Option<&MemberList>, without: &UnusedServers) -> LeaveDecision {
         let leaving = self.session.departures.leaving();
-        let run = InThisRun {
-            stays: self.stays(),
-            leaving: &leaving,
-            coming: &self.session.departures.coming(),
-            gone: &without.servers,
-            ending: without.rests,
+        let run = PlannedMembership {
+            cluster_stays: self.stays(),
+            leaving_servers: &leaving,
+            incoming_servers: &self.session.departures.coming(),
+            servers_without_member: &without.servers,
+            teardown_has_begun: without.rests,
         };
         let mut others = self.desired.servers.difference(&leaving);
         let others_run = others.any(|name| *name != self.desired.server && !without.servers.contains(name));
-        let peers = list.map(MemberList::peers);
-        decide(
+        let peers = list.map(MemberList::listed_members);
+        decide_leave(
             &self.desired.server,
             self.desired.delete_reason,
             &run,
@@ -409,11 +415,11 @@ impl<B: Backend> Departure<'_, B> {
     }
 
     /// The servers are looked at only if the decision needs more than the member list.
-    async fn decide(&self, list: Option<&MemberList>) -> Leaving {
+    async fn decide(&self, list: Option<&MemberList>) -> LeaveDecision {
         let decision = self.decided(list, &UnusedServers::default());
         if !matches!(
             decision,
-            Leaving::Refuse(LeavingRefusal::Quorum { .. } | LeavingRefusal::NoQuorum)
+            LeaveDecision::Refuse(LeavingRefusal::WouldLoseQuorum { .. } | LeavingRefusal::NoQuorum)
         ) {
             return decision;
         }
@@ -437,7 +443,7 @@ impl Wait {
         let until = *self.until.get_or_insert(now + PATIENCE);
         match refusal {
             // The members that are to join need turns of their own for that, and time.
-            LeavingRefusal::Awaited { .. } => now + AGAIN < limits.deadline,
+            LeavingRefusal::OthersNotJoinedYet { .. } => now + AGAIN < limits.deadline,
             _ => now + AGAIN < until.min(limits.deadline),
         }
     }

@@ -10,7 +10,7 @@ use super::limits::{Limits, Stopped};
 use super::ports::{Admin, survey_under_lock};
 use super::session::Session;
 use super::turn::{Late, Turn};
-use crate::core::membership::maintenance::Unsafe;
+use crate::core::membership::maintenance::MaintenanceRefusal;
 use crate::core::membership::member::MemberRefusal;
 
 /// How long after the deadline the wait for the lock may take to name its holder.
@@ -42,7 +42,7 @@ pub enum MaintenanceError<E> {
     Unfinished(String),
     /// A rule forbids the next defragmentation.
     #[strum(serialize = "defragment-unsafe")]
-    Unsafe(Unsafe),
+    Unsafe(MaintenanceRefusal),
     /// The disk of this server has fewer bytes free than a defragmentation needs.
     #[strum(serialize = "defragment-no-room")]
     NotEnoughFreeSpace { server: String, free: u64, needed: u64 },

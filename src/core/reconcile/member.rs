@@ -21,8 +21,10 @@ use super::limits::{Limits, PATIENCE, Waited};
 use super::ports::survey_under_lock;
 use super::session::{Joining, Restarting, Session};
 use super::turn::{Late, Turn};
-use crate::core::membership::damage::Damage;
-use crate::core::membership::member::{Cluster, Data, Desired, MemberRefusal, Memory, Service, Start, Step};
+use crate::core::membership::damage::DataDamage;
+use crate::core::membership::member::{
+    DataDirState, DesiredMember, MemberRefusal, MemberServiceState, ObservedCluster, RunMemory, StartMode, Step,
+};
 
 /// Replaces [`PATIENCE`] if the members that are not healthy do not run, or their servers are unreachable.
 const SHORT_PATIENCE: Duration = Duration::from_secs(10);
@@ -45,7 +47,7 @@ const MOST_RESUMES: u8 = 2;
 #[derive(Clone, Debug)]
 pub struct DesiredState {
     pub server: String,
-    pub member: Desired,
+    pub member: DesiredMember,
 }
 
 pub struct Up<B: Backend> {
@@ -61,7 +63,7 @@ pub struct Up<B: Backend> {
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
 pub enum ReconcileMemberError<E> {
     /// A rule forbids the next step. With what is wrong with the member's data, if that is the reason.
-    Refused(MemberRefusal, Option<Damage>),
+    Refused(MemberRefusal, Option<DataDamage>),
     /// The member of this server did not come back from its restart.
     #[strum(serialize = "restarts-halted")]
     Halted(String),
@@ -135,11 +137,11 @@ async fn reconcile_member<B: Backend, K: Kind<B>>(
     }
     let owner = backend.owner(&observation);
     let there = backend.observed(&observation);
-    let ours = !there.bare && there.token.as_ref() == Some(&desired.member.token);
+    let ours = !there.was_never_installed && there.cluster_token.as_ref() == Some(&desired.member.cluster_token);
     let claimed = ours && backend.claim(owner.as_ref()).await?;
-    let memory = Memory {
-        copied: backend.copied(&observation, None),
-        ..Memory::default()
+    let memory = RunMemory {
+        copied_data_damage: backend.copied(&observation, None),
+        ..RunMemory::default()
     };
     let mut run = Run {
         backend,
@@ -153,7 +155,8 @@ async fn reconcile_member<B: Backend, K: Kind<B>>(
         scope: None,
         turn: None,
         restarting: None,
-        joining: (there.data != Data::Member && there.adoption.is_none()).then(|| session.joins.begin(&desired.server)),
+        joining: (there.data != DataDirState::MemberData && there.adoption.is_none())
+            .then(|| session.joins.begin(&desired.server)),
         last_hope: None,
         restarted: false,
         began_empty: false,
@@ -170,11 +173,15 @@ async fn reconcile_member<B: Backend, K: Kind<B>>(
     session.member_failures.note_end(&desired.server, outcome.is_ok());
     run.end_turn().await;
     // The old member may have left in this run, so the error says how small the cluster is now.
-    if outcome.is_err() && there.data != Data::Member && there.permit.is_none() && !limits.stopped() {
+    if outcome.is_err()
+        && there.data != DataDirState::MemberData
+        && there.bootstrap_permit_token.is_none()
+        && !limits.stopped()
+    {
         let survey = backend.survey(None).await.ok().flatten();
         session
             .observations
-            .note_voters(survey.map(|survey| backend.list(&survey).voters()));
+            .note_voters(survey.map(|survey| backend.list(&survey).voter_count()));
     }
     let stays = match &outcome {
         Ok(_) => true,
@@ -203,7 +210,7 @@ struct Run<'a, B: Backend> {
     desired: &'a DesiredState,
     limits: &'a Limits,
     observation: B::ServerObservation,
-    memory: Memory,
+    memory: RunMemory,
     status: Option<B::Status>,
     /// The survey from this member's turn. It is valid for one change of the member list.
     survey: Option<B::Survey>,
@@ -251,54 +258,62 @@ impl<B: Backend> Run<'_, B> {
                 continue;
             };
             match step {
-                Step::Verify => return self.verify(K::RESTARTS_RECONNECT).await.map(Some),
-                Step::Leave | Step::Done => return Ok(None),
-                Step::Refuse(refusal @ MemberRefusal::JoinFirst { .. }) => self.let_joins_first(refusal).await?,
-                Step::Refuse(refusal @ (MemberRefusal::JoinsApart { .. } | MemberRefusal::RestartFirst(_))) => {
-                    self.let_restarts_first(refusal).await?
+                Step::VerifyPeerConnections => return self.verify(K::RESTARTS_RECONNECT).await.map(Some),
+                Step::LeaveRunning | Step::Done => return Ok(None),
+                Step::Refuse(refusal @ MemberRefusal::OthersMustJoinFirst { .. }) => {
+                    self.let_joins_first(refusal).await?
                 }
+                Step::Refuse(
+                    refusal @ (MemberRefusal::JoinVersionMismatch { .. } | MemberRefusal::PeersMustRestartFirst(_)),
+                ) => self.let_restarts_first(refusal).await?,
                 Step::Refuse(refusal) => self.wait_or_refuse(refusal).await?,
                 Step::ObserveCluster => self.take_turn_and_survey().await?,
-                Step::LetOthersFirst => self.let_others_first().await?,
+                Step::LetOthersRestartFirst => self.let_others_first().await?,
                 Step::AwaitHealth => {
                     let answered = self.await_health().await;
                     self.unless_stale(answered).await?;
                 }
                 Step::Perform(operation) => kind.perform(self, operation).await?,
                 // It has ended after its restart. Another start would give the turn to the next member, as if this one were well.
-                Step::Install(Start::Resume) if self.restarted && !K::MAY_END_WHILE_STARTING => {
+                Step::InstallAndStart(StartMode::ResumeWithData) if self.restarted && !K::MAY_END_WHILE_STARTING => {
                     return Err(backend.exited_error().await.into());
                 }
-                Step::Install(Start::Resume | Start::AsItIs)
+                Step::InstallAndStart(StartMode::ResumeWithData | StartMode::WithOldFiles)
                     if self.resumes >= MOST_RESUMES && !K::MAY_END_WHILE_STARTING =>
                 {
                     let exited = backend.exited_error().await;
                     self.unless_stale(Err(exited.into())).await?;
                 }
-                Step::Install(start) => {
+                Step::InstallAndStart(start) => {
                     // It changes no list, and others that are to make the quorum may wait for their turn.
-                    if matches!(start, Start::Resume | Start::AsItIs) {
+                    if matches!(start, StartMode::ResumeWithData | StartMode::WithOldFiles) {
                         self.end_turn().await;
                     }
-                    if start == Start::Join {
+                    if start == StartMode::Join {
                         self.await_lists().await?;
                     }
                     let started = self.install(start).await;
                     self.unless_stale(started).await?;
                 }
-                Step::SetAside => {
+                Step::MoveDataAside => {
                     backend.set_aside().await?;
                     self.observation = backend.observe().await?;
-                    (self.memory.cluster, self.memory.returned, self.memory.stale) = (None, false, false);
+                    (
+                        self.memory.cluster,
+                        self.memory.accepted_moved_data,
+                        self.memory.data_is_stale,
+                    ) = (None, false, false);
                 }
                 Step::MoveLeader => {
                     if let Some(survey) = self.use_survey() {
                         backend.move_leader(&survey).await;
                     }
-                    self.memory.leader_moves += 1;
+                    self.memory.leader_move_attempts += 1;
                 }
-                Step::RemoveOld | Step::PromoteOther | Step::RemoveOther => self.change_list(step).await?,
-                Step::Promote => {
+                Step::RemoveOldMember | Step::PromoteOtherLearner | Step::RemoveLeftoverMember => {
+                    self.change_list(step).await?
+                }
+                Step::PromoteToVoter => {
                     self.take_turn_and_survey().await?;
                     self.change_list(step).await?;
                     self.memory.reported_role = None;
@@ -314,12 +329,12 @@ impl<B: Backend> Run<'_, B> {
         outcome: Result<(), ReconcileMemberError<B::Error>>,
     ) -> Result<(), ReconcileMemberError<B::Error>> {
         if !matches!(outcome, Err(ReconcileMemberError::Step(_)))
-            || !self.memory.returned
+            || !self.memory.accepted_moved_data
             || !self.backend.was_set_back().await
         {
             return outcome;
         }
-        (self.memory.cluster, self.memory.stale) = (None, true);
+        (self.memory.cluster, self.memory.data_is_stale) = (None, true);
         Ok(())
     }
 
@@ -340,31 +355,36 @@ impl<B: Backend> Run<'_, B> {
         self.restarting.as_ref().is_some_and(Restarting::others_wait)
     }
 
-    async fn install(&mut self, start: Start) -> Result<(), ReconcileMemberError<B::Error>> {
-        self.installs += u8::from(matches!(start, Start::No | Start::Restart));
+    async fn install(&mut self, start: StartMode) -> Result<(), ReconcileMemberError<B::Error>> {
+        self.installs += u8::from(matches!(start, StartMode::KeepRunning | StartMode::Restart));
         if self.installs > MOST_INSTALLS {
             return Err(self.backend.still_differs_error(&self.observation).into());
         }
         match start {
-            Start::Restart | Start::Snapshot => self.may_restart()?,
-            Start::Bootstrap | Start::Join => self.began_empty = true,
-            Start::Resume | Start::AsItIs => self.resumes = self.resumes.saturating_add(1),
-            Start::No => {}
+            StartMode::Restart | StartMode::RestartForRaftSnapshot => self.may_restart()?,
+            StartMode::Bootstrap | StartMode::Join => self.began_empty = true,
+            StartMode::ResumeWithData | StartMode::WithOldFiles => self.resumes = self.resumes.saturating_add(1),
+            StartMode::KeepRunning => {}
         }
-        self.may_resume &= start == Start::No;
+        self.may_resume &= start == StartMode::KeepRunning;
         let survey = self.survey.take();
         self.observation = self.backend.install(&self.observation, start, survey.as_ref()).await?;
         let memory = &mut self.memory;
         match start {
             // The same entries are looked for again, now that it can be made to write a snapshot.
-            Start::AsItIs => (memory.old_entries, memory.started_as_it_was) = (None, true),
-            Start::Snapshot => memory.old_entries = Some(false),
-            Start::Restart | Start::Resume => memory.changes_from = None,
+            StartMode::WithOldFiles => {
+                (memory.has_unreadable_log_entries, memory.started_with_old_files) = (None, true)
+            }
+            StartMode::RestartForRaftSnapshot => memory.has_unreadable_log_entries = Some(false),
+            StartMode::Restart | StartMode::ResumeWithData => memory.previous_minor_version = None,
             _ => {}
         }
         // The state records the verification of an earlier start, perhaps on another machine.
-        memory.to_be_verified |= start != Start::No;
-        memory.has_cluster |= matches!(start, Start::Restart | Start::Snapshot | Start::Join);
+        memory.needs_verification |= start != StartMode::KeepRunning;
+        memory.cluster_is_known_to_exist |= matches!(
+            start,
+            StartMode::Restart | StartMode::RestartForRaftSnapshot | StartMode::Join
+        );
         (memory.cluster, memory.reported_role) = (None, None);
         Ok(())
     }
@@ -386,14 +406,19 @@ impl<B: Backend> Run<'_, B> {
             return Ok(());
         };
         let (backend, list) = (self.backend, self.backend.list(survey));
-        match (step, list.own, list.never_voted(), list.other_learner()) {
-            (Step::RemoveOld, Some(own), ..) => {
+        match (
+            step,
+            list.own_id,
+            list.leftover_member_to_remove(),
+            list.other_learner(),
+        ) {
+            (Step::RemoveOldMember, Some(own), ..) => {
                 backend.disconnect_member(survey).await;
                 backend.remove(survey, own).await?;
             }
-            (Step::RemoveOther, _, Some(other), _) => backend.remove(survey, other.id).await?,
-            (Step::PromoteOther, .., Some(other)) => backend.promote(survey, other.id).await?,
-            (Step::Promote, Some(own), ..) => backend.promote(survey, own).await?,
+            (Step::RemoveLeftoverMember, _, Some(other), _) => backend.remove(survey, other.id).await?,
+            (Step::PromoteOtherLearner, .., Some(other)) => backend.promote(survey, other.id).await?,
+            (Step::PromoteToVoter, Some(own), ..) => backend.promote(survey, own).await?,
             _ => {}
         }
         Ok(())

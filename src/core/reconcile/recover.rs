@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 
 use super::cleanup::Failure;
-use crate::core::membership::recovery::{self, ObservedServer, Recovery, RecoveryRefusal, RecoveryRequest};
+use crate::core::membership::recovery::{self, ObservedServer, RecoveryDecision, RecoveryRefusal, RecoveryRequest};
 
 /// Performs the steps. It decides nothing. An error says why a step failed on the survivor.
 #[async_trait]
@@ -46,9 +46,9 @@ pub enum RecoveryError {
 /// # Errors
 /// [`RecoveryError`]; another try continues from there.
 pub async fn recover<B: Backend>(backend: &B, wanted: &RecoveryRequest) -> Result<(), RecoveryError> {
-    let others = match recovery::recover(wanted, &backend.observe(wanted).await) {
-        Recovery::Go(others) => others,
-        Recovery::Refused(reasons) => return Err(RecoveryError::Refused(reasons)),
+    let others = match recovery::decide_recovery(wanted, &backend.observe(wanted).await) {
+        RecoveryDecision::Proceed(others) => others,
+        RecoveryDecision::Refused(reasons) => return Err(RecoveryError::Refused(reasons)),
     };
     let reader = backend.read_log(wanted).await.map_err(RecoveryError::Survivor)?;
     let failed = backend.fence(wanted, &others).await;

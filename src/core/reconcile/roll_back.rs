@@ -6,46 +6,49 @@ use async_trait::async_trait;
 
 use super::cleanup::Failure;
 use super::recover::RecoveryError;
-use crate::core::membership::rollback::{self, FirstMember, Observed, Record, Rollback, Steps};
+use crate::core::membership::rollback::{
+    self, FirstMemberStatus, ObservedServers, RollbackRecord, RollbackRequest, RollbackSteps,
+};
 
 /// Performs the steps. It decides nothing. An error says why a step failed on the first server.
 #[async_trait]
 pub trait Backend: Sync {
-    async fn observe(&self, rollback: &Rollback) -> Observed;
+    async fn observe(&self, rollback: &RollbackRequest) -> ObservedServers;
     /// Brings the snapshot to the first server.
-    async fn upload(&self, record: &Record) -> Result<(), String>;
+    async fn upload(&self, record: &RollbackRecord) -> Result<(), String>;
     /// Restores the snapshot next to the data of the first member, which keeps running.
-    async fn restore(&self, record: &Record) -> Result<(), String>;
+    async fn restore(&self, record: &RollbackRecord) -> Result<(), String>;
     /// Writes the record, stops the members for good, and renames their data. Returns the servers on which that failed.
-    async fn fence(&self, steps: &Steps) -> BTreeMap<String, Failure>;
+    async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, Failure>;
     /// Starts the first member with the restored data, and waits until it has a leader.
-    async fn start(&self, record: &Record) -> Result<(), String>;
+    async fn start(&self, record: &RollbackRecord) -> Result<(), String>;
     /// Permits the first server to bootstrap alone from the snapshot.
-    async fn permit(&self, record: &Record) -> Result<(), String>;
+    async fn permit(&self, record: &RollbackRecord) -> Result<(), String>;
 }
 
 /// Rolls a cluster back, and returns what was recorded on its servers.
 ///
 /// # Errors
 /// [`RecoveryError`]; another try continues from there.
-pub async fn roll_back<B: Backend>(backend: &B, rollback: &Rollback) -> Result<Record, RecoveryError> {
-    let steps = rollback::decide(rollback, &backend.observe(rollback).await).map_err(RecoveryError::Refused)?;
+pub async fn roll_back<B: Backend>(backend: &B, rollback: &RollbackRequest) -> Result<RollbackRecord, RecoveryError> {
+    let steps =
+        rollback::decide_rollback(rollback, &backend.observe(rollback).await).map_err(RecoveryError::Refused)?;
     let record = &steps.record;
-    if steps.first != FirstMember::Restored {
+    if steps.first_member != FirstMemberStatus::AlreadyRestored {
         backend.upload(record).await.map_err(RecoveryError::NotRestored)?;
     }
-    if steps.first == FirstMember::Installed {
+    if steps.first_member == FirstMemberStatus::AlreadyInstalled {
         backend.restore(record).await.map_err(RecoveryError::NotRestored)?;
     }
     let failed = backend.fence(&steps).await;
     if !failed.is_empty() {
         return Err(RecoveryError::NotFenced(failed));
     }
-    match steps.first {
-        FirstMember::Installed => backend.start(record).await.map_err(RecoveryError::Survivor)?,
-        FirstMember::New => backend.permit(record).await.map_err(RecoveryError::Survivor)?,
+    match steps.first_member {
+        FirstMemberStatus::AlreadyInstalled => backend.start(record).await.map_err(RecoveryError::Survivor)?,
+        FirstMemberStatus::NotYetInstalled => backend.permit(record).await.map_err(RecoveryError::Survivor)?,
         // The member's own apply comes next. Only that can repair what keeps it from starting, and it reports a failure.
-        FirstMember::Restored => drop(backend.start(record).await),
+        FirstMemberStatus::AlreadyRestored => drop(backend.start(record).await),
     }
     Ok(steps.record)
 }

@@ -27,7 +27,7 @@ impl Address {
 
     /// The name, if it has one.
     #[must_use]
-    pub fn name(&self) -> Option<&HostName> {
+    pub fn dns_name(&self) -> Option<&HostName> {
         match self {
             Self::Ip(_) => None,
             Self::Name(name) => Some(name),
@@ -36,9 +36,9 @@ impl Address {
 
     /// Says what to write, if the text is an address or a name with something around it, as other programs print them.
     #[must_use]
-    pub fn slip(text: &str) -> Option<String> {
-        type Strip = fn(&str) -> Option<&str>;
-        let ways: [(&str, Strip); 6] = [
+    pub fn suggest_correction(text: &str) -> Option<String> {
+        type StripFn = fn(&str) -> Option<&str>;
+        let ways: [(&str, StripFn); 6] = [
             ("spaces or line breaks", |text| {
                 Some(text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'))
             }),
@@ -64,7 +64,7 @@ impl Address {
 
     /// The same, with an IPv4 address that is written as an IPv6 one as what it is.
     #[must_use]
-    pub fn canonical(&self) -> Self {
+    pub fn to_canonical(&self) -> Self {
         match self {
             Self::Ip(address) => Self::Ip(address.to_canonical()),
             Self::Name(name) => Self::Name(name.clone()),
@@ -86,10 +86,10 @@ impl FromStr for Address {
             Ok(address) => Ok(Self::Ip(address)),
             Err(_) => match HostName::parse(text) {
                 Ok(name) => Ok(Self::Name(name)),
-                Err(error) => Err(Self::slip(text).unwrap_or_else(|| {
+                Err(error) => Err(Self::suggest_correction(text).unwrap_or_else(|| {
                     format!(
                         "{text:?} is neither an IPv4 or IPv6 address nor a DNS name: {}",
-                        error.why
+                        error.reason
                     )
                 })),
             },
@@ -115,7 +115,7 @@ pub struct Endpoint {
 impl Endpoint {
     /// The same as a socket's address, if it is known without a lookup.
     #[must_use]
-    pub fn socket(&self) -> Option<SocketAddr> {
+    pub fn socket_addr(&self) -> Option<SocketAddr> {
         Some(SocketAddr::new(self.address.ip()?, self.port))
     }
 }
@@ -165,7 +165,7 @@ mod tests {
         for text in ["203.0.113.7", "2001:db8::7", "home.example.net", "x-1.dyn.example"] {
             let address: Address = text.parse().unwrap();
             assert_eq!(address.to_string(), text);
-            assert_eq!(address.name().is_some(), text.contains("example"));
+            assert_eq!(address.dns_name().is_some(), text.contains("example"));
         }
         for text in [
             "",

@@ -10,7 +10,7 @@ use super::{Endpoint, Server, Topology};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
-pub enum Advertised {
+pub enum AdvertisedUrlKind {
     #[default]
     Names,
     PrivateAddresses,
@@ -18,7 +18,7 @@ pub enum Advertised {
     PublicAddresses,
 }
 
-impl Advertised {
+impl AdvertisedUrlKind {
     /// The value of the attribute.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -26,7 +26,7 @@ impl Advertised {
     }
 
     #[must_use]
-    pub fn url(self, topology: &Topology, server: &Server) -> String {
+    pub fn client_url(self, topology: &Topology, server: &Server) -> String {
         let (scheme, port) = (topology.scheme(), server.client_port);
         let address = match (self, &server.public_address) {
             (Self::Names, _) => return format!("{scheme}://{}:{port}", topology.domain().stable_name(&server.name)),
@@ -43,7 +43,7 @@ impl Advertised {
             let mut servers = topology.servers().values();
             servers.all(|server| {
                 urls.get(server.name.as_str())
-                    .is_none_or(|url| *url == kind.url(topology, server))
+                    .is_none_or(|url| *url == kind.client_url(topology, server))
             })
         };
         [Self::Names, Self::PrivateAddresses, Self::PublicAddresses]
@@ -53,11 +53,11 @@ impl Advertised {
 
     /// The servers that advertise an address which means another machine, or none, in the cluster's other networks.
     #[must_use]
-    pub fn misleading(self, topology: &Topology) -> Vec<&str> {
+    pub fn servers_with_misleading_url(self, topology: &Topology) -> Vec<&str> {
         let is_private = |server: &&Server| {
             let address = server.private_address.into();
             server.public_address != Some(address)
-                && self.url(topology, server) == Self::PrivateAddresses.url(topology, server)
+                && self.client_url(topology, server) == Self::PrivateAddresses.client_url(topology, server)
         };
         let servers = topology.servers().values().filter(|_| topology.has_several_networks());
         servers.filter(is_private).map(|server| server.name.as_str()).collect()
@@ -78,7 +78,7 @@ mod tests {
                 .then(|| format!("203.0.113.{last}").parse().unwrap()),
             egress_addresses: Vec::new(),
             outbound_only: false,
-            ssh_link: false,
+            link_forwards_ssh: false,
             peer_port: 2380,
             client_port: 2379,
         };
@@ -91,17 +91,23 @@ mod tests {
     fn the_kind_is_found_from_the_urls_of_all_members() {
         let kind = |one: &str, other: &str| {
             let [one, other] = [one, other].map(|host| format!("https://{host}:2379"));
-            Advertised::infer_from_urls(
+            AdvertisedUrlKind::infer_from_urls(
                 &topology(["a", "a"]),
                 &[("a1", one.as_str()), ("a2", other.as_str())].into(),
             )
         };
         assert_eq!(
             kind("a1.main.etcd.internal", "a2.main.etcd.internal"),
-            Some(Advertised::Names)
+            Some(AdvertisedUrlKind::Names)
         );
-        assert_eq!(kind("10.0.0.11", "10.0.0.12"), Some(Advertised::PrivateAddresses));
-        assert_eq!(kind("203.0.113.11", "10.0.0.12"), Some(Advertised::PublicAddresses));
+        assert_eq!(
+            kind("10.0.0.11", "10.0.0.12"),
+            Some(AdvertisedUrlKind::PrivateAddresses)
+        );
+        assert_eq!(
+            kind("203.0.113.11", "10.0.0.12"),
+            Some(AdvertisedUrlKind::PublicAddresses)
+        );
         assert_eq!(kind("10.0.0.11", "etcd-2"), None);
         assert_eq!(kind("10.0.0.11:2379,https://127.0.0.1", "10.0.0.12"), None);
     }
@@ -109,9 +115,20 @@ mod tests {
     #[test]
     fn private_addresses_mislead_only_across_networks() {
         let (one, two) = (topology(["a", "a"]), topology(["a", "b"]));
-        assert_eq!(Advertised::PrivateAddresses.misleading(&two), ["a1", "a2"]);
-        assert!(Advertised::PrivateAddresses.misleading(&one).is_empty());
-        assert!(Advertised::PublicAddresses.misleading(&two).is_empty());
-        assert!(Advertised::Names.misleading(&two).is_empty());
+        assert_eq!(
+            AdvertisedUrlKind::PrivateAddresses.servers_with_misleading_url(&two),
+            ["a1", "a2"]
+        );
+        assert!(
+            AdvertisedUrlKind::PrivateAddresses
+                .servers_with_misleading_url(&one)
+                .is_empty()
+        );
+        assert!(
+            AdvertisedUrlKind::PublicAddresses
+                .servers_with_misleading_url(&two)
+                .is_empty()
+        );
+        assert!(AdvertisedUrlKind::Names.servers_with_misleading_url(&two).is_empty());
     }
 }

@@ -30,7 +30,7 @@ impl fmt::Display for Scheme {
 /// look the same to anybody.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
-    cluster: ClusterName,
+    cluster_name: ClusterName,
     domain: Domain,
     scheme: Scheme,
     servers: BTreeMap<ServerName, Server>,
@@ -38,7 +38,7 @@ pub struct Topology {
 
 /// The addresses that one server uses for all servers, itself included.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct View {
+pub struct PeerAddressView {
     /// The address of every server, by name.
     pub addresses: BTreeMap<ServerName, Address>,
     /// The asymmetric `initial-cluster`: peer URLs with this view's addresses, sorted by name. A server whose address may change is in it with its
@@ -55,7 +55,7 @@ impl Topology {
     /// # Errors
     /// All problems that there are, not only the first, in the order of the servers' names.
     pub fn new(
-        cluster: ClusterName,
+        cluster_name: ClusterName,
         domain: Domain,
         scheme: Scheme,
         servers: Vec<Server>,
@@ -79,18 +79,18 @@ impl Topology {
         let mut sorted: Vec<&Server> = servers.iter().collect();
         sorted.sort_by(|a, b| a.name.cmp(&b.name));
         for server in &sorted {
-            check_server(server, &mut errors);
-            check_name(server, &domain, &mut errors);
+            check_addresses_and_ports(server, &mut errors);
+            check_public_name(server, &domain, &mut errors);
         }
-        check_reachable(&sorted, scheme, &mut errors);
+        check_public_addresses(&sorted, scheme, &mut errors);
         check_links(&sorted, &mut errors);
-        check_distinct(&sorted, &mut errors);
+        check_endpoints_are_distinct(&sorted, &mut errors);
         if !errors.is_empty() {
             return Err(errors);
         }
         let servers = servers.into_iter().map(|s| (s.name.clone(), s)).collect();
         Ok(Self {
-            cluster,
+            cluster_name,
             domain,
             scheme,
             servers,
@@ -98,8 +98,8 @@ impl Topology {
     }
 
     #[must_use]
-    pub fn cluster(&self) -> &ClusterName {
-        &self.cluster
+    pub fn cluster_name(&self) -> &ClusterName {
+        &self.cluster_name
     }
 
     /// The domain of the members' stable names.
@@ -136,15 +136,15 @@ impl Topology {
     ///
     /// # Errors
     /// [`ViewError::UnknownServer`] if there is no such server.
-    pub fn view(&self, viewer: &ServerName) -> Result<View, ViewError> {
+    pub fn peer_address_view(&self, viewer: &ServerName) -> Result<PeerAddressView, ViewError> {
         let viewer = self.server(viewer)?;
-        let mut view = View {
+        let mut view = PeerAddressView {
             addresses: BTreeMap::new(),
             initial_cluster: String::new(),
             hosts_lines: Vec::with_capacity(self.servers.len()),
         };
         for peer in self.servers.values() {
-            let address = super::server::address(viewer, peer)?;
+            let address = super::server::peer_address(viewer, peer)?;
             if !view.initial_cluster.is_empty() {
                 view.initial_cluster.push(',');
             }
@@ -185,7 +185,7 @@ impl Topology {
 
     /// The `initial-cluster` with stable names, which is the same on all founders. They use it for their first start.
     #[must_use]
-    pub fn name_form(&self) -> String {
+    pub fn initial_cluster_with_names(&self) -> String {
         let entries: Vec<String> = self
             .servers
             .values()
@@ -214,13 +214,13 @@ impl Topology {
     ///
     /// # Errors
     /// [`ViewError::UnknownServer`] if there is none.
-    pub fn find(&self, name: &str) -> Result<(&ServerName, &Server), ViewError> {
+    pub fn find_server(&self, name: &str) -> Result<(&ServerName, &Server), ViewError> {
         let found = self.servers.iter().find(|(server, _)| server.as_str() == name);
         found.ok_or_else(|| {
             let known: Vec<&str> = self.servers.keys().map(ServerName::as_str).collect();
             ViewError::UnknownServer {
                 name: name.to_owned(),
-                known: known.join(", "),
+                known_servers: known.join(", "),
             }
         })
     }
@@ -229,9 +229,9 @@ impl Topology {
     ///
     /// # Errors
     /// If there is no such server, or no address by which the one reaches the other.
-    pub fn dials(&self, from: &str, to: &str) -> Result<Endpoint, ViewError> {
-        let (_, peer) = self.find(to)?;
-        let address = super::server::address(self.find(from)?.1, peer)?;
+    pub fn peer_endpoint_from(&self, from: &str, to: &str) -> Result<Endpoint, ViewError> {
+        let (_, peer) = self.find_server(to)?;
+        let address = super::server::peer_address(self.find_server(from)?.1, peer)?;
         Ok(Endpoint {
             address,
             port: peer.peer_port,
@@ -239,7 +239,7 @@ impl Topology {
     }
 
     fn server(&self, name: &ServerName) -> Result<&Server, ViewError> {
-        Ok(self.find(name.as_str())?.1)
+        Ok(self.find_server(name.as_str())?.1)
     }
 
     fn stable_url(&self, server: &Server, port: impl Fn(&Server) -> u16) -> String {
@@ -248,19 +248,19 @@ impl Topology {
     }
 }
 
-fn check_server(server: &Server, errors: &mut Vec<TopologyError>) {
+fn check_addresses_and_ports(server: &Server, errors: &mut Vec<TopologyError>) {
     let mut addresses = vec![(AddressField::Private, server.private_address)];
     addresses.extend(server.public_ip().map(|a| (AddressField::Public, a)));
     for (index, egress) in server.egress_addresses.iter().enumerate() {
         addresses.push((AddressField::Egress(index), *egress));
     }
     for (field, address) in addresses {
-        if let Some(why) = unusable(address.to_canonical()) {
+        if let Some(reason) = why_address_is_unusable(address.to_canonical()) {
             errors.push(TopologyError::UnusableAddress {
                 server: server.name.clone(),
                 field,
                 address,
-                why,
+                reason,
             });
         }
     }
@@ -274,7 +274,7 @@ fn check_server(server: &Server, errors: &mut Vec<TopologyError>) {
         }
     }
     if server.peer_port == server.client_port && server.peer_port != 0 {
-        errors.push(TopologyError::SamePorts {
+        errors.push(TopologyError::PeerPortEqualsClientPort {
             server: server.name.clone(),
             port: server.peer_port,
         });
@@ -282,17 +282,17 @@ fn check_server(server: &Server, errors: &mut Vec<TopologyError>) {
 }
 
 /// A hosts file would answer for such a name, and the address in it would never change.
-fn check_name(server: &Server, domain: &Domain, errors: &mut Vec<TopologyError>) {
-    let name = server.public_name();
+fn check_public_name(server: &Server, domain: &Domain, errors: &mut Vec<TopologyError>) {
+    let name = server.public_dns_name();
     if let Some(name) = name.filter(|name| name.as_str().ends_with(&format!(".{domain}"))) {
-        errors.push(TopologyError::MemberName {
+        errors.push(TopologyError::PublicNameInClusterDomain {
             server: server.name.clone(),
             name: name.clone(),
         });
     }
 }
 
-fn unusable(address: IpAddr) -> Option<&'static str> {
+fn why_address_is_unusable(address: IpAddr) -> Option<&'static str> {
     if address.is_unspecified() {
         return Some("the unspecified address can't be dialed");
     }
@@ -313,7 +313,7 @@ fn unusable(address: IpAddr) -> Option<&'static str> {
 }
 
 /// Every server is dialled by every other one, so one network needs no public addresses and two need all.
-fn check_reachable(sorted: &[&Server], scheme: Scheme, errors: &mut Vec<TopologyError>) {
+fn check_public_addresses(sorted: &[&Server], scheme: Scheme, errors: &mut Vec<TopologyError>) {
     for server in sorted.iter().filter(|s| s.public_address.is_none() && !s.outbound_only) {
         if let Some(viewer) = sorted.iter().find(|v| v.network != server.network) {
             errors.push(TopologyError::NoPublicAddress {
@@ -331,7 +331,9 @@ fn check_links(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
     let ports = |server: &Server| [server.peer_port, server.client_port];
     let in_use: BTreeSet<u16> = sorted.iter().flat_map(|server| ports(server)).collect();
     for server in sorted.iter().filter(|server| server.outbound_only) {
-        let mut viewers = sorted.iter().filter(|viewer| server.is_linked_from(&viewer.network));
+        let mut viewers = sorted
+            .iter()
+            .filter(|viewer| server.is_reached_by_link_from(&viewer.network));
         let Some(viewer) = viewers.next() else { continue };
         if !relays {
             errors.push(TopologyError::NoRelay {
@@ -340,18 +342,18 @@ fn check_links(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
             });
         }
         let port = server.peer_port;
-        let mut others = sorted.iter().filter(|other| other.name != server.name);
-        let other = match others.find(|other| ports(other).contains(&port)) {
-            Some(other) => Some(other.name.to_string()),
+        let mut others = sorted.iter().filter(|port_user| port_user.name != server.name);
+        let port_user = match others.find(|port_user| ports(port_user).contains(&port)) {
+            Some(port_user) => Some(port_user.name.to_string()),
             None => (port == LINK_PORT).then(|| "The SSH link service".to_owned()),
         };
-        if let Some(other) = other {
+        if let Some(port_user) = port_user {
             let free = (2383..=u16::MAX).find(|port| !in_use.contains(port));
-            errors.push(TopologyError::LinkPort {
+            errors.push(TopologyError::LinkPortConflict {
                 server: server.name.clone(),
                 port,
-                other,
-                free: free.unwrap_or(LINK_PORT),
+                port_user,
+                suggested_port: free.unwrap_or(LINK_PORT),
             });
         }
     }
@@ -359,7 +361,7 @@ fn check_links(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
 
 /// A view depends on nothing but the viewer's network, so one look from each network is enough: the work grows
 /// with networks × servers.
-fn check_distinct(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
+fn check_endpoints_are_distinct(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
     let mut seen_networks: BTreeSet<&NetworkName> = BTreeSet::new();
     let mut reported: BTreeSet<(&ServerName, &ServerName, Endpoint)> = BTreeSet::new();
     for viewer in sorted {
@@ -368,8 +370,11 @@ fn check_distinct(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
         }
         let mut taken: BTreeMap<Endpoint, (&Server, ServerField)> = BTreeMap::new();
         // The near ends of links have ports of their own.
-        for server in sorted.iter().filter(|server| !server.is_linked_from(&viewer.network)) {
-            let Some(address) = server.address_from(&viewer.network) else {
+        for server in sorted
+            .iter()
+            .filter(|server| !server.is_reached_by_link_from(&viewer.network))
+        {
+            let Some(address) = server.address_from_network(&viewer.network) else {
                 continue;
             };
             for (port_field, port) in [
@@ -380,7 +385,7 @@ fn check_distinct(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
                     address: address.clone(),
                     port,
                 };
-                let Some((first, first_port)) = taken.get(&endpoint).copied() else {
+                let Some((first, first_port_field)) = taken.get(&endpoint).copied() else {
                     taken.insert(endpoint, (server, port_field));
                     continue;
                 };
@@ -390,12 +395,12 @@ fn check_distinct(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
                 }
                 errors.push(TopologyError::SameEndpoint {
                     viewer: viewer.name.clone(),
-                    first: first.name.clone(),
-                    first_field: dialled_field(viewer, first),
-                    first_port,
-                    second: server.name.clone(),
-                    second_field: dialled_field(viewer, server),
-                    second_port: port_field,
+                    first_server: first.name.clone(),
+                    first_address_field: dialed_address_field(viewer, first),
+                    first_port_field,
+                    second_server: server.name.clone(),
+                    second_address_field: dialed_address_field(viewer, server),
+                    second_port_field: port_field,
                     endpoint,
                 });
             }
@@ -403,7 +408,7 @@ fn check_distinct(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
     }
 }
 
-fn dialled_field(viewer: &Server, peer: &Server) -> ServerField {
+fn dialed_address_field(viewer: &Server, peer: &Server) -> ServerField {
     ServerField::Address(if viewer.network == peer.network {
         AddressField::Private
     } else {

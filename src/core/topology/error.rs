@@ -7,7 +7,7 @@ use super::address::Endpoint;
 use super::names::{HostName, ServerName};
 
 /// The danger of a public address in a cluster without TLS, and the safe ways.
-pub const PLAIN_PORTS: &str = "This cluster has no TLS, so anyone who reaches a peer port at a public address can read and change all keys. To be safe, \
+pub const NO_TLS_PUBLIC_PORT_ADVICE: &str = "This cluster has no TLS, so anyone who reaches a peer port at a public address can read and change all keys. To be safe, \
     connect the servers by a private tunnel and put them in one network, or restore a snapshot into a new cluster with TLS";
 
 /// Why a server can't be dialled from another one.
@@ -25,11 +25,11 @@ pub enum ViewError {
         peer: ServerName,
     },
     /// There is no server of that name.
-    #[error("there is no server named {name}; the servers are: {known}")]
+    #[error("there is no server named {name}; the servers are: {known_servers}")]
     UnknownServer {
         name: String,
         /// The names that there are, separated by commas.
-        known: String,
+        known_servers: String,
     },
 }
 
@@ -54,7 +54,7 @@ pub enum ServerField {
 
 impl ServerField {
     #[must_use]
-    pub fn attribute(self) -> &'static str {
+    pub fn attribute_name(self) -> &'static str {
         match self {
             Self::Name => "name",
             Self::Address(AddressField::Private) => "private_address",
@@ -75,29 +75,29 @@ pub enum TopologyError {
     #[error("{count} servers are named {name}; every server needs a name of its own")]
     DuplicateName { name: ServerName, count: usize },
     /// The address can't be connected to, or does not lead to the same machine from everywhere.
-    #[error("{} of {server} is {address}: {why}", ServerField::Address(*.field).attribute())]
+    #[error("{} of {server} is {address}: {reason}", ServerField::Address(*.field).attribute_name())]
     UnusableAddress {
         server: ServerName,
         field: AddressField,
         address: IpAddr,
-        why: &'static str,
+        reason: &'static str,
     },
     /// A name whose address this cluster itself writes into hosts files.
     #[error(
         "public_address of {server} is {name}, which is a name that the cluster gives to its own members. Use a name that resolves in DNS"
     )]
-    MemberName { server: ServerName, name: HostName },
-    #[error("{} of {server} is 0; a port must be between 1 and 65535", .field.attribute())]
+    PublicNameInClusterDomain { server: ServerName, name: HostName },
+    #[error("{} of {server} is 0; a port must be between 1 and 65535", .field.attribute_name())]
     PortZero { server: ServerName, field: ServerField },
     /// One server can't listen twice on one port.
     #[error("peer_port and client_port of {server} are both {port}; they must differ")]
-    SamePorts { server: ServerName, port: u16 },
+    PeerPortEqualsClientPort { server: ServerName, port: u16 },
     /// A server has no public address, but a server in another network must connect to it.
     #[error(
         "{server} has no public address, but {viewer} is in a different network and has to reach it. Give {server} a public_address. If the two servers \
          reach each other by private address, put both in the same network. If {server} accepts no connections from outside, set outbound_only = true, \
          and give it a unique peer_port{}",
-        if *.has_tls { String::new() } else { format!(". {PLAIN_PORTS}") }
+        if *.has_tls { String::new() } else { format!(". {NO_TLS_PUBLIC_PORT_ADVICE}") }
     )]
     NoPublicAddress {
         has_tls: bool,
@@ -120,36 +120,36 @@ pub enum TopologyError {
     /// The near end of a link would be at a port that is in use there.
     #[error(
         "{server} is outbound_only, so servers in other networks reach its member through an SSH link, at port {port} (its peer_port) of their own \
-         loopback address. {other} uses that port too. Give {server} a unique peer_port, such as {free}"
+         loopback address. {port_user} uses that port too. Give {server} a unique peer_port, such as {suggested_port}"
     )]
-    LinkPort {
+    LinkPortConflict {
         /// The server that keeps links.
         server: ServerName,
         port: u16,
         /// The other user of the port.
-        other: String,
+        port_user: String,
         /// A port that nothing in the cluster has.
-        free: u16,
+        suggested_port: u16,
     },
     /// Two servers look the same from a third one, or from one of them: a connection to one may reach the other.
     #[error(
-        "from {viewer}, {first} ({} {}) and {second} ({} {}) are both at {endpoint}. A connection meant for one would reach the other. Give one of them \
+        "from {viewer}, {first_server} ({} {}) and {second_server} ({} {}) are both at {endpoint}. A connection meant for one would reach the other. Give one of them \
          a different address or port",
-        .first_field.attribute(), .first_port.attribute(), .second_field.attribute(), .second_port.attribute()
+        .first_address_field.attribute_name(), .first_port_field.attribute_name(), .second_address_field.attribute_name(), .second_port_field.attribute_name()
     )]
     SameEndpoint {
         /// The server that would take one for the other; the first such.
         viewer: ServerName,
-        first: ServerName,
+        first_server: ServerName,
         /// The field that its address comes from.
-        first_field: ServerField,
+        first_address_field: ServerField,
         /// The port of it that clashes.
-        first_port: ServerField,
-        second: ServerName,
+        first_port_field: ServerField,
+        second_server: ServerName,
         /// The field that its address comes from.
-        second_field: ServerField,
+        second_address_field: ServerField,
         /// The port of it that clashes.
-        second_port: ServerField,
+        second_port_field: ServerField,
         /// Where both seem to be.
         endpoint: Endpoint,
     },
@@ -158,21 +158,23 @@ pub enum TopologyError {
 impl TopologyError {
     /// The server whose attribute the problem is shown on, and the attribute; none if it is about the whole set.
     #[must_use]
-    pub fn place(&self) -> Option<(&ServerName, ServerField)> {
+    pub fn server_and_field(&self) -> Option<(&ServerName, ServerField)> {
         match self {
             Self::NoServers => None,
             Self::DuplicateName { name, .. } => Some((name, ServerField::Name)),
             Self::UnusableAddress { server, field, .. } => Some((server, ServerField::Address(*field))),
             Self::PortZero { server, field } => Some((server, *field)),
-            Self::SamePorts { server, .. } => Some((server, ServerField::ClientPort)),
-            Self::LinkPort { server, .. } => Some((server, ServerField::PeerPort)),
+            Self::PeerPortEqualsClientPort { server, .. } => Some((server, ServerField::ClientPort)),
+            Self::LinkPortConflict { server, .. } => Some((server, ServerField::PeerPort)),
             Self::NoRelay { server, .. } => Some((server, ServerField::OutboundOnly)),
-            Self::NoPublicAddress { server, .. } | Self::MemberName { server, .. } => {
+            Self::NoPublicAddress { server, .. } | Self::PublicNameInClusterDomain { server, .. } => {
                 Some((server, ServerField::Address(AddressField::Public)))
             }
             Self::SameEndpoint {
-                second, second_field, ..
-            } => Some((second, *second_field)),
+                second_server,
+                second_address_field,
+                ..
+            } => Some((second_server, *second_address_field)),
         }
     }
 }

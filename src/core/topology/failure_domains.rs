@@ -18,11 +18,11 @@ pub struct FailureDomains {
     /// How many of them are a quorum.
     pub quorum: usize,
     /// How many servers may be lost, whichever they are.
-    pub tolerated: usize,
+    pub tolerated_server_failures: usize,
     /// The networks that may be lost, one at a time, with a quorum left.
-    pub expendable: Vec<NetworkName>,
+    pub expendable_networks: Vec<NetworkName>,
     /// The networks without which there is no quorum.
-    pub critical: Vec<NetworkName>,
+    pub critical_networks: Vec<NetworkName>,
     pub warnings: Vec<FailureDomainWarning>,
 }
 
@@ -36,16 +36,16 @@ pub enum FailureDomainWarning {
     CriticalNetwork {
         network: NetworkName,
         /// How many voters are in it.
-        holds: usize,
+        voters_in_network: usize,
         voters: usize,
     },
     /// Members of different networks reach each other through so few servers that the quorum is lost with these.
     #[strum(serialize = "few-relays")]
-    FewRelays {
+    TooFewRelays {
         /// How many servers take links.
         relays: usize,
         /// How many servers may be lost.
-        tolerated: usize,
+        tolerated_server_failures: usize,
     },
 }
 
@@ -59,16 +59,23 @@ impl fmt::Display for FailureDomainWarning {
                 voters - 1,
                 quorum(*voters)
             ),
-            Self::CriticalNetwork { network, holds, voters } => write!(
+            Self::CriticalNetwork {
+                network,
+                voters_in_network,
+                voters,
+            } => write!(
                 f,
-                "the network {network:?} holds {holds} of {voters} voting members. If that network is cut off, the remaining members lose quorum. Spread \
+                "the network {network:?} holds {voters_in_network} of {voters} voting members. If that network is cut off, the remaining members lose quorum. Spread \
                  the servers so that no network holds half of the members or more",
                 network = network.as_str()
             ),
-            Self::FewRelays { relays, tolerated } => write!(
+            Self::TooFewRelays {
+                relays,
+                tolerated_server_failures,
+            } => write!(
                 f,
                 "only {relays} of the servers can be reached from other networks, and outbound_only servers depend on them as relays for their SSH \
-                 links. So the cluster tolerates the loss of only {tolerated} servers. Add a server with a public_address"
+                 links. So the cluster tolerates the loss of only {tolerated_server_failures} servers. Add a server with a public_address"
             ),
         }
     }
@@ -83,7 +90,7 @@ pub struct Voter {
 }
 
 /// The most of these that reach each other, if no other one is there.
-fn together<'a>(voters: impl Iterator<Item = &'a Voter>) -> usize {
+fn largest_connected_group<'a>(voters: impl Iterator<Item = &'a Voter>) -> usize {
     let mut by_network: BTreeMap<&NetworkName, usize> = BTreeMap::new();
     let mut relays = 0;
     for voter in voters {
@@ -111,39 +118,42 @@ impl FailureDomains {
             warnings.push(FailureDomainWarning::EvenVoters { voters });
         }
         let several = by_network.len() > 1;
-        let (mut expendable, mut critical) = (Vec::new(), Vec::new());
-        for (network, holds) in by_network {
-            if together(all.iter().filter(|voter| voter.network != *network)) >= quorum {
-                expendable.push(network.clone());
+        let (mut expendable_networks, mut critical_networks) = (Vec::new(), Vec::new());
+        for (network, voters_in_network) in by_network {
+            if largest_connected_group(all.iter().filter(|voter| voter.network != *network)) >= quorum {
+                expendable_networks.push(network.clone());
                 continue;
             }
             // Too few relays have their own warning.
-            if several && voters - holds < quorum {
+            if several && voters - voters_in_network < quorum {
                 warnings.push(FailureDomainWarning::CriticalNetwork {
                     network: network.clone(),
-                    holds,
+                    voters_in_network,
                     voters,
                 });
             }
-            critical.push(network.clone());
+            critical_networks.push(network.clone());
         }
         // In the worst case all relays are lost first, and then servers of the largest network.
         let relays = all.iter().filter(|voter| !voter.outbound_only).count();
-        let largest = together(all.iter().filter(|voter| voter.outbound_only));
+        let largest = largest_connected_group(all.iter().filter(|voter| voter.outbound_only));
         let by_links = match relays {
             0 => usize::MAX,
             _ => (relays - 1).max((largest + relays).saturating_sub(quorum)),
         };
-        let tolerated = voters.saturating_sub(quorum).min(by_links);
-        if tolerated < voters.saturating_sub(quorum) {
-            warnings.push(FailureDomainWarning::FewRelays { relays, tolerated });
+        let tolerated_server_failures = voters.saturating_sub(quorum).min(by_links);
+        if tolerated_server_failures < voters.saturating_sub(quorum) {
+            warnings.push(FailureDomainWarning::TooFewRelays {
+                relays,
+                tolerated_server_failures,
+            });
         }
         Self {
             voters,
             quorum,
-            tolerated,
-            expendable,
-            critical,
+            tolerated_server_failures,
+            expendable_networks,
+            critical_networks,
             warnings,
         }
     }
@@ -153,7 +163,7 @@ impl FailureDomains {
 mod tests {
     use super::*;
 
-    fn domains(layout: &str) -> FailureDomains {
+    fn failure_domains_from_spec(layout: &str) -> FailureDomains {
         // A server in capitals can be reached only through links.
         FailureDomains::new(layout.chars().map(|c| Voter {
             network: NetworkName::parse(&c.to_lowercase().to_string()).unwrap(),
@@ -167,48 +177,48 @@ mod tests {
     }
 
     #[test]
-    fn three_networks_of_one_each_lose_any() {
-        let d = domains("abc");
-        assert_eq!((d.expendable.len(), d.critical.len()), (3, 0));
+    fn three_networks_of_one_voter_each_can_lose_any_network() {
+        let d = failure_domains_from_spec("abc");
+        assert_eq!((d.expendable_networks.len(), d.critical_networks.len()), (3, 0));
         assert!(d.warnings.is_empty());
     }
 
     #[test]
     fn a_network_with_the_majority_is_critical_and_reported_once() {
-        let d = domains("aab");
-        assert_eq!(d.critical, [NetworkName::parse("a").unwrap()]);
+        let d = failure_domains_from_spec("aab");
+        assert_eq!(d.critical_networks, [NetworkName::parse("a").unwrap()]);
         assert_eq!(d.warnings.len(), 1);
         assert!(d.warnings[0].to_string().contains("\"a\" holds 2 of 3"));
     }
 
     #[test]
     fn a_network_with_half_is_critical_and_even_voters_are_reported() {
-        let d = domains("aabb");
-        assert_eq!(d.critical.len(), 2);
+        let d = failure_domains_from_spec("aabb");
+        assert_eq!(d.critical_networks.len(), 2);
         assert_eq!(d.warnings.len(), 3);
     }
 
     #[test]
-    fn the_only_relay_is_what_two_homes_depend_on() {
-        let one = domains("aBC");
-        assert_eq!((one.tolerated, one.critical.len()), (0, 1));
+    fn two_outbound_only_networks_depend_on_their_only_relay() {
+        let one = failure_domains_from_spec("aBC");
+        assert_eq!((one.tolerated_server_failures, one.critical_networks.len()), (0, 1));
         assert!(
             one.warnings
                 .iter()
                 .any(|warning| warning.to_string().contains("only 1 of the servers"))
         );
-        let two = domains("abCDE");
-        assert_eq!((two.tolerated, two.critical.len()), (1, 0));
+        let two = failure_domains_from_spec("abCDE");
+        assert_eq!((two.tolerated_server_failures, two.critical_networks.len()), (1, 0));
         // The others of one network do without relays.
-        assert_eq!(domains("aBBBB").tolerated, 2);
-        assert_eq!(domains("abC").tolerated, 1);
-        assert!(domains("abC").warnings.is_empty());
+        assert_eq!(failure_domains_from_spec("aBBBB").tolerated_server_failures, 2);
+        assert_eq!(failure_domains_from_spec("abC").tolerated_server_failures, 1);
+        assert!(failure_domains_from_spec("abC").warnings.is_empty());
     }
 
     #[test]
     fn a_single_network_causes_no_warning() {
-        assert!(domains("aaa").warnings.is_empty());
-        assert_eq!(domains("aaa").critical.len(), 1);
-        assert_eq!(domains("").voters, 0);
+        assert!(failure_domains_from_spec("aaa").warnings.is_empty());
+        assert_eq!(failure_domains_from_spec("aaa").critical_networks.len(), 1);
+        assert_eq!(failure_domains_from_spec("").voters, 0);
     }
 }

@@ -10,20 +10,20 @@ use std::ops::RangeInclusive;
 use super::address::Endpoint;
 use super::cluster::Topology;
 use super::names::ServerName;
-use super::server::{LINK_PORT, Server, address};
+use super::server::{LINK_PORT, Server, peer_address};
 
 /// The ports of a k3s server that links lead to, each with the distance of its near end from `peer_port`.
-const K3S_PORTS: [(u16, u16); 3] = [(2380, 0), (2379, 15_000), (6443, 20_000)];
+const K3S_FORWARDED_PORTS: [(u16, u16); 3] = [(2380, 0), (2379, 15_000), (6443, 20_000)];
 /// The `peer_port`s whose near ends neither meet each other, nor k3s' ports, nor those that Linux gives to clients.
-pub const K3S_NEAR_ENDS: RangeInclusive<u16> = 2384..=4999;
+pub const K3S_OUTBOUND_PEER_PORT_RANGE: RangeInclusive<u16> = 2384..=4999;
 /// k3s itself listens at [`LINK_PORT`].
 pub const K3S_LINK_PORT: u16 = 2383;
 
 /// The traffic that the links of a cluster carry.
 #[derive(Clone, Copy, Debug)]
-pub enum Traffic<'a> {
+pub enum LinkTraffic<'a> {
     /// Connections to the peer port of a server that is `outbound_only`.
-    Peers,
+    EtcdPeers,
     /// All connections between such a k3s server and other networks, with the members' addresses. k3s' etcd wants the address of each peer in that peer's
     /// certificate. A carrier's address is in none, and the loopback address is in all.
     K3s(&'a BTreeMap<ServerName, Ipv4Addr>),
@@ -31,58 +31,59 @@ pub enum Traffic<'a> {
 
 /// One server's part in the links.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Links {
+pub struct ServerLinks {
     /// It is a relay: the servers that keep a link to it, with what they may do there.
-    pub takes: BTreeMap<ServerName, Rights>,
+    pub accepted_from: BTreeMap<ServerName, RelayPermissions>,
     /// It keeps links to these relays, and its member is reached by them.
-    pub keeps: BTreeMap<ServerName, Route>,
+    pub opened_to_relays: BTreeMap<ServerName, RelayConnection>,
     /// The members that it reaches through a relay, each with its relays.
-    pub reaches: BTreeMap<ServerName, BTreeMap<ServerName, Route>>,
+    pub peers_via_relays: BTreeMap<ServerName, BTreeMap<ServerName, RelayConnection>>,
     /// The places on its own loopback that lead to the peer ports of other members.
-    pub near_ends: BTreeMap<ServerName, SocketAddr>,
+    pub local_ends: BTreeMap<ServerName, SocketAddr>,
 }
 
 /// A server's permissions at a relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rights {
+pub struct RelayPermissions {
     /// The ports of the relay's loopback at which it may listen.
-    pub listen: BTreeSet<u16>,
+    pub listen_ports: BTreeSet<u16>,
     /// The members that it may connect to.
-    pub open: BTreeSet<SocketAddr>,
+    pub connect_targets: BTreeSet<SocketAddr>,
 }
 
 /// One SSH connection to a relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Route {
+pub struct RelayConnection {
     /// The relay's address and port.
-    pub at: Endpoint,
+    pub relay_endpoint: Endpoint,
     /// Each place that listens at one end, with the place that the other end connects to.
     pub forwards: Vec<(SocketAddr, SocketAddr)>,
 }
 
-impl Traffic<'_> {
+impl LinkTraffic<'_> {
     /// The port at which relays take links.
     #[must_use]
-    pub fn port(self) -> u16 {
+    pub fn relay_port(self) -> u16 {
         match self {
-            Self::Peers => LINK_PORT,
+            Self::EtcdPeers => LINK_PORT,
             Self::K3s(_) => K3S_LINK_PORT,
         }
     }
 
     /// Whether connections of `viewer` to `peer` go through a link.
     #[must_use]
-    pub fn is_linked(self, viewer: &Server, peer: &Server) -> bool {
-        peer.is_linked_from(&viewer.network) || matches!(self, Self::K3s(_)) && viewer.is_linked_from(&peer.network)
+    pub fn goes_through_link(self, viewer: &Server, peer: &Server) -> bool {
+        peer.is_reached_by_link_from(&viewer.network)
+            || matches!(self, Self::K3s(_)) && viewer.is_reached_by_link_from(&peer.network)
     }
 
     /// Each near end of a server, with the place on that server that it leads to. The first one is for its peer port.
     #[must_use]
-    pub fn ends(self, server: &Server) -> Vec<(SocketAddr, SocketAddr)> {
+    pub fn forwards_to_server(self, server: &Server) -> Vec<(SocketAddr, SocketAddr)> {
         let port = server.peer_port;
         let Self::K3s(members) = self else {
             return vec![(
-                near_end(port),
+                link_local_end(port),
                 SocketAddr::new(server.private_address.to_canonical(), port),
             )];
         };
@@ -95,74 +96,81 @@ impl Traffic<'_> {
             Some([a, b, c, d]) => Ipv4Addr::new(127, (a ^ b) | 128, c, d),
             None => Ipv4Addr::LOCALHOST,
         };
-        K3S_PORTS
-            .map(|(own, distance)| ((near, port.saturating_add(distance)).into(), near_end(own)))
+        K3S_FORWARDED_PORTS
+            .map(|(own, distance)| ((near, port.saturating_add(distance)).into(), link_local_end(own)))
             .into()
     }
 
     /// The forwards that lead to `peer` through `relay`, if that one leads there.
-    fn through(self, relay: &Server, peer: &Server) -> Option<Vec<(SocketAddr, SocketAddr)>> {
-        let ends = self.ends(peer);
-        if peer.is_linked_from(&relay.network) {
+    fn forwards_through_relay(self, relay: &Server, peer: &Server) -> Option<Vec<(SocketAddr, SocketAddr)>> {
+        let ends = self.forwards_to_server(peer);
+        if peer.is_reached_by_link_from(&relay.network) {
             return Some(ends.into_iter().map(|(near, _)| (near, near)).collect());
         }
-        (relay.name == peer.name || matches!(self, Self::Peers)).then_some(ends)
+        (relay.name == peer.name || matches!(self, Self::EtcdPeers)).then_some(ends)
     }
 }
 
 /// Each server's part in the links. Empty if all members can be reached.
 #[must_use]
-pub fn links(topology: &Topology, traffic: Traffic<'_>) -> BTreeMap<ServerName, Links> {
+pub fn links_by_server(topology: &Topology, traffic: LinkTraffic<'_>) -> BTreeMap<ServerName, ServerLinks> {
     let servers = || topology.servers().values();
-    let mut all: BTreeMap<ServerName, Links> = BTreeMap::new();
+    let mut all: BTreeMap<ServerName, ServerLinks> = BTreeMap::new();
     for own in servers().filter(|server| server.outbound_only) {
         for relay in servers().filter(|server| server.is_relay()) {
-            let Ok(address) = address(own, relay) else { continue };
+            let Ok(address) = peer_address(own, relay) else {
+                continue;
+            };
             let at = Endpoint {
                 address,
-                port: traffic.port(),
+                port: traffic.relay_port(),
             };
-            let route = |forwards| Route {
-                at: at.clone(),
+            let route = |forwards| RelayConnection {
+                relay_endpoint: at.clone(),
                 forwards,
             };
-            let (links, mut open) = (all.entry(own.name.clone()).or_default(), BTreeSet::new());
-            for peer in servers().filter(|peer| traffic.is_linked(own, peer)) {
-                let Some(forwards) = traffic.through(relay, peer) else {
+            let (links, mut connect_targets) = (all.entry(own.name.clone()).or_default(), BTreeSet::new());
+            for peer in servers().filter(|peer| traffic.goes_through_link(own, peer)) {
+                let Some(forwards) = traffic.forwards_through_relay(relay, peer) else {
                     continue;
                 };
-                open.extend(forwards.iter().map(|(_, far)| *far));
+                connect_targets.extend(forwards.iter().map(|(_, far)| *far));
                 links
-                    .reaches
+                    .peers_via_relays
                     .entry(peer.name.clone())
                     .or_default()
                     .insert(relay.name.clone(), route(forwards));
             }
-            if own.is_linked_from(&relay.network) {
-                links.keeps.insert(relay.name.clone(), route(traffic.ends(own)));
-            } else if open.is_empty() {
+            if own.is_reached_by_link_from(&relay.network) {
+                links
+                    .opened_to_relays
+                    .insert(relay.name.clone(), route(traffic.forwards_to_server(own)));
+            } else if connect_targets.is_empty() {
                 continue;
             }
-            let listen = traffic
-                .ends(own)
+            let listen_ports = traffic
+                .forwards_to_server(own)
                 .into_iter()
                 .map(|(near, _)| near.port())
-                .chain(own.ssh_near_end())
+                .chain(own.ssh_port_on_relay())
                 .collect();
-            all.entry(relay.name.clone())
-                .or_default()
-                .takes
-                .insert(own.name.clone(), Rights { listen, open });
+            all.entry(relay.name.clone()).or_default().accepted_from.insert(
+                own.name.clone(),
+                RelayPermissions {
+                    listen_ports,
+                    connect_targets,
+                },
+            );
         }
     }
-    all.retain(|_, links| *links != Links::default());
+    all.retain(|_, links| *links != ServerLinks::default());
     for viewer in servers() {
         let Some(links) = all.get_mut(&viewer.name) else {
             continue;
         };
-        let linked = servers().filter(|peer| traffic.is_linked(viewer, peer));
-        links.near_ends = linked
-            .filter_map(|peer| Some((peer.name.clone(), traffic.ends(peer).first()?.0)))
+        let linked = servers().filter(|peer| traffic.goes_through_link(viewer, peer));
+        links.local_ends = linked
+            .filter_map(|peer| Some((peer.name.clone(), traffic.forwards_to_server(peer).first()?.0)))
             .collect();
     }
     all
@@ -170,11 +178,11 @@ pub fn links(topology: &Topology, traffic: Traffic<'_>) -> BTreeMap<ServerName, 
 
 /// For each server that is `outbound_only`: the servers that take its links.
 #[must_use]
-pub fn relays(topology: &Topology) -> BTreeMap<ServerName, Vec<ServerName>> {
-    let all = links(topology, Traffic::Peers);
+pub fn relays_by_outbound_server(topology: &Topology) -> BTreeMap<ServerName, Vec<ServerName>> {
+    let all = links_by_server(topology, LinkTraffic::EtcdPeers);
     let of = |name: &ServerName| {
         all.iter()
-            .filter(|(_, links)| links.takes.contains_key(name))
+            .filter(|(_, links)| links.accepted_from.contains_key(name))
             .map(|(relay, _)| relay.clone())
             .collect()
     };
@@ -184,7 +192,7 @@ pub fn relays(topology: &Topology) -> BTreeMap<ServerName, Vec<ServerName>> {
 
 /// The near end of a link, at the loopback of the server that dials.
 #[must_use]
-pub fn near_end(port: u16) -> SocketAddr {
+pub fn link_local_end(port: u16) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)
 }
 
@@ -202,7 +210,7 @@ mod tests {
             public_address: (!outbound_only).then(|| [203, 0, 113, network.as_bytes()[0]].into()),
             egress_addresses: Vec::new(),
             outbound_only,
-            ssh_link: false,
+            link_forwards_ssh: false,
             peer_port: port,
             client_port: 2379,
         }
@@ -214,7 +222,7 @@ mod tests {
         Topology::new(cluster, domain, Scheme::Https, servers)
     }
 
-    fn name(text: &str) -> ServerName {
+    fn server_name(text: &str) -> ServerName {
         ServerName::parse(text).unwrap()
     }
 
@@ -226,14 +234,21 @@ mod tests {
             server("c1", "c", 2380, false),
         ]);
         let all = all.unwrap();
-        let view = |of: &str| all.view(&name(of)).unwrap().addresses[&name("b1")].to_string();
+        let view =
+            |of: &str| all.peer_address_view(&server_name(of)).unwrap().addresses[&server_name("b1")].to_string();
         assert_eq!([view("a1"), view("b1")], ["127.0.0.1", "10.0.0.1"]);
-        let links = links(&all, Traffic::Peers);
-        let b1 = &links[&name("b1")];
-        assert_eq!(b1.keeps.keys().collect::<Vec<_>>(), [&name("a1"), &name("c1")]);
-        assert!(b1.takes.is_empty() && b1.reaches.is_empty());
-        let rights = &links[&name("a1")].takes[&name("b1")];
-        assert_eq!((&rights.listen, rights.open.len()), (&BTreeSet::from([2390]), 0));
+        let links = links_by_server(&all, LinkTraffic::EtcdPeers);
+        let b1 = &links[&server_name("b1")];
+        assert_eq!(
+            b1.opened_to_relays.keys().collect::<Vec<_>>(),
+            [&server_name("a1"), &server_name("c1")]
+        );
+        assert!(b1.accepted_from.is_empty() && b1.peers_via_relays.is_empty());
+        let rights = &links[&server_name("a1")].accepted_from[&server_name("b1")];
+        assert_eq!(
+            (&rights.listen_ports, rights.connect_targets.len()),
+            (&BTreeSet::from([2390]), 0)
+        );
     }
 
     #[test]
@@ -244,35 +259,41 @@ mod tests {
             server("c1", "c", 2391, true),
             server("c2", "c", 2392, true),
         ]);
-        let links = links(&all.unwrap(), Traffic::Peers);
-        let b1 = &links[&name("b1")];
-        let path = &b1.reaches[&name("c1")];
-        assert_eq!(path[&name("a1")].forwards, [(near_end(2391), near_end(2391))]);
-        assert_eq!(b1.reaches.len(), 2);
+        let links = links_by_server(&all.unwrap(), LinkTraffic::EtcdPeers);
+        let b1 = &links[&server_name("b1")];
+        let path = &b1.peers_via_relays[&server_name("c1")];
         assert_eq!(
-            links[&name("c1")].reaches.len(),
+            path[&server_name("a1")].forwards,
+            [(link_local_end(2391), link_local_end(2391))]
+        );
+        assert_eq!(b1.peers_via_relays.len(), 2);
+        assert_eq!(
+            links[&server_name("c1")].peers_via_relays.len(),
             1,
             "its neighbour is reached by private address"
         );
-        let rights = &links[&name("a1")].takes[&name("b1")];
-        assert_eq!(rights.open, BTreeSet::from([near_end(2391), near_end(2392)]));
+        let rights = &links[&server_name("a1")].accepted_from[&server_name("b1")];
+        assert_eq!(
+            rights.connect_targets,
+            BTreeSet::from([link_local_end(2391), link_local_end(2392)])
+        );
     }
 
     #[test]
-    fn a_relay_in_the_same_network_only_leads_on() {
+    fn a_relay_in_the_same_network_only_forwards_outgoing_traffic() {
         let all = topology(vec![
             server("a1", "a", 2380, false),
             server("a2", "a", 2393, true),
             server("b1", "b", 2390, true),
         ]);
-        let links = links(&all.unwrap(), Traffic::Peers);
-        let a2 = &links[&name("a2")];
-        assert!(a2.keeps.is_empty(), "a1 reaches it by private address");
+        let links = links_by_server(&all.unwrap(), LinkTraffic::EtcdPeers);
+        let a2 = &links[&server_name("a2")];
+        assert!(a2.opened_to_relays.is_empty(), "a1 reaches it by private address");
         assert_eq!(
-            a2.reaches[&name("b1")][&name("a1")].at,
+            a2.peers_via_relays[&server_name("b1")][&server_name("a1")].relay_endpoint,
             SocketAddr::from(([10, 0, 0, 1], 2382)).into()
         );
-        let far = &links[&name("b1")].reaches[&name("a2")][&name("a1")].forwards[0];
+        let far = &links[&server_name("b1")].peers_via_relays[&server_name("a2")][&server_name("a1")].forwards[0];
         assert_eq!(far.1, "10.0.0.2:2393".parse().unwrap());
     }
 

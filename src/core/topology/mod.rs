@@ -6,14 +6,14 @@
 //! * [`advertised`]: the addresses that members advertise to clients.
 //! * [`names`]: the newtypes that everything else is spelled in.
 //! * [`server`]: one server as the user describes it.
-//! * [`cluster`]: a set of servers that was checked as a whole ([`Topology`]), and every server's [`View`] of it.
+//! * [`cluster`]: a set of servers that was checked as a whole ([`Topology`]), and every server's [`PeerAddressView`] of it.
 //! * [`diagram`]: a picture of it, as Mermaid and SVG.
-//! * [`dialled`]: the results of connecting to a server from another one.
+//! * [`dial_result`]: the results of connecting to a server from another one.
 //! * [`failure_domains`]: which networks a cluster can lose.
 //! * [`links`]: how to reach members that accept no connections.
 //! * [`routes`]: the pairs whose addresses a change of the layout affects.
 //! * [`translation`]: addresses for an etcd that knows no names, and the rules that give it a view all the same.
-//! * [`measured`]: numbers that servers say.
+//! * [`measurements`]: numbers that servers say.
 //! * [`timing`]: heartbeat and election timeout, from round trips.
 //! * [`error`]: everything that can be wrong with a topology, by server and field.
 
@@ -21,11 +21,11 @@ pub mod address;
 pub mod advertised;
 pub mod cluster;
 pub mod diagram;
-pub mod dialled;
+pub mod dial_result;
 pub mod error;
 pub mod failure_domains;
 pub mod links;
-pub mod measured;
+pub mod measurements;
 pub mod names;
 pub mod routes;
 pub mod server;
@@ -33,15 +33,15 @@ pub mod timing;
 pub mod translation;
 
 pub use address::{Address, Endpoint};
-pub use advertised::Advertised;
-pub use cluster::{Scheme, Topology, View};
-pub use dialled::Dialled;
-pub use error::{AddressField, PLAIN_PORTS, ServerField, TopologyError, ViewError};
+pub use advertised::AdvertisedUrlKind;
+pub use cluster::{PeerAddressView, Scheme, Topology};
+pub use dial_result::DialResult;
+pub use error::{AddressField, NO_TLS_PUBLIC_PORT_ADVICE, ServerField, TopologyError, ViewError};
 pub use failure_domains::{FailureDomainWarning, FailureDomains, quorum};
 pub use names::{ClusterName, Domain, HostName, NameError, NetworkName, ServerName};
-pub use server::{LINK_PORT, Server, address};
-pub use timing::Timing;
-pub use translation::{Pool, Translation, TranslationError};
+pub use server::{LINK_PORT, Server, peer_address};
+pub use timing::RaftTiming;
+pub use translation::{AddressTranslation, TranslationError, VirtualAddressPool};
 
 #[cfg(test)]
 mod tests;

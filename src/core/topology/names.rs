@@ -4,12 +4,12 @@ use std::fmt;
 use std::str::FromStr;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{value:?} is not a {what}: {why}")]
+#[error("{value:?} is not a {name_kind}: {reason}")]
 pub struct NameError {
     /// The kind of name, such as "server name".
-    pub what: &'static str,
+    pub name_kind: &'static str,
     pub value: String,
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
 macro_rules! name {
@@ -27,7 +27,7 @@ macro_rules! name {
             pub fn parse(text: &str) -> Result<Self, NameError> {
                 match $check(text) {
                     Ok(()) => Ok(Self(text.to_owned())),
-                    Err(why) => Err(NameError { what: $what, value: text.to_owned(), why }),
+                    Err(why) => Err(NameError { name_kind: $what, value: text.to_owned(), reason: why }),
                 }
             }
 
@@ -77,28 +77,28 @@ name!(
     /// hyphens, 1 to 63 characters. It is the first label of the member's stable peer URL.
     ServerName,
     "server name",
-    dns_label
+    check_dns_label
 );
 name!(
     /// The name of a network: servers of one network reach each other by private address. 1 to 128 printable
     /// characters.
     NetworkName,
     "network name",
-    printable
+    check_printable_name
 );
 name!(
     /// The name of a cluster: a DNS label, because it also becomes part of paths, of the service unit's name and
     /// of the system user's name.
     ClusterName,
     "cluster name",
-    dns_label
+    check_dns_label
 );
 name!(
     /// The domain under which the members of one cluster have their stable names. Lower-case labels, at most 189
     /// characters, so that any server's name still fits in front (a DNS name has 253 at most).
     Domain,
     "domain",
-    domain
+    check_domain
 );
 
 name!(
@@ -106,7 +106,7 @@ name!(
     /// between servers.
     HostName,
     "DNS name",
-    host_name
+    check_host_name
 );
 
 impl Domain {
@@ -123,7 +123,7 @@ impl Domain {
     }
 }
 
-fn dns_label(text: &str) -> Result<(), &'static str> {
+fn check_dns_label(text: &str) -> Result<(), &'static str> {
     if text.is_empty() {
         return Err("it is empty");
     }
@@ -142,12 +142,12 @@ fn dns_label(text: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn domain(text: &str) -> Result<(), &'static str> {
+fn check_domain(text: &str) -> Result<(), &'static str> {
     if text.len() > 189 {
         return Err("it has more than 189 characters");
     }
     for label in text.split('.') {
-        dns_label(label)
+        check_dns_label(label)
             .map_err(|_| "every part between the dots must have 1 to 63 lowercase letters, digits or inner hyphens")?;
     }
     if text
@@ -160,14 +160,14 @@ fn domain(text: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn host_name(text: &str) -> Result<(), &'static str> {
+fn check_host_name(text: &str) -> Result<(), &'static str> {
     if !text.contains('.') {
         return Err("it has no domain");
     }
-    domain(text)
+    check_domain(text)
 }
 
-fn printable(text: &str) -> Result<(), &'static str> {
+fn check_printable_name(text: &str) -> Result<(), &'static str> {
     if text.trim().is_empty() {
         return Err("it is empty");
     }
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_checked_when_they_are_deserialised() {
+    fn names_are_checked_when_they_are_deserialized() {
         assert!(serde_json::from_str::<ServerName>("\"a1\"").is_ok());
         assert!(serde_json::from_str::<ServerName>("\"a 1\"").is_err());
         assert!(NetworkName::parse("Büro 1").is_ok());

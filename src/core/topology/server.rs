@@ -23,7 +23,7 @@ pub struct Server {
     /// Whether servers of other networks can't open connections to its member. It keeps links to them then (see [`super::links`]).
     pub outbound_only: bool,
     /// Whether its links lead to its SSH server too.
-    pub ssh_link: bool,
+    pub link_forwards_ssh: bool,
     /// The TCP port of its peer URL (etcd's default: 2380).
     pub peer_port: u16,
     /// The TCP port of its client URL (etcd's default: 2379).
@@ -42,8 +42,8 @@ impl Server {
 
     /// Its public address, if that is a name. The address behind it may change.
     #[must_use]
-    pub fn public_name(&self) -> Option<&HostName> {
-        self.public_address.as_ref().and_then(Address::name)
+    pub fn public_dns_name(&self) -> Option<&HostName> {
+        self.public_address.as_ref().and_then(Address::dns_name)
     }
 
     /// Whether others can keep links to this server.
@@ -54,7 +54,7 @@ impl Server {
 
     /// The loopback address at which its member answers.
     #[must_use]
-    pub fn loopback(&self) -> IpAddr {
+    pub fn loopback_address(&self) -> IpAddr {
         if self.private_address.is_ipv6() {
             IpAddr::from(std::net::Ipv6Addr::LOCALHOST)
         } else {
@@ -64,7 +64,7 @@ impl Server {
 
     /// All addresses of the machine: `::` takes IPv4 connections as well, so it is right for servers that have both.
     #[must_use]
-    pub fn any_address(&self) -> IpAddr {
+    pub fn wildcard_address(&self) -> IpAddr {
         let v6 = self.private_address.is_ipv6() || self.public_ip().is_some_and(|address| address.is_ipv6());
         if v6 {
             IpAddr::from(std::net::Ipv6Addr::UNSPECIFIED)
@@ -76,9 +76,9 @@ impl Server {
     /// Where its member listens for peers. A public address may be one of the machine's own or a NAT's in front, so a
     /// server that has one listens on all its addresses; certificates keep strangers out.
     #[must_use]
-    pub fn peer_listener(&self) -> SocketAddr {
+    pub fn peer_listen_address(&self) -> SocketAddr {
         let address = if self.public_address.is_some() {
-            self.any_address()
+            self.wildcard_address()
         } else {
             self.private_address
         };
@@ -87,28 +87,28 @@ impl Server {
 
     /// The port of a relay's loopback that leads to its SSH server, if its links do.
     #[must_use]
-    pub fn ssh_near_end(&self) -> Option<u16> {
+    pub fn ssh_port_on_relay(&self) -> Option<u16> {
         let port = self.peer_port;
         let near = port.checked_add(10_000).unwrap_or_else(|| port - 10_000);
-        (self.outbound_only && self.ssh_link).then_some(near)
+        (self.outbound_only && self.link_forwards_ssh).then_some(near)
     }
 
     /// Whether servers of `network` reach its member through a link that it keeps.
     #[must_use]
-    pub fn is_linked_from(&self, network: &NetworkName) -> bool {
+    pub fn is_reached_by_link_from(&self, network: &NetworkName) -> bool {
         self.outbound_only && *network != self.network
     }
 
     /// The address by which servers of `network` dial this one: private within its own network, else public. The near end of a link is at
     /// the loopback of the one that dials.
     #[must_use]
-    pub fn address_from(&self, network: &NetworkName) -> Option<Address> {
+    pub fn address_from_network(&self, network: &NetworkName) -> Option<Address> {
         if *network == self.network {
             Some(self.private_address.to_canonical().into())
         } else if self.outbound_only {
             Some(Ipv4Addr::LOCALHOST.into())
         } else {
-            self.public_address.as_ref().map(Address::canonical)
+            self.public_address.as_ref().map(Address::to_canonical)
         }
     }
 }
@@ -118,8 +118,8 @@ impl Server {
 ///
 /// # Errors
 /// [`ViewError::NoPublicAddress`] if `peer` is in another network and has no public address.
-pub fn address(viewer: &Server, peer: &Server) -> Result<Address, ViewError> {
-    peer.address_from(&viewer.network)
+pub fn peer_address(viewer: &Server, peer: &Server) -> Result<Address, ViewError> {
+    peer.address_from_network(&viewer.network)
         .ok_or_else(|| ViewError::NoPublicAddress {
             viewer: viewer.name.clone(),
             peer: peer.name.clone(),

@@ -10,7 +10,7 @@ pub(crate) fn server(name: &str, network: &str, private: &str, public: &str) -> 
         public_address: (!public.is_empty()).then(|| public.parse().unwrap()),
         egress_addresses: Vec::new(),
         outbound_only: false,
-        ssh_link: false,
+        link_forwards_ssh: false,
         peer_port: 2380,
         client_port: 2379,
     }
@@ -22,7 +22,7 @@ fn topology(servers: Vec<Server>) -> Result<Topology, Vec<TopologyError>> {
     Topology::new(main, domain, Scheme::Https, servers)
 }
 
-fn two_networks() -> Vec<Server> {
+fn servers_in_two_networks() -> Vec<Server> {
     vec![
         server("b1", "b", "10.0.0.11", "203.0.113.21"),
         server("a1", "a", "10.0.0.11", "203.0.113.11"),
@@ -30,7 +30,7 @@ fn two_networks() -> Vec<Server> {
     ]
 }
 
-fn name(text: &str) -> ServerName {
+fn server_name(text: &str) -> ServerName {
     ServerName::parse(text).unwrap()
 }
 
@@ -41,14 +41,14 @@ fn error_messages(servers: Vec<Server>) -> Vec<String> {
 
 #[test]
 fn every_server_has_its_own_view() {
-    let t = topology(two_networks()).unwrap();
-    let a1 = t.view(&name("a1")).unwrap();
+    let t = topology(servers_in_two_networks()).unwrap();
+    let a1 = t.peer_address_view(&server_name("a1")).unwrap();
     assert_eq!(
         a1.initial_cluster,
         "a1=https://10.0.0.11:2380,a2=https://10.0.0.12:2380,b1=https://203.0.113.21:2380"
     );
     assert_eq!(
-        t.view(&name("b1")).unwrap().initial_cluster,
+        t.peer_address_view(&server_name("b1")).unwrap().initial_cluster,
         "a1=https://203.0.113.11:2380,a2=https://203.0.113.12:2380,b1=https://10.0.0.11:2380"
     );
     assert_eq!(
@@ -60,25 +60,31 @@ fn every_server_has_its_own_view() {
         ]
     );
     assert_eq!(
-        t.name_form(),
+        t.initial_cluster_with_names(),
         "a1=https://a1.main.etcd.internal:2380,a2=https://a2.main.etcd.internal:2380,b1=https://b1.main.etcd.internal:2380"
     );
-    assert_eq!(t.peer_url(&name("b1")).unwrap(), "https://b1.main.etcd.internal:2380");
-    assert_eq!(t.client_url(&name("b1")).unwrap(), "https://b1.main.etcd.internal:2379");
     assert_eq!(
-        t.view(&name("zz")).unwrap_err().to_string(),
+        t.peer_url(&server_name("b1")).unwrap(),
+        "https://b1.main.etcd.internal:2380"
+    );
+    assert_eq!(
+        t.client_url(&server_name("b1")).unwrap(),
+        "https://b1.main.etcd.internal:2379"
+    );
+    assert_eq!(
+        t.peer_address_view(&server_name("zz")).unwrap_err().to_string(),
         "there is no server named zz; the servers are: a1, a2, b1"
     );
 }
 
 #[test]
-fn ipv6_is_in_brackets() {
+fn ipv6_addresses_in_urls_are_in_brackets() {
     let t = topology(vec![
         server("a1", "a", "fd00::1", "2001:db8::1"),
         server("b1", "b", "10.0.0.1", "::ffff:203.0.113.1"),
     ])
     .unwrap();
-    let view = t.view(&name("a1")).unwrap();
+    let view = t.peer_address_view(&server_name("a1")).unwrap();
     assert_eq!(
         view.initial_cluster,
         "a1=https://[fd00::1]:2380,b1=https://203.0.113.1:2380"
@@ -116,15 +122,15 @@ fn all_problems_are_reported_at_once() {
 }
 
 #[test]
-fn an_address_that_changes_is_in_views_by_its_name() {
+fn a_server_with_a_dns_name_is_in_views_by_name() {
     let servers = vec![
         server("a1", "a", "10.0.0.1", "203.0.113.1"),
         server("b1", "b", "10.0.0.1", "home.example.net"),
         server("b2", "b", "10.0.0.2", "203.0.113.9"),
     ];
     let t = topology(servers.clone()).unwrap();
-    let view = t.view(&name("a1")).unwrap();
-    assert_eq!(view.addresses[&name("b1")].to_string(), "home.example.net");
+    let view = t.peer_address_view(&server_name("a1")).unwrap();
+    assert_eq!(view.addresses[&server_name("b1")].to_string(), "home.example.net");
     assert_eq!(
         view.hosts_lines[1],
         "home.example.net b1.main.etcd.internal # home.example.net"
@@ -134,8 +140,8 @@ fn an_address_that_changes_is_in_views_by_its_name() {
         "{}",
         view.initial_cluster
     );
-    let near = t.view(&name("b2")).unwrap();
-    assert_eq!(near.addresses[&name("b1")].to_string(), "10.0.0.1");
+    let near = t.peer_address_view(&server_name("b2")).unwrap();
+    assert_eq!(near.addresses[&server_name("b1")].to_string(), "10.0.0.1");
 
     let mut same = servers;
     same.push(server("c1", "c", "10.0.0.1", "home.example.net"));
@@ -159,8 +165,8 @@ fn servers_with_the_same_endpoint_are_detected_in_each_view() {
     .unwrap_err();
     assert_eq!(errors.len(), 2, "once for the peer port, once for the client port");
     assert_eq!(
-        errors[0].place(),
-        Some((&name("c1"), ServerField::Address(AddressField::Public)))
+        errors[0].server_and_field(),
+        Some((&server_name("c1"), ServerField::Address(AddressField::Public)))
     );
     assert!(errors[0].to_string().starts_with(
         "from a1, b1 (public_address peer_port) and c1 (public_address peer_port) are both at 203.0.113.9:2380"
@@ -171,7 +177,7 @@ fn servers_with_the_same_endpoint_are_detected_in_each_view() {
         server("b1", "b", "10.0.0.1", "192.0.2.7"),
     ])
     .unwrap_err();
-    assert!(matches!(&errors[0], TopologyError::SameEndpoint { viewer, .. } if *viewer == name("a1")));
+    assert!(matches!(&errors[0], TopologyError::SameEndpoint { viewer, .. } if *viewer == server_name("a1")));
     // One's peer port is the other's client port.
     let mut c1 = server("c1", "c", "10.0.0.1", "203.0.113.9");
     (c1.peer_port, c1.client_port) = (2379, 2378);
@@ -198,13 +204,13 @@ fn a_large_topology_is_checked_fast() {
         })
         .collect();
     let t = topology(servers).unwrap();
-    assert_eq!(t.view(&name("s7")).unwrap().addresses.len(), 300);
+    assert_eq!(t.peer_address_view(&server_name("s7")).unwrap().addresses.len(), 300);
     assert_eq!(t.failure_domains().quorum, 151);
 }
 
 prop_compose! {
     /// Servers whose addresses differ by construction where they must.
-    fn good_servers()(networks in prop::collection::vec(0u8..4, 1..9), v6 in prop::collection::vec(any::<bool>(), 9)) -> Vec<Server> {
+    fn any_valid_servers()(networks in prop::collection::vec(0u8..4, 1..9), v6 in prop::collection::vec(any::<bool>(), 9)) -> Vec<Server> {
         networks.iter().enumerate().map(|(i, network)| {
             let (private, public) = if v6[i] {
                 (format!("fd00::{}", i + 1), format!("2001:db8::{}", i + 1))
@@ -218,13 +224,13 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn identity_is_symmetric_and_addresses_are_not(servers in good_servers()) {
+    fn peer_urls_are_the_same_in_all_views_but_addresses_differ(servers in any_valid_servers()) {
         let t = topology(servers.clone()).unwrap();
         let mut reversed = servers.clone();
         reversed.reverse();
         prop_assert_eq!(&topology(reversed).unwrap(), &t, "the order of the servers doesn't matter");
         for viewer in &servers {
-            let view = t.view(&viewer.name).unwrap();
+            let view = t.peer_address_view(&viewer.name).unwrap();
             prop_assert_eq!(view.addresses.len(), servers.len());
             prop_assert_eq!(view.hosts_lines.len(), servers.len());
             prop_assert_eq!(view.initial_cluster.split(',').count(), servers.len());
@@ -241,7 +247,7 @@ proptest! {
                 let line = format!("{expected} {host}");
                 prop_assert!(view.hosts_lines.contains(&line));
                 let entry = format!("{}={url}", peer.name);
-                prop_assert!(t.name_form().split(',').any(|e| e == entry));
+                prop_assert!(t.initial_cluster_with_names().split(',').any(|e| e == entry));
             }
         }
     }
@@ -258,7 +264,7 @@ proptest! {
         }).collect();
         let unique = |viewer: &Server| {
             let mut seen = std::collections::BTreeSet::new();
-            servers.iter().all(|peer| match address(viewer, peer) {
+            servers.iter().all(|peer| match peer_address(viewer, peer) {
                 Err(_) => false,
                 Ok(a) => seen.insert((a.clone(), peer.peer_port)) & seen.insert((a, peer.client_port)),
             })

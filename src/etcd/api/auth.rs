@@ -7,14 +7,14 @@ use etcd_client::{Permission, PermissionType, RoleRevokePermissionOptions, UserA
 
 use super::reason::Reason;
 use super::{Api, ApiError, bounds};
-use crate::core::access::{Access, Call, KeyRange, Permissions};
+use crate::core::access::{AccessLevel, AuthCall, KeyRange, Permissions};
 use crate::host::Secret;
 
-fn access_level_from_proto(kind: i32) -> Access {
+fn access_level_from_proto(kind: i32) -> AccessLevel {
     match PermissionType::try_from(kind) {
-        Ok(PermissionType::Write) => Access::Write,
-        Ok(PermissionType::Readwrite) => Access::ReadWrite,
-        _ => Access::Read,
+        Ok(PermissionType::Write) => AccessLevel::Write,
+        Ok(PermissionType::Readwrite) => AccessLevel::ReadWrite,
+        _ => AccessLevel::Read,
     }
 }
 
@@ -118,59 +118,65 @@ impl Api {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn perform(&self, call: &Call, password: Option<&Secret>, timeout: Duration) -> Result<(), ApiError> {
+    pub async fn perform(&self, call: &AuthCall, password: Option<&Secret>, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
         let password = password.map_or(String::new(), |secret| secret.expose().to_owned());
         match call {
-            Call::AddRole(role) => {
+            AuthCall::AddRole(role) => {
                 let asked = client.role_add(role.as_str());
                 self.call("role add", timeout, asked).await.map(drop)
             }
-            Call::DeleteRole(role) => {
+            AuthCall::DeleteRole(role) => {
                 let asked = client.role_delete(role.as_str());
                 self.call("role delete", timeout, asked).await.map(drop)
             }
-            Call::Grant(role, range, access) => {
+            AuthCall::GrantPermission(role, range, access) => {
                 let kind = match access {
-                    Access::Read => PermissionType::Read,
-                    Access::Write => PermissionType::Write,
-                    Access::ReadWrite => PermissionType::Readwrite,
+                    AccessLevel::Read => PermissionType::Read,
+                    AccessLevel::Write => PermissionType::Write,
+                    AccessLevel::ReadWrite => PermissionType::Readwrite,
                 };
                 let permission = Permission::new(kind, range.key()).with_range_end(range.end());
                 let asked = client.role_grant_permission(role.as_str(), permission);
                 self.call("role grant-permission", timeout, asked).await.map(drop)
             }
-            Call::Revoke(role, range) => {
+            AuthCall::RevokePermission(role, range) => {
                 let options = RoleRevokePermissionOptions::new().with_range_end(range.end());
                 let asked = client.role_revoke_permission(role.as_str(), range.key(), Some(options));
                 self.call("role revoke-permission", timeout, asked).await.map(drop)
             }
-            Call::AddUser { user, password: false } => {
+            AuthCall::AddUser {
+                user,
+                has_password: false,
+            } => {
                 let options = UserAddOptions::new().with_no_pwd();
                 let asked = client.user_add(user.as_str(), "", Some(options));
                 self.call("user add", timeout, asked).await.map(drop)
             }
-            Call::AddUser { user, password: true } => {
+            AuthCall::AddUser {
+                user,
+                has_password: true,
+            } => {
                 let asked = client.user_add(user.as_str(), password, None);
                 self.call("user add", timeout, asked).await.map(drop)
             }
-            Call::DeleteUser(user) => {
+            AuthCall::DeleteUser(user) => {
                 let asked = client.user_delete(user.as_str());
                 self.call("user delete", timeout, asked).await.map(drop)
             }
-            Call::ChangePassword(user) => {
+            AuthCall::ChangePassword(user) => {
                 let asked = client.user_change_password(user.as_str(), password);
                 self.call("user passwd", timeout, asked).await.map(drop)
             }
-            Call::GrantRole(user, role) => {
+            AuthCall::GrantRole(user, role) => {
                 let asked = client.user_grant_role(user.as_str(), role.as_str());
                 self.call("user grant-role", timeout, asked).await.map(drop)
             }
-            Call::RevokeRole(user, role) => {
+            AuthCall::RevokeRole(user, role) => {
                 let asked = client.user_revoke_role(user.as_str(), role.as_str());
                 self.call("user revoke-role", timeout, asked).await.map(drop)
             }
-            Call::Enable => self.call("auth enable", timeout, client.auth_enable()).await.map(drop),
+            AuthCall::EnableAuth => self.call("auth enable", timeout, client.auth_enable()).await.map(drop),
         }
     }
 }

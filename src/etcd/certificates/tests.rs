@@ -23,7 +23,7 @@ fn server() -> Server {
         public_address: Some("2001:db8::11".parse().unwrap()),
         egress_addresses: vec!["203.0.113.99".parse().unwrap()],
         outbound_only: false,
-        ssh_link: false,
+        link_forwards_ssh: false,
         peer_port: 2380,
         client_port: 2379,
     }

@@ -7,7 +7,7 @@ impl Linking<'_> {
     /// Each link that is not up, with the reason.
     pub(super) async fn explain(
         &self,
-        all: &BTreeMap<ServerName, Links>,
+        all: &BTreeMap<ServerName, ServerLinks>,
         keys: &Each<Keys>,
         put: &Each<()>,
         down: &Each<BTreeSet<SocketAddr>>,
@@ -20,19 +20,20 @@ impl Linking<'_> {
                 continue;
             };
             // A relay that was not written to may still accept keys that it should not.
-            let unwritten = !links.takes.is_empty() && matches!(put.get(from.as_str()), Some(Err(_)));
+            let unwritten = !links.accepted_from.is_empty() && matches!(put.get(from.as_str()), Some(Err(_)));
             for (to, _) in links
-                .near_ends
+                .local_ends
                 .iter()
                 .filter(|(_, place)| unwritten || places.contains(place))
             {
                 // On a relay it is the other one that keeps the link.
-                let reached = links.reaches.get(to).and_then(BTreeMap::first_key_value);
-                let (keeper, relay, route) = match (reached, all.get(to).and_then(|links| links.keeps.get(from))) {
-                    (Some((relay, route)), _) => (from, relay, route),
-                    (None, Some(route)) => (to, from, route),
-                    (None, None) => continue,
-                };
+                let reached = links.peers_via_relays.get(to).and_then(BTreeMap::first_key_value);
+                let (keeper, relay, route) =
+                    match (reached, all.get(to).and_then(|links| links.opened_to_relays.get(from))) {
+                        (Some((relay, route)), _) => (from, relay, route),
+                        (None, Some(route)) => (to, from, route),
+                        (None, None) => continue,
+                    };
                 if !is_reached(keeper.as_str()) || !is_reached(to.as_str()) {
                     continue;
                 }
@@ -41,21 +42,21 @@ impl Linking<'_> {
                     from: from.to_string(),
                     keeper: keeper.to_string(),
                     relay: relay.to_string(),
-                    at: route.at.clone(),
+                    at: route.relay_endpoint.clone(),
                     why: String::new(),
                     may_be_blocked: true,
                 });
             }
             for (to, place) in self.ssh_ends(links) {
-                let route = all.get(to).and_then(|links| links.keeps.get(from));
-                let is_only_ssh = places.contains(&place) && !places.contains(&links.near_ends[to]);
+                let route = all.get(to).and_then(|links| links.opened_to_relays.get(from));
+                let is_only_ssh = places.contains(&place) && !places.contains(&links.local_ends[to]);
                 if let Some(route) = route.filter(|_| is_only_ssh && is_reached(to.as_str())) {
                     without_ssh.push(Down {
                         to: to.to_string(),
                         from: from.to_string(),
                         keeper: to.to_string(),
                         relay: from.to_string(),
-                        at: route.at.clone(),
+                        at: route.relay_endpoint.clone(),
                         why: format!(
                             "the SSH link is up, but no SSH server answers through it at {place}. Make the SSH server of {to} listen on its \
                              private_address, or set ssh_link = false"
@@ -149,22 +150,22 @@ impl Linking<'_> {
 }
 
 /// Sets the outcome of the pairs that lack their link.
-pub(crate) fn note<'p>(down: &[Down], pairs: impl IntoIterator<Item = &'p mut Pair>) {
+pub(crate) fn note<'p>(down: &[Down], pairs: impl IntoIterator<Item = &'p mut DialedPair>) {
     for pair in pairs {
         let link = down.iter().find(|one| one.from == pair.from && one.to == pair.to);
         if let Some(link) = link.filter(|link| !link.may_be_blocked) {
-            pair.outcome = Outcome::LinkUnusable {
-                keeper: link.keeper.clone(),
+            pair.outcome = DialOutcome::LinkUnusable {
+                outbound_server: link.keeper.clone(),
                 relay: link.relay.clone(),
-                why: link.why.clone(),
+                reason: link.why.clone(),
             };
         } else if let Some(link) = link {
-            pair.outcome = Outcome::Unlinked {
-                keeper: link.keeper.clone(),
+            pair.outcome = DialOutcome::LinkDown {
+                outbound_server: link.keeper.clone(),
                 relay: link.relay.clone(),
-                at: link.at.to_string(),
+                relay_endpoint: link.at.to_string(),
                 port: link.at.port,
-                why: link.why.clone(),
+                reason: link.why.clone(),
             };
         }
     }

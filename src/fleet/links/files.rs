@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use crate::core::topology::links::{Links, Route, near_end};
+use crate::core::topology::links::{RelayConnection, ServerLinks, link_local_end};
 use crate::core::topology::{Server, ServerName};
 use crate::host::FileSpec;
 use crate::host::sandbox::Sandbox;
@@ -85,31 +85,40 @@ impl Unit {
 }
 
 /// The services of one server.
-pub(super) fn units(cluster: &str, links: &Links, server: &Server) -> Vec<Unit> {
-    let route = |relay: &ServerName, Route { at, forwards }: &Route| {
+pub(super) fn units(cluster: &str, links: &ServerLinks, server: &Server) -> Vec<Unit> {
+    let route = |relay: &ServerName,
+                 RelayConnection {
+                     relay_endpoint,
+                     forwards,
+                 }: &RelayConnection| {
         let forwards: Vec<String> = forwards.iter().map(|(listen, to)| format!("{listen}:{to}")).collect();
-        format!(" {relay},{},{},{}", at.address, at.port, forwards.join("+"))
+        format!(
+            " {relay},{},{},{}",
+            relay_endpoint.address,
+            relay_endpoint.port,
+            forwards.join("+")
+        )
     };
     let ssh = server
-        .ssh_near_end()
-        .map(|port| format!(" {}:[{}]", near_end(port), server.private_address.to_canonical()))
+        .ssh_port_on_relay()
+        .map(|port| format!(" {}:[{}]", link_local_end(port), server.private_address.to_canonical()))
         .unwrap_or_default();
     let mut units = Vec::new();
-    if !links.takes.is_empty() {
+    if !links.accepted_from.is_empty() {
         units.push(Unit {
             name: format!("etcd-links@{cluster}.service"),
             description: format!("Takes links of the etcd cluster {cluster}"),
             arguments: "serve".to_owned(),
         });
     }
-    for (relay, relay_route) in &links.keeps {
+    for (relay, relay_route) in &links.opened_to_relays {
         units.push(Unit {
             name: keeps_unit(cluster, relay.as_str()),
             description: format!("Link of the etcd cluster {cluster} to {relay}"),
             arguments: format!("keep{}{ssh}", route(relay, relay_route)),
         });
     }
-    for (peer, routes) in &links.reaches {
+    for (peer, routes) in &links.peers_via_relays {
         let routes: String = routes.iter().map(|(relay, one)| route(relay, one)).collect();
         units.push(Unit {
             name: reaches_unit(cluster, peer.as_str()),
@@ -129,12 +138,12 @@ pub(super) fn reaches_unit(cluster: &str, peer: &str) -> String {
 }
 
 /// The settings of a relay's sshd. It does not run as root, and allows only the forwarding that links need.
-pub(super) fn sshd_config(cluster: &str, port: u16, links: &Links) -> String {
+pub(super) fn sshd_config(cluster: &str, port: u16, links: &ServerLinks) -> String {
     // Either all who keep links may connect to others, or none: see the test.
     let open: BTreeSet<String> = links
-        .takes
+        .accepted_from
         .values()
-        .flat_map(|rights| rights.open.iter().map(ToString::to_string))
+        .flat_map(|rights| rights.connect_targets.iter().map(ToString::to_string))
         .collect();
     let open = match open.is_empty() {
         true => "none".to_owned(),
@@ -150,20 +159,23 @@ pub(super) fn sshd_config(cluster: &str, port: u16, links: &Links) -> String {
 }
 
 /// The keys that a relay accepts, each with its permissions.
-pub(super) fn authorized_keys(links: &Links, key: impl Fn(&str) -> Vec<String>) -> String {
-    links.takes.iter().fold(String::new(), |mut text, (name, rights)| {
-        for key in key(name.as_str()) {
-            text.push_str("restrict,port-forwarding");
-            for port in &rights.listen {
-                let _ = write!(text, ",permitlisten=\"{}\"", near_end(*port));
+pub(super) fn authorized_keys(links: &ServerLinks, key: impl Fn(&str) -> Vec<String>) -> String {
+    links
+        .accepted_from
+        .iter()
+        .fold(String::new(), |mut text, (name, rights)| {
+            for key in key(name.as_str()) {
+                text.push_str("restrict,port-forwarding");
+                for port in &rights.listen_ports {
+                    let _ = write!(text, ",permitlisten=\"{}\"", link_local_end(*port));
+                }
+                for place in &rights.connect_targets {
+                    let _ = write!(text, ",permitopen=\"{place}\"");
+                }
+                let _ = writeln!(text, " {key} {name}");
             }
-            for place in &rights.open {
-                let _ = write!(text, ",permitopen=\"{place}\"");
-            }
-            let _ = writeln!(text, " {key} {name}");
-        }
-        text
-    })
+            text
+        })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::config::refusals::SharedRefusal;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::config::warnings::Warning;
-use crate::core::topology::links::{Rights, Traffic, links};
+use crate::core::topology::links::{LinkTraffic, RelayPermissions, links_by_server};
 use crate::core::topology::{ServerName, Topology};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -16,7 +16,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
 /// By relay: the servers that keep a link there, with their rights.
-pub(crate) type HeldLinks = BTreeMap<ServerName, BTreeMap<ServerName, Rights>>;
+pub(crate) type HeldLinks = BTreeMap<ServerName, BTreeMap<ServerName, RelayPermissions>>;
 
 /// A server with `ssh_link`, whose `ssh` also has the host, port and bastion that `ssh.config_file` gives it.
 fn as_reached(connections: &Connections, server: &Value) -> Value {
@@ -59,17 +59,17 @@ pub(crate) fn links_needed_for_cleanup(
     connections: &Connections,
     before: &ClusterModel,
     topology: &Topology,
-    traffic: Traffic<'_>,
+    traffic: LinkTraffic<'_>,
     after: &ClusterModel,
 ) -> HeldLinks {
     let uses_link =
         |server: &ServerModel| is_reached_by_link(server, connections.way_to(server).map(|way| way.host).as_deref());
     let is_needed = |name: &str| !after.servers.contains_key(name) && before.servers.get(name).is_some_and(uses_link);
     let mut kept = HeldLinks::new();
-    for (relay, mut links) in links(topology, traffic) {
-        links.takes.retain(|keeper, _| is_needed(keeper.as_str()));
-        if !links.takes.is_empty() && after.servers.contains_key(relay.as_str()) {
-            kept.insert(relay, links.takes);
+    for (relay, mut links) in links_by_server(topology, traffic) {
+        links.accepted_from.retain(|keeper, _| is_needed(keeper.as_str()));
+        if !links.accepted_from.is_empty() && after.servers.contains_key(relay.as_str()) {
+            kept.insert(relay, links.accepted_from);
         }
     }
     kept

@@ -33,8 +33,8 @@ pub struct InitialResponses {
 impl Opening {
     /// `None` if there is no such server.
     pub fn begin(host: &Host, topology: &Topology, server: &str) -> Option<Self> {
-        let (_, place) = topology.find(server).ok()?;
-        let (host, address, port) = (host.clone(), place.loopback().to_string(), place.client_port);
+        let (_, place) = topology.find_server(server).ok()?;
+        let (host, address, port) = (host.clone(), place.loopback_address().to_string(), place.client_port);
         let opening = tokio::spawn(async move { host.tcp(&address, port).await.ok() });
         Some(Self(AbortOnDropHandle::new(opening)))
     }

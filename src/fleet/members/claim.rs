@@ -8,7 +8,7 @@ use crate::config::model::private_state::PrivateState;
 use crate::config::model::random::fresh_incarnation;
 use crate::config::model::server::ServerModel;
 use crate::config::warnings::Warning;
-use crate::core::membership::incarnation::{Incarnation, is_superseded};
+use crate::core::membership::object_id::{TerraformObjectId, is_superseded_by_newer_object};
 use crate::etcd::api::{Api, ApiError};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
@@ -20,7 +20,7 @@ const READ: Duration = Duration::from_secs(20);
 
 /// The object that is to have it.
 pub struct Claim {
-    object: Incarnation,
+    object: TerraformObjectId,
     creates: bool,
     /// Written down also if nothing says to which object it belongs.
     always: bool,
@@ -42,7 +42,7 @@ impl Claim {
         })
     }
 
-    pub fn object(&self) -> &Incarnation {
+    pub fn object(&self) -> &TerraformObjectId {
         &self.object
     }
 
@@ -75,7 +75,7 @@ impl Claim {
     ///
     /// # Errors
     /// If the script can't run.
-    pub async fn take(&self, host: &Host, folder: &str, now: Option<&Incarnation>) -> Result<bool, RunError> {
+    pub async fn take(&self, host: &Host, folder: &str, now: Option<&TerraformObjectId>) -> Result<bool, RunError> {
         if now == Some(&self.object) || !(self.always || now.is_some()) {
             return Ok(false);
         }
@@ -85,7 +85,7 @@ impl Claim {
     }
 
     /// A create failed: Terraform keeps the object before it, if there was one, and what is on the server is that one's again.
-    pub async fn give_back(&self, host: &Host, folder: &str, before: Option<&Incarnation>) {
+    pub async fn give_back(&self, host: &Host, folder: &str, before: Option<&TerraformObjectId>) {
         if !self.creates || !self.written.load(Ordering::Relaxed) {
             return;
         }
@@ -105,11 +105,11 @@ impl Claim {
     }
 }
 
-fn file(folder: &str, object: &Incarnation) -> FileSpec {
+fn file(folder: &str, object: &TerraformObjectId) -> FileSpec {
     root_file(format!("{folder}/object"), &object.to_string())
 }
 
-async fn write(host: &Host, folder: &str, object: &Incarnation) -> Result<(), RunError> {
+async fn write(host: &Host, folder: &str, object: &TerraformObjectId) -> Result<(), RunError> {
     let script = Script::new("recording which Terraform resource owns the server").write_file(&file(folder, object));
     host.run_checked(&script).await.map(drop)
 }
@@ -129,7 +129,7 @@ impl InCluster<'_> {
         )
     }
 
-    pub async fn record_owner(&self, api: &Api, id: u64, object: &Incarnation) {
+    pub async fn record_owner(&self, api: &Api, id: u64, object: &TerraformObjectId) {
         // An election may be under way.
         for _ in 0..3 {
             match api
@@ -158,19 +158,19 @@ impl InCluster<'_> {
         &self,
         connections: &Connections,
         thing: &str,
-        own: Option<&Incarnation>,
+        own: Option<&TerraformObjectId>,
         survey: Option<&Survey>,
     ) -> Result<bool, ApiError> {
         let known = connections.newest().and_then(|newest| newest.is_superseded(thing, own));
         if let Some(known) = known {
             return Ok(known);
         }
-        let Some((survey, id)) = survey.and_then(|survey| Some((survey, survey.list.own?))) else {
+        let Some((survey, id)) = survey.and_then(|survey| Some((survey, survey.list.own_id?))) else {
             return Ok(false);
         };
         let now = survey.api.get(&self.key(id), QUERY_TIMEOUT).await?;
-        let now = now.and_then(|now| Incarnation::parse(&String::from_utf8_lossy(&now)));
-        Ok(is_superseded(own, now.as_ref()))
+        let now = now.and_then(|now| TerraformObjectId::parse(&String::from_utf8_lossy(&now)));
+        Ok(is_superseded_by_newer_object(own, now.as_ref()))
     }
 }
 
@@ -225,7 +225,9 @@ impl OnServer<'_> {
             None => match self.read(connections).await {
                 // A power cut can leave the start of the file.
                 Some((mark, _)) if !self.cluster_marker.1.starts_with(&mark) => Owner::OtherCluster,
-                Some((mark, object)) if mark == self.cluster_marker.1 && is_superseded(own, object.as_ref()) => {
+                Some((mark, object))
+                    if mark == self.cluster_marker.1 && is_superseded_by_newer_object(own, object.as_ref()) =>
+                {
                     Owner::Another
                 }
                 _ => Owner::Itself,
@@ -234,13 +236,13 @@ impl OnServer<'_> {
     }
 
     /// The object that it belongs to, as its server says.
-    pub async fn belongs_to(&self, connections: &Connections) -> Option<Incarnation> {
+    pub async fn belongs_to(&self, connections: &Connections) -> Option<TerraformObjectId> {
         let (mark, object) = self.read(connections).await?;
         object.filter(|_| mark == self.cluster_marker.1)
     }
 
     /// The mark of the cluster on the server, and the object there.
-    async fn read(&self, connections: &Connections) -> Option<(String, Option<Incarnation>)> {
+    async fn read(&self, connections: &Connections) -> Option<(String, Option<TerraformObjectId>)> {
         let host = connections.connect(self.server, READ, false).await.ok()?;
         let script = Script::new("reading which Terraform resource owns the server")
             .set("folder", self.folder)
@@ -248,7 +250,7 @@ impl OnServer<'_> {
             .line("tell_first_line of \"$folder/$mark\"")
             .line("tell_first_line object \"$folder/object\"");
         let output = host.run_checked(&script).await.ok()?;
-        let object = output.value("object").and_then(Incarnation::parse);
+        let object = output.value("object").and_then(TerraformObjectId::parse);
         Some((output.value("of")?.trim().to_owned(), object))
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use futures::future::join_all;
 
 use super::etcd_client::EtcdClient;
-use crate::core::topology::Dialled;
+use crate::core::topology::DialResult;
 use crate::fleet::servers::dialling::{self, Target};
 
 /// How many connections a message lists.
@@ -16,7 +16,7 @@ const LISTED: usize = 12;
 pub struct Closed {
     pub from: String,
     pub to: Target,
-    pub outcome: Dialled,
+    pub outcome: DialResult,
 }
 
 impl fmt::Display for Closed {
@@ -36,7 +36,7 @@ pub async fn find(etcd_client: &EtcdClient<'_>, is_asked: impl Fn(&str, &str) ->
     let dialled = cluster.servers.iter().map(|(from, server)| {
         let peers = cluster.servers.keys().filter(|to| *to != from && is_asked(from, to));
         let targets = peers.filter_map(|to| {
-            let at = topology.dials(from, to).ok()?;
+            let at = topology.peer_endpoint_from(from, to).ok()?;
             Some(Target {
                 name: to.clone(),
                 address: at.address,
@@ -49,7 +49,7 @@ pub async fn find(etcd_client: &EtcdClient<'_>, is_asked: impl Fn(&str, &str) ->
             let closed = targets.into_iter().filter_map(|to| {
                 let outcome = outcomes
                     .remove(&to.name)
-                    .filter(|outcome| !matches!(outcome, Dialled::Open(_)))?;
+                    .filter(|outcome| !matches!(outcome, DialResult::Open(_)))?;
                 let from = from.clone();
                 Some(Closed { from, to, outcome })
             });

@@ -9,7 +9,10 @@ use super::agreement::has_voice;
 use super::etcd_client::EtcdClient;
 use super::survey::{QUERY_TIMEOUT, Survey};
 use crate::config::distribution::Distribution;
-use crate::core::membership::consistency::{Disagreement, Hash, Position, Reading, Subject, TRUSTED_MEMBER, compare};
+use crate::core::membership::consistency::{
+    ComparedCluster, DataDivergence, KeyValueHash, MemberProgress, TRUSTED_MEMBER_VARIABLE, VoterDataSample,
+    find_divergence,
+};
 use crate::etcd::api::{Api, Status};
 
 /// How long a member may take to hash its database.
@@ -18,26 +21,26 @@ const HASHING: Duration = Duration::from_secs(45);
 /// A server, with its member's API and status.
 pub type RespondingMember = (String, Api, Status);
 
-pub fn position(status: &Status) -> Position {
-    Position {
-        applied: status.raft_applied_index,
+pub fn position(status: &Status) -> MemberProgress {
+    MemberProgress {
+        applied_index: status.raft_applied_index,
         revision: status.revision,
     }
 }
 
-fn subject(cluster: &str, kind: Distribution, voters: usize) -> Subject {
-    let trusted = std::env::var(TRUSTED_MEMBER).unwrap_or_default();
+fn subject(cluster: &str, kind: Distribution, voter_count: usize) -> ComparedCluster {
+    let trusted = std::env::var(TRUSTED_MEMBER_VARIABLE).unwrap_or_default();
     let trusted = trusted.trim().split_once('/').filter(|(name, _)| *name == cluster);
-    Subject {
-        cluster: cluster.to_owned(),
+    ComparedCluster {
+        name: cluster.to_owned(),
         is_k3s: matches!(kind, Distribution::K3s),
-        voters,
-        trusted: trusted.map(|(_, server)| server.to_owned()),
+        voter_count,
+        trusted_server: trusted.map(|(_, server)| server.to_owned()),
     }
 }
 
 /// A linearizable read shows every write that any member had applied before it. Also returns each voter's revision.
-async fn revisions(voters: &[&RespondingMember]) -> (Vec<Reading>, BTreeSet<i64>) {
+async fn revisions(voters: &[&RespondingMember]) -> (Vec<VoterDataSample>, BTreeSet<i64>) {
     let reported = voters.iter().map(|(.., status)| status.revision).max().unwrap_or(0);
     let read = join_all(voters.iter().map(|(_, api, _)| api.revision(QUERY_TIMEOUT))).await;
     let pairs = || {
@@ -46,17 +49,17 @@ async fn revisions(voters: &[&RespondingMember]) -> (Vec<Reading>, BTreeSet<i64>
             .zip(&read)
             .map(|(voter, read)| (*voter, read.as_ref().ok().copied()))
     };
-    let readings = pairs().map(|((server, _, status), read)| Reading {
-        id: status.member_id,
+    let readings = pairs().map(|((server, _, status), read)| VoterDataSample {
+        member_id: status.member_id,
         server: server.clone(),
-        behind: read.filter(|revision| *revision < reported),
+        stale_revision: read.filter(|revision| *revision < reported),
         hash: None,
     });
     let current = pairs().map(|((.., status), read)| read.unwrap_or(status.revision));
     (readings.collect(), current.collect())
 }
 
-async fn by_hashes(subject: &Subject, voters: &[&RespondingMember]) -> Option<Disagreement> {
+async fn by_hashes(subject: &ComparedCluster, voters: &[&RespondingMember]) -> Option<DataDivergence> {
     let hash_all = |revision| join_all(voters.iter().map(move |(_, api, _)| api.hash(revision, HASHING)));
     let lowest = |all: &BTreeSet<i64>| all.first().copied().unwrap_or(0);
     let (mut readings, read) = revisions(voters).await;
@@ -70,17 +73,17 @@ async fn by_hashes(subject: &Subject, voters: &[&RespondingMember]) -> Option<Di
         hashes = hash_all(lowest(&revisions(voters).await.1)).await;
     }
     for ((reading, hash), (.., status)) in readings.iter_mut().zip(hashes).zip(voters) {
-        reading.hash = hash.ok().map(|hash| Hash {
-            version: status.version.clone(),
-            compaction: hash.compaction,
+        reading.hash = hash.ok().map(|hash| KeyValueHash {
+            etcd_version: status.version.clone(),
+            compact_revision: hash.compaction,
             value: hash.value,
         });
     }
-    compare(subject.clone(), &readings)
+    find_divergence(subject.clone(), &readings)
 }
 
 /// Compares revisions and hashes. A difference counts if a second reading shows one too, since a compaction may run during the first.
-async fn confirmed_by_hashes(subject: &Subject, voters: &[&RespondingMember]) -> Option<Disagreement> {
+async fn confirmed_by_hashes(subject: &ComparedCluster, voters: &[&RespondingMember]) -> Option<DataDivergence> {
     if voters.len() < 2 {
         return None;
     }
@@ -93,7 +96,7 @@ async fn confirmed_by_hashes(subject: &Subject, voters: &[&RespondingMember]) ->
 }
 
 /// Compares the revisions and hashes of a survey's voters.
-pub async fn compare_surveyed_voters(survey: &Survey, kind: Distribution) -> Option<Disagreement> {
+pub async fn compare_surveyed_voters(survey: &Survey, kind: Distribution) -> Option<DataDivergence> {
     let voters: Vec<&RespondingMember> = survey
         .healthy_members
         .iter()
@@ -108,7 +111,7 @@ pub async fn compare_responding_voters(
     cluster: &str,
     kind: Distribution,
     servers: usize,
-) -> Option<Disagreement> {
+) -> Option<DataDivergence> {
     confirmed_by_hashes(&subject(cluster, kind, servers), &under_one_leader(answers)).await
 }
 
@@ -126,13 +129,13 @@ pub async fn compare_revisions_only(
     cluster: &str,
     kind: Distribution,
     servers: usize,
-) -> Option<Disagreement> {
+) -> Option<DataDivergence> {
     let voters = under_one_leader(answers);
     let reported: BTreeSet<i64> = voters.iter().map(|(.., status)| status.revision).collect();
     if reported.len() < 2 {
         return None;
     }
-    compare(subject(cluster, kind, servers), &revisions(&voters).await.0)
+    find_divergence(subject(cluster, kind, servers), &revisions(&voters).await.0)
 }
 
 /// The same with new statuses of these servers.
@@ -141,7 +144,7 @@ pub async fn confirm(
     servers: &[String],
     cluster: &str,
     kind: Distribution,
-) -> Option<Disagreement> {
+) -> Option<DataDivergence> {
     let answers = etcd_client.query_statuses(servers, QUERY_TIMEOUT).await;
     compare_revisions_only(&answers, cluster, kind, servers.len()).await
 }

@@ -12,8 +12,8 @@ use super::{observe_service, own_list};
 use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
-use crate::core::membership::damage::{Damage, copied};
-use crate::core::membership::member_state::{Cause, MemberState};
+use crate::core::membership::damage::{DataDamage, detect_copied_data};
+use crate::core::membership::member_state::{MemberState, StartFailure};
 use crate::core::membership::remedy::Remedy;
 use crate::core::membership::voters::{self, MembershipReport};
 use crate::core::membership::{ObservedVoters, quorum};
@@ -51,23 +51,30 @@ impl Down {
 
     fn unreached(server: &str, error: impl fmt::Display) -> Self {
         let seen = format!("the server could not be reached ({error})");
-        Self::new(server, MemberState::NotReached, seen)
+        Self::new(server, MemberState::Unreachable, seen)
     }
 
     fn leaderless(server: &str) -> Self {
         Self {
             responds_without_leader: true,
-            ..Self::new(server, MemberState::NoQuorum, "its etcd is running, but has no leader")
+            ..Self::new(
+                server,
+                MemberState::RunningWithoutLeader,
+                "its etcd is running, but has no leader",
+            )
         }
     }
 
     /// Whether a longer wait is of no use. A running member may still recover, and this run brings up the members of `coming`.
     pub fn stays_down(&self, coming: &BTreeSet<String>) -> bool {
         match &self.state {
-            MemberState::NotReached | MemberState::OtherCluster(_) => true,
-            MemberState::CannotStart(Cause::Damaged(Damage::Files | Damage::Copied { .. }) | Cause::Clock) => true,
+            MemberState::Unreachable | MemberState::OtherCluster(_) => true,
+            MemberState::CannotStart(
+                StartFailure::DataDamaged(DataDamage::CorruptFiles | DataDamage::CopiedFromOtherServer { .. })
+                | StartFailure::ClockSkew,
+            ) => true,
             MemberState::CannotStart(_) | MemberState::Stopped | MemberState::NoData => !coming.contains(&self.server),
-            MemberState::Serves | MemberState::NoQuorum => false,
+            MemberState::Serving | MemberState::RunningWithoutLeader => false,
         }
     }
 }
@@ -129,19 +136,19 @@ impl MemberStates {
 
     /// Whether they have a quorum, if what was reached tells.
     pub fn has_quorum(&self) -> Option<bool> {
-        let (all, well) = self.voters();
+        let (total, healthy) = self.voters();
         let leaderless = self.down.iter().any(|one| one.responds_without_leader);
         let voters = ObservedVoters {
-            all,
-            well,
-            unreached: self.unreached_voters(),
-            leader: (self.led || leaderless).then_some(self.led),
+            total,
+            healthy,
+            unreachable: self.unreached_voters(),
+            has_leader: (self.led || leaderless).then_some(self.led),
         };
         voters.have_quorum()
     }
 
     pub fn unreached_voters(&self) -> usize {
-        let unreached = self.down.iter().filter(|one| one.state == MemberState::NotReached);
+        let unreached = self.down.iter().filter(|one| one.state == MemberState::Unreachable);
         unreached
             .filter(|one| self.voters.iter().any(|name| name.as_ref() == Some(&one.server)))
             .count()
@@ -158,8 +165,11 @@ impl MemberStates {
 
     /// The standings if no member knows a leader.
     fn leaderless(servers: BTreeSet<String>, said: &BTreeMap<String, MembershipReport>, mut down: Vec<Down>) -> Self {
-        let has_data = |name: &&String| down.iter().all(|one| one.server != **name || one.state.has_vote());
-        let voters = voters::count(
+        let has_data = |name: &&String| {
+            down.iter()
+                .all(|one| one.server != **name || one.state.has_data_to_vote_with())
+        };
+        let voters = voters::voters_for_quorum_check(
             servers.clone(),
             &servers.iter().filter(has_data).cloned().collect(),
             said,
@@ -169,7 +179,7 @@ impl MemberStates {
         down.extend(strangers.map(|name| {
             Down::new(
                 name,
-                MemberState::NotReached,
+                MemberState::Unreachable,
                 "it votes, and the state does not have its server",
             )
         }));
@@ -196,12 +206,12 @@ impl MemberStates {
     }
 
     /// The way back to a quorum. `damaged` is a member whose damage the caller has seen.
-    fn remedy(&self, cluster: &str, damaged: Option<(&str, &Damage)>) -> Remedy {
+    fn remedy(&self, cluster: &str, damaged: Option<(&str, &DataDamage)>) -> Remedy {
         let standing = |name: &String| {
             let down = self.down.iter().find(|one| one.server == *name);
             match damaged.filter(|(server, _)| server == name) {
-                Some((_, damage)) => MemberState::CannotStart(Cause::Damaged(damage.clone())),
-                None => down.map_or(MemberState::Serves, |one| one.state.clone()),
+                Some((_, damage)) => MemberState::CannotStart(StartFailure::DataDamaged(damage.clone())),
+                None => down.map_or(MemberState::Serving, |one| one.state.clone()),
             }
         };
         let voters = self.voters.iter().flatten();
@@ -213,15 +223,15 @@ impl MemberStates {
             .chain(&self.down);
         let folder = damaged_first.find_map(|one| one.folder.clone());
         let folder = folder.unwrap_or_else(|| format!("/var/lib/etcd/{cluster}"));
-        Remedy::for_quorum(cluster, &folder, &voters)
+        Remedy::to_regain_quorum(cluster, &folder, &voters)
     }
 
     /// The same for a message.
-    pub fn way_to_quorum(&self, kind: Distribution, cluster: &str, damaged: Option<(&str, &Damage)>) -> String {
-        let has_unreached = self.down.iter().any(|one| one.state == MemberState::NotReached);
+    pub fn way_to_quorum(&self, kind: Distribution, cluster: &str, damaged: Option<(&str, &DataDamage)>) -> String {
+        let has_unreached = self.down.iter().any(|one| one.state == MemberState::Unreachable);
         match self.remedy(cluster, damaged) {
-            remedy if remedy.starts_over() && kind == Distribution::K3s => kind.lost_for_good().to_owned(),
-            remedy if !remedy.starts_over() && has_unreached => format!("{remedy} {}", kind.lost_for_good()),
+            remedy if remedy.creates_new_cluster() && kind == Distribution::K3s => kind.lost_for_good().to_owned(),
+            remedy if !remedy.creates_new_cluster() && has_unreached => format!("{remedy} {}", kind.lost_for_good()),
             remedy => remedy.to_string(),
         }
     }
@@ -230,22 +240,24 @@ impl MemberStates {
     pub fn advice(
         &self,
         (kind, cluster): (Distribution, &str),
-        (server, damage): (&str, &Damage),
+        (server, damage): (&str, &DataDamage),
         remedy: Remedy,
     ) -> String {
         let remedy = match &self.suspect {
-            Some(suspect) if *damage == Damage::Inconsistent && suspect != server && kind == Distribution::Etcd => {
-                Remedy::StopSuspect {
+            Some(suspect)
+                if *damage == DataDamage::InconsistentWithPeers && suspect != server && kind == Distribution::Etcd =>
+            {
+                Remedy::StopCorruptMember {
                     cluster: cluster.to_owned(),
-                    suspect: suspect.clone(),
-                    stop: by_hand::stop_member(&format!("etcd-{cluster}")),
-                    good: server.to_owned(),
+                    corrupt_server: suspect.clone(),
+                    stop_command: by_hand::stop_member(&format!("etcd-{cluster}")),
+                    intact_server: server.to_owned(),
                 }
             }
             _ => remedy,
         };
         let first = self.way_to_quorum(kind, cluster, Some((server, damage)));
-        damage.advice(&remedy, self.without(server), &first)
+        damage.repair_advice(&remedy, self.without(server), &first)
     }
 }
 
@@ -264,7 +276,13 @@ async fn probe_member(
     (cluster, unit): (&ClusterModel, &str),
     (name, server): (&str, &ServerModel),
 ) -> Part {
-    let of_clock = |far_off: FarOff| Part::No(Down::new(name, MemberState::CannotStart(Cause::Clock), far_off));
+    let of_clock = |far_off: FarOff| {
+        Part::No(Down::new(
+            name,
+            MemberState::CannotStart(StartFailure::ClockSkew),
+            far_off,
+        ))
+    };
     let answered = match etcd_client {
         Some(etcd_client) => Some(etcd_client.query_status(name, QUERY_TIMEOUT).await),
         None => None,
@@ -295,8 +313,10 @@ async fn probe_member(
     };
     let (standing, service) = (seen.member.member_state(&[cluster.token()]), &seen.service);
     let words = match (&standing, status_error) {
-        (MemberState::Serves | MemberState::NoQuorum, None) => return Part::Runs,
-        (MemberState::Serves | MemberState::NoQuorum, Some(error)) => format!("its etcd does not answer ({error})"),
+        (MemberState::Serving | MemberState::RunningWithoutLeader, None) => return Part::Runs,
+        (MemberState::Serving | MemberState::RunningWithoutLeader, Some(error)) => {
+            format!("its etcd does not answer ({error})")
+        }
         (MemberState::CannotStart(cause), _) if service == "activating" => {
             format!("its process keeps exiting. {cause}")
         }
@@ -305,7 +325,7 @@ async fn probe_member(
         (MemberState::OtherCluster(token), _) => {
             format!("the server belongs to a different cluster, with the token {token:?}")
         }
-        (MemberState::Stopped | MemberState::NotReached, _) => format!("its service is {service}"),
+        (MemberState::Stopped | MemberState::Unreachable, _) => format!("its service is {service}"),
     };
     Part::No(Down {
         folder: seen.folder,
@@ -354,7 +374,7 @@ async fn observe_member_states_once(
     down.extend(leaderless.iter().map(|(name, ..)| Down::leaderless(name)));
     down.sort_by(|one, other| one.server.cmp(&other.server));
     let Some((etcd_client, (_, api, _))) = etcd_client.zip(answers.first()) else {
-        let (running, answers) = (down.iter().filter(|one| one.state.runs()), &leaderless);
+        let (running, answers) = (down.iter().filter(|one| one.state.is_running()), &leaderless);
         let asked = running.map(|one| async move {
             Some((
                 one.server.clone(),
@@ -377,11 +397,12 @@ async fn observe_member_states_once(
     let corrupt = alarms.iter().find(|(_, alarm)| *alarm == Alarm::Corrupt);
     let suspect = corrupt.and_then(|(id, _)| names.get(id).cloned());
     down.extend(answers.iter().filter_map(|(server, _, status)| {
-        let Damage::Copied { from } = copied(server, status.member_id, &names)? else {
+        let DataDamage::CopiedFromOtherServer { source_server } = detect_copied_data(server, status.member_id, &names)?
+        else {
             return None;
         };
-        let seen = format!("its etcd has a copy of the data of {from}, and runs as that member");
-        let cause = Cause::Damaged(Damage::Copied { from });
+        let seen = format!("its etcd has a copy of the data of {source_server}, and runs as that member");
+        let cause = StartFailure::DataDamaged(DataDamage::CopiedFromOtherServer { source_server });
         Some(Down::new(server, MemberState::CannotStart(cause), seen))
     }));
     down.sort_by(|one, other| one.server.cmp(&other.server));

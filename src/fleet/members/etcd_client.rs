@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::ambient::clock;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::leadership::Preference;
-use crate::core::topology::{Topology, Translation, ViewError};
+use crate::core::membership::leadership::LeaderPreference;
+use crate::core::topology::{AddressTranslation, Topology, ViewError};
 use crate::etcd::api::{Api, ApiError, ApiTarget, Elsewhere, Member, Pages, Status, TlsMaterial};
 use crate::etcd::certificates::{Ca, parse};
 use crate::etcd::metrics::Metrics;
@@ -142,7 +142,7 @@ impl<'a> EtcdClient<'a> {
         }
     }
 
-    pub fn leader_preference(&self) -> Preference {
+    pub fn leader_preference(&self) -> LeaderPreference {
         self.cluster.leader_preference()
     }
 
@@ -162,9 +162,9 @@ impl<'a> EtcdClient<'a> {
 
     /// For members whose peer URLs have the addresses of a translation, as in k3s.
     #[must_use]
-    pub fn by_address(mut self, translation: &Translation) -> Self {
+    pub fn by_address(mut self, translation: &AddressTranslation) -> Self {
         self.identity = MemberIdentity::Address;
-        self.peer_urls = translation.peer_urls();
+        self.peer_urls = translation.servers_by_peer_url();
         self
     }
 
@@ -321,10 +321,10 @@ impl<'a> EtcdClient<'a> {
         within: Duration,
         elsewhere: Elsewhere,
     ) -> Result<(Host, ApiTarget), EtcdClientError> {
-        let (server, place) = self.topology.find(name)?;
+        let (server, place) = self.topology.find_server(name)?;
         let host = self.host(name, within).await?;
         let target = ApiTarget {
-            address: place.loopback(),
+            address: place.loopback_address(),
             port: place.client_port,
             elsewhere: Some(elsewhere),
             tls: self.tls.clone(),
@@ -379,7 +379,7 @@ impl<'a> EtcdClient<'a> {
         let by_answer = known.iter().filter(|(_, id)| members.iter().any(|one| one.id == **id));
         let by_name = members
             .iter()
-            .filter(|one| self.topology.find(&one.name).is_ok())
+            .filter(|one| self.topology.find_server(&one.name).is_ok())
             .map(|one| (&one.name, &one.id));
         for (server, id) in by_answer.chain(by_name) {
             if !names.values().any(|taken| taken == server) {

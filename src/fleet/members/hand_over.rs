@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::etcd_client::{EtcdClient, EtcdClientError};
 use super::survey::Survey;
-use crate::core::membership::leadership::Candidate;
+use crate::core::membership::leadership::LeaderCandidate;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -13,21 +13,21 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If the leader does not answer, or refuses.
 pub async fn hand_over(etcd_client: &EtcdClient<'_>, survey: &Survey) -> Result<(), EtcdClientError> {
-    if !survey.list.leads() {
+    if !survey.list.own_member_is_leader() {
         return Ok(());
     }
     let others = survey
         .members
         .iter()
-        .filter(|one| !one.is_learner && Some(one.id) != survey.list.own);
+        .filter(|one| !one.is_learner && Some(one.id) != survey.list.own_id);
     let fit = others.filter_map(|one| {
-        Some(Candidate {
+        Some(LeaderCandidate {
             id: one.id,
             server: survey.names.get(&one.id).map_or("", String::as_str),
-            applied: survey.healthy.get(&one.id)?.raft_applied_index,
+            applied_index: survey.healthy.get(&one.id)?.raft_applied_index,
         })
     });
-    let Some(successor) = etcd_client.leader_preference().successor(fit.collect()) else {
+    let Some(successor) = etcd_client.leader_preference().choose_successor(fit.collect()) else {
         return Ok(());
     };
     // Only the leader accepts the request.

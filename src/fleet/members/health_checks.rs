@@ -19,9 +19,9 @@ use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DATA;
 use crate::config::warnings::Warning;
-use crate::core::membership::consistency::suggest_difference;
-use crate::core::membership::damage::Damage;
-use crate::core::membership::health::Stall;
+use crate::core::membership::consistency::progress_suggests_divergence;
+use crate::core::membership::damage::DataDamage;
+use crate::core::membership::health::WriteStall;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::Address;
 use crate::etcd::api::{Api, Member, Status};
@@ -72,7 +72,12 @@ impl ClusterHealthChecks<'_> {
             .observations
             .note_no_quorum();
         let (voters, well) = standing.voters();
-        let runs = |server: &str| standing.down.iter().all(|one| one.server != server || one.state.runs());
+        let runs = |server: &str| {
+            standing
+                .down
+                .iter()
+                .all(|one| one.server != server || one.state.is_running())
+        };
         let closed = closed::find(self.etcd_client, |from, to| runs(from) && runs(to)).await;
         let down = lines(&standing.down) + &closed::paragraphs(&closed) + &self.dialled_names();
         let (distribution, name) = (self.distribution, self.name);
@@ -135,10 +140,10 @@ impl ClusterHealthChecks<'_> {
         members: &[Member],
     ) -> Option<Diagnostic> {
         let mut failure = probing.filter(|_| status.has_leader())?.failure().await?;
-        let leader = self.etcd_client.servers_by_member_id(members).remove(&status.leader);
+        let leader_server = self.etcd_client.servers_by_member_id(members).remove(&status.leader);
         if !matches!(failure, Failure::Stalled) && !status.is_leader() {
             // A follower that is behind can't tell.
-            let api = self.etcd_client.to(leader.as_ref()?, QUERY_TIMEOUT).await.ok()?;
+            let api = self.etcd_client.to(leader_server.as_ref()?, QUERY_TIMEOUT).await.ok()?;
             failure = probe(&api, QUERY_TIMEOUT).await.err()?;
         }
         if !matches!(failure, Failure::Stalled) {
@@ -146,9 +151,9 @@ impl ClusterHealthChecks<'_> {
         }
         let standing = self.observe_member_states().await;
         let (voters, _) = standing.voters();
-        let (_, healthy_followers) = standing.without(leader.as_deref().unwrap_or_default());
-        let stall = Stall {
-            leader,
+        let (_, healthy_followers) = standing.without(leader_server.as_deref().unwrap_or_default());
+        let stall = WriteStall {
+            leader_server,
             stop_command: self.distribution.stop(self.name),
             voters,
             healthy_followers,
@@ -160,7 +165,7 @@ impl ClusterHealthChecks<'_> {
     async fn diverging_data_warning(&self, server: &str, status: &Status) -> Option<Diagnostic> {
         let session = self.connections.session(self.cluster.token());
         let positions = session.observations.note_position(server, comparison::position(status));
-        if !suggest_difference(&positions) {
+        if !progress_suggests_divergence(&positions) {
             return None;
         }
         let servers: Vec<String> = self.cluster.servers.keys().cloned().collect();
@@ -323,9 +328,9 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// How to repair the data of the member on this server, and whether that is safe now.
-    pub async fn replacing(&self, server: &str, damage: &Damage) -> String {
-        let remedy = Remedy::Replace {
-            block: self.distribution.block(),
+    pub async fn replacing(&self, server: &str, damage: &DataDamage) -> String {
+        let remedy = Remedy::ReplaceMember {
+            resource_type: self.distribution.block(),
             server: server.to_owned(),
         };
         let advice =
@@ -333,10 +338,10 @@ impl ClusterHealthChecks<'_> {
                 .await
                 .advice((self.distribution, self.name), (server, damage), remedy);
         match (self.distribution, damage) {
-            (Distribution::K3s, Damage::Doubled { .. }) => {
+            (Distribution::K3s, DataDamage::CopyRunsElsewhere { .. }) => {
                 format!("{advice} The data directory is {DATA}/server/db/etcd.")
             }
-            (Distribution::K3s, Damage::SetBack) => format!(
+            (Distribution::K3s, DataDamage::OlderThanAcknowledged) => format!(
                 "{advice} But if you have just restored a snapshot on {server}, don't replace it: stop k3s on all servers, and restore again."
             ),
             _ => advice,

@@ -17,10 +17,10 @@ use super::turn::take_lock;
 use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::refusals::SharedRefusal;
-use crate::core::membership::consistency::Disagreement;
-use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::leaving::{ClusterPlan, DeleteReason, Leaving, LeavingRefusal};
+use crate::core::membership::consistency::DataDivergence;
+use crate::core::membership::leaving::{ClusterPlan, DeleteReason, LeaveDecision, LeavingRefusal};
 use crate::core::membership::member_list::MemberList;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::quorum;
 use crate::core::reconcile::leave::{self, Backend, DesiredState, RemoveMemberError};
 use crate::core::reconcile::limits::Limits;
@@ -75,9 +75,9 @@ pub(crate) trait Steps: Sync {
     async fn before_removal(&self, _host: &Host) {}
     /// Runs while the member list does not show the removal.
     async fn close_stale_connections(&self, survey: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>);
-    async fn remove_from_server(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError>;
+    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<Departed, RunError>;
     /// Runs also if the server was not reached, or if its script failed.
-    async fn after_leaving(&self, _how: &Leaving) {}
+    async fn after_leaving(&self, _how: &LeaveDecision) {}
 }
 
 /// A delete that Terraform asks for.
@@ -85,7 +85,7 @@ pub(crate) struct Delete {
     pub reason: DeleteReason,
     pub plan: ClusterPlan,
     pub plan_allows_unreachable: bool,
-    pub object: Option<Incarnation>,
+    pub object: Option<TerraformObjectId>,
     pub within: Duration,
 }
 
@@ -103,7 +103,7 @@ impl Delete {
             Ok(limits) => limits,
             Err(error) => return Diagnostic::error(error.to_string(), "This step changed nothing.").into(),
         };
-        if leaver.topology.find(server).is_err() {
+        if leaver.topology.find_server(server).is_err() {
             return Diagnostics::new();
         }
         let session = leaver.connections.session(cluster.token());
@@ -122,7 +122,7 @@ impl Delete {
             etcd_client: Mutex::default(),
         };
         let allowed = self.plan_allows_unreachable || backend.leaver.connections.allows_unreachable();
-        if (self.reason, self.plan) == (DeleteReason::Gone, ClusterPlan::Goes)
+        if (self.reason, self.plan) == (DeleteReason::PermanentRemoval, ClusterPlan::MayBeDestroyed)
             && !allowed
             && let Some(refusal) = backend.refuse_unreached_quorum().await
         {
@@ -147,7 +147,7 @@ impl Delete {
 struct Performer<'a> {
     steps: &'a dyn Steps,
     leaver: Leaver<'a>,
-    object: Option<Incarnation>,
+    object: Option<TerraformObjectId>,
     limits: Limits,
     reached: OnceLock<Result<Host, ConnectionError>>,
     etcd_client: Mutex<Option<Arc<EtcdClient<'a>>>>,
@@ -176,7 +176,7 @@ impl Admin for Performer<'_> {
             .map_err(StepError::Turn)
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
+    async fn compare(&self, survey: &Survey) -> Option<DataDivergence> {
         comparison::compare_surveyed_voters(survey, self.leaver.distribution).await
     }
 
@@ -270,7 +270,7 @@ impl Backend for Performer<'_> {
         self.steps.check_removable(host, must_rename).await
     }
 
-    async fn remove_from_server(&self, how: &Leaving) -> Result<Departed, StepError> {
+    async fn remove_from_server(&self, how: &LeaveDecision) -> Result<Departed, StepError> {
         let outcome = match self.reached.get() {
             Some(Ok(host)) => self.steps.remove_from_server(host, how).await.map_err(StepError::Run),
             Some(Err(error)) => Ok(Departed::unreached(how, error)),
@@ -326,7 +326,7 @@ impl<'a> Performer<'a> {
 
     /// The end of a refusal that waits for other members: those that are not healthy, and why.
     async fn not_healthy(&self, obstacle: &RemoveMemberError<StepError>) -> String {
-        if !matches!(obstacle, RemoveMemberError::Refused(refusal) if refusal.is_for_others()) {
+        if !matches!(obstacle, RemoveMemberError::Refused(refusal) if refusal.needs_healthy_peers()) {
             return String::new();
         }
         let (leaver, etcd_client) = (&self.leaver, self.etcd_client().await);

@@ -11,9 +11,9 @@ use crate::config::distribution::Distribution;
 use crate::config::refusals::Code;
 use crate::config::schema::member::MEMBER;
 use crate::config::warnings::Warning;
-use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::leaving::Leaving;
-use crate::core::membership::unmounted;
+use crate::core::membership::leaving::LeaveDecision;
+use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::membership::unmounted_disk;
 use crate::core::reconcile::leave::RemoveMemberError;
 use crate::core::reconcile::session::Session;
 use crate::etcd::api::ApiError;
@@ -61,9 +61,9 @@ pub enum Departed {
 }
 
 impl Departed {
-    pub fn unreached(how: &Leaving, error: &ConnectionError) -> Self {
+    pub fn unreached(how: &LeaveDecision, error: &ConnectionError) -> Self {
         Self::Unreached {
-            was_last: matches!(how, Leaving::Rest | Leaving::LeaveRunning),
+            was_last: matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning),
             error: error.to_string(),
         }
     }
@@ -108,8 +108,8 @@ pub fn was_left_running(object: &str) -> bool {
 }
 
 /// The object of a member that is imported, as its server has it.
-pub fn imported(object: &str) -> Option<Incarnation> {
-    Incarnation::parse(object).filter(|_| !was_left_running(object))
+pub fn imported(object: &str) -> Option<TerraformObjectId> {
+    TerraformObjectId::parse(object).filter(|_| !was_left_running(object))
 }
 
 /// A warning that `what` still runs on `server` since its cluster may stay. None if this process gave it for the cluster before.
@@ -173,11 +173,11 @@ pub fn explain(obstacle: &RemoveMemberError<StepError>) -> String {
         RemoveMemberError::Step(StepError::DiskInData(point)) => {
             format!(
                 "This step changed nothing: {}.",
-                crate::core::membership::disk_inside::advice(point)
+                crate::core::membership::nested_mount::advice(point)
             )
         }
         RemoveMemberError::Step(StepError::Unmounted(point)) => {
-            format!("This step changed nothing: {}.", unmounted::advice(point))
+            format!("This step changed nothing: {}.", unmounted_disk::advice(point))
         }
         RemoveMemberError::Step(StepError::Unlisted(unlisted)) => unlisted.removal_error_message(),
         RemoveMemberError::Step(StepError::Owner(error)) => {

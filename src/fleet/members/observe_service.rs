@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::damage::Damage;
-use crate::core::membership::member_state::{Cause, MemberObservation, MemberState, Strangers};
+use crate::core::membership::damage::DataDamage;
+use crate::core::membership::member_state::{MemberObservation, MemberState, OtherClusterServers, StartFailure};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::scripts::TOKEN;
@@ -35,7 +35,7 @@ pub(crate) struct Log {
     /// The lines that say most.
     pub lines: String,
     /// The damage to the data, if that made it exit.
-    pub damage: Option<Damage>,
+    pub damage: Option<DataDamage>,
 }
 
 async fn run(host: &Host, cluster: &str, unit: &str) -> Result<Output, RunError> {
@@ -53,18 +53,18 @@ pub(crate) async fn log(host: &Host, unit: &str) -> Log {
     };
     let lines: String = text.lines().map(|line| format!("  {line}\n")).collect();
     let (lines, damage) = match cause {
-        Some(Cause::Damaged(damage)) => (lines, Some(damage)),
+        Some(StartFailure::DataDamaged(damage)) => (lines, Some(damage)),
         Some(cause) => (format!("{lines}{cause}\n"), None),
         None => (lines, None),
     };
     Log { lines, damage }
 }
 
-fn cause(output: &Output) -> Option<Cause> {
+fn cause(output: &Output) -> Option<StartFailure> {
     match output.value("cause") {
-        Some("full") => Some(Cause::DiskFull),
-        Some(code) => Damage::from_log_code(code).map(Cause::Damaged),
-        None => output.value("signal")?.parse().ok().map(Cause::Killed),
+        Some("full") => Some(StartFailure::DiskFull),
+        Some(code) => DataDamage::from_log_code(code).map(StartFailure::DataDamaged),
+        None => output.value("signal")?.parse().ok().map(StartFailure::KilledBySignal),
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) async fn observe_member_service(
 ) -> Result<ObservedService, RunError> {
     let mut seen = read(&run(host, &cluster.name, unit).await?);
     // Until its adoption, a member has its data elsewhere.
-    seen.member.data |= cluster.adopted_from.is_some() && seen.member.token.is_none();
+    seen.member.has_data |= cluster.adopted_from.is_some() && seen.member.cluster_token.is_none();
     Ok(seen)
 }
 
@@ -84,16 +84,18 @@ fn read(output: &Output) -> ObservedService {
     let has_ended = !service.runs() && (service.has_failed() || service.is_starting());
     let failure = match cause(output) {
         // The user who stopped the service may have repaired any other cause since.
-        Some(damaged @ Cause::Damaged(_)) => Some(damaged),
-        cause => has_ended.then(|| cause.unwrap_or(Cause::Exits)),
+        Some(damaged @ StartFailure::DataDamaged(_)) => Some(damaged),
+        cause => has_ended.then(|| cause.unwrap_or(StartFailure::ExitsForUnknownReason)),
     };
     ObservedService {
         member: MemberObservation {
-            token: output.value("token").map(str::to_owned),
-            data: output.value("no-data").is_none(),
-            runs: service.runs(),
+            cluster_token: output.value("token").map(str::to_owned),
+            has_data: output.value("no-data").is_none(),
+            is_running: service.runs(),
             has_leader: false,
-            failure: missing_mount::read(output).map(Cause::Unmounted).or(failure),
+            start_failure: missing_mount::read(output)
+                .map(StartFailure::DataDiskUnmounted)
+                .or(failure),
         },
         service: service.name().unwrap_or("unknown").to_owned(),
         folder: output.value("folder").map(str::to_owned),
@@ -102,9 +104,9 @@ fn read(output: &Output) -> ObservedService {
 
 /// Takes the servers of another cluster out of `cluster`, so that a delete neither asks nor changes them. All deletes of a run share one look at
 /// each server.
-pub(crate) async fn leave_out_strangers(connections: &Connections, cluster: &mut ClusterModel) -> Strangers {
+pub(crate) async fn leave_out_strangers(connections: &Connections, cluster: &mut ClusterModel) -> OtherClusterServers {
     let Ok(shared) = connections.shared_connection(cluster.token(), None) else {
-        return Strangers::default();
+        return OtherClusterServers::default();
     };
     let mut standings = shared.member_states.lock().await;
     let (unit, model) = (&format!("etcd-{}.service", cluster.name), &*cluster);
@@ -116,7 +118,7 @@ pub(crate) async fn leave_out_strangers(connections: &Connections, cluster: &mut
     });
     let asked: Vec<Option<(String, MemberState)>> = join_all(asked).await;
     standings.extend(asked.into_iter().flatten());
-    let strangers = Strangers::among(&standings);
+    let strangers = OtherClusterServers::from_member_states(&standings);
     cluster.servers.retain(|name, _| !strangers.servers.contains(name));
     strangers
 }
@@ -143,7 +145,7 @@ mod tests {
             include_str!("cause.sh"),
             include_str!("sight.sh")
         );
-        let files = Some(Cause::Damaged(Damage::Files));
+        let files = Some(StartFailure::DataDamaged(DataDamage::CorruptFiles));
         let full = "panic: go.etcd.io/bbolt: no space left on device";
         let set_back = "panic: tocommit(30) is out of range [lastIndex(9)]";
         let denied = "panic: go.etcd.io/bbolt: permission denied";
@@ -155,23 +157,31 @@ mod tests {
             (
                 "activating",
                 &[set_back, STARTS, r#"{"level":"warn"}"#],
-                Some(Cause::Damaged(Damage::SetBack)),
+                Some(StartFailure::DataDamaged(DataDamage::OlderThanAcknowledged)),
             ),
             (
                 "activating",
                 &[set_back, STARTS, r#"{"level":"fatal"}"#],
-                Some(Cause::Exits),
+                Some(StartFailure::ExitsForUnknownReason),
             ),
             ("inactive", &[PANIC, EXITS, STARTS, "Stopped u.service"], None),
-            ("activating", &[PANIC, EXITS, STARTS, KILLED], Some(Cause::Killed(9))),
+            (
+                "activating",
+                &[PANIC, EXITS, STARTS, KILLED],
+                Some(StartFailure::KilledBySignal(9)),
+            ),
             (
                 "activating",
                 &[STARTS, "u ended with status 137"],
-                Some(Cause::Killed(9)),
+                Some(StartFailure::KilledBySignal(9)),
             ),
-            ("activating", &[STARTS, full, EXITS], Some(Cause::DiskFull)),
+            ("activating", &[STARTS, full, EXITS], Some(StartFailure::DiskFull)),
             ("inactive", &[STARTS, full, EXITS], None),
-            ("failed", &[STARTS, denied, EXITS], Some(Cause::Exits)),
+            (
+                "failed",
+                &[STARTS, denied, EXITS],
+                Some(StartFailure::ExitsForUnknownReason),
+            ),
         ] {
             for shell in shells() {
                 let given = [
@@ -185,7 +195,11 @@ mod tests {
                 let ran = ran.output().unwrap();
                 assert!(ran.status.success(), "{shell:?}: {ran:?}");
                 let output = Output::from_reported_lines(&String::from_utf8_lossy(&ran.stdout));
-                assert_eq!(read(&output).member.failure, failure, "{shell:?}: {state} {log:?}");
+                assert_eq!(
+                    read(&output).member.start_failure,
+                    failure,
+                    "{shell:?}: {state} {log:?}"
+                );
             }
         }
     }

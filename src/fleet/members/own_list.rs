@@ -32,13 +32,13 @@ pub(crate) async fn query_local_member_list(
         })
     };
     let members = match answers.iter().find(|(name, ..)| name == server) {
-        Some((.., status)) if status.is_learner => return without_list(MembershipReport::Learner),
+        Some((.., status)) if status.is_learner => return without_list(MembershipReport::IsLearner),
         Some((_, api, _)) => api.members(QUERY_TIMEOUT).await.ok()?,
         None => at_peer_port(etcd_client, server).await?,
     };
     // Client URLs come through the log. Until then, the list is the member's `initial-cluster`, which shows no learner.
     if members.iter().all(|one| one.client_urls.is_empty()) {
-        return without_list(MembershipReport::NothingApplied);
+        return without_list(MembershipReport::NoEntryApplied);
     }
     let (names, mut peer_ports) = (etcd_client.servers_by_member_id(&members), BTreeMap::new());
     for one in &members {
@@ -51,7 +51,7 @@ pub(crate) async fn query_local_member_list(
                 .find_map(|url| url.rsplit_once(':')?.1.parse().ok());
             peer_ports.insert(name, port.unwrap_or_default());
         } else if name == server {
-            return without_list(MembershipReport::Learner);
+            return without_list(MembershipReport::IsLearner);
         }
     }
     let report = MembershipReport::Voters(peer_ports.keys().cloned().collect());

@@ -108,7 +108,7 @@ pub async fn end(
     let stale = StaleConnections {
         connections,
         servers: &cluster.servers,
-        unit: &unit_name(topology.cluster()),
+        unit: &unit_name(topology.cluster_name()),
         ports: &topology.peer_ports(),
         limit_ms: cluster.silent_after_ms(),
     };
@@ -132,9 +132,12 @@ async fn lost(etcd_client: &EtcdClient<'_>, topology: &Topology) -> Lost {
     let Some(members) = lists.into_iter().flatten().next() else {
         return Lost::new();
     };
-    let lost = pairs::by_name(&lost_peers(&metrics), &etcd_client.servers_by_member_id(&members));
+    let lost = pairs::connected_peers_by_name(&lost_peers(&metrics), &etcd_client.servers_by_member_id(&members));
     let addresses = lost.into_iter().map(|(from, lost)| {
-        let dialled = lost.iter().filter_map(|to| topology.dials(&from, to).ok()).collect();
+        let dialled = lost
+            .iter()
+            .filter_map(|to| topology.peer_endpoint_from(&from, to).ok())
+            .collect();
         (from, dialled)
     });
     addresses.collect()

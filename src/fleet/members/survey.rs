@@ -11,8 +11,8 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::agreement::{VoterResponse, agreed, has_voice};
 use super::etcd_client::EtcdClient;
-use crate::core::membership::damage::{Damage, by_list, copied};
-use crate::core::membership::member_list::{Entry, MemberList};
+use crate::core::membership::damage::{DataDamage, detect_copied_data, detect_damage_by_member_list};
+use crate::core::membership::member_list::{MemberList, MemberListEntry};
 use crate::core::topology::Topology;
 use crate::etcd::api::{Api, Member, Status};
 use crate::etcd::lock::Servers;
@@ -59,8 +59,8 @@ impl Survey {
     }
 
     /// The damage, if any, to the data of the member that the survey is for. `runs`: whether its process runs.
-    pub fn damage(&self, (server, runs): (&str, bool), data_id: Option<u64>) -> Option<Damage> {
-        by_list((server, runs), data_id, self.list.own, &self.names, &self.copies)
+    pub fn damage(&self, (server, runs): (&str, bool), data_id: Option<u64>) -> Option<DataDamage> {
+        detect_damage_by_member_list((server, runs), data_id, self.list.own_id, &self.names, &self.copies)
     }
 }
 
@@ -77,21 +77,21 @@ fn entries(
     healthy: &BTreeMap<u64, Status>,
     connected: &BTreeSet<u64>,
     etcd_client: &EtcdClient<'_>,
-) -> Vec<Entry> {
+) -> Vec<MemberListEntry> {
     let minor = |status: &Status| Some(Version::parse(&status.version).ok()?.number().1);
     let entry = |one: &Member| {
         let name = names.get(&one.id).cloned();
         let by_url = server_name_from_peer_url(one, etcd_client.topology().domain().as_ref());
-        Entry {
+        MemberListEntry {
             id: one.id,
-            known: name.is_some(),
+            server_is_in_state: name.is_some(),
             // Of a server that the state does not know too: it came with an apply that failed for this member.
             server: name.or_else(|| by_url.map(str::to_owned)),
-            has_foreign_url: by_url.is_none() && etcd_client.dials_by_name(),
-            voter: !one.is_learner,
-            started: one.has_started(),
-            healthy: healthy.contains_key(&one.id) || connected.contains(&one.id),
-            minor: healthy.get(&one.id).and_then(minor),
+            has_foreign_peer_url: by_url.is_none() && etcd_client.dials_by_name(),
+            is_voter: !one.is_learner,
+            has_started: one.has_started(),
+            is_healthy: healthy.contains_key(&one.id) || connected.contains(&one.id),
+            minor_version: healthy.get(&one.id).and_then(minor),
         }
     };
     members.iter().map(entry).collect()
@@ -142,7 +142,7 @@ pub async fn survey_as(
     let (copies, own_answers): (Vec<_>, Vec<_>) = answers
         .iter()
         .cloned()
-        .partition(|(name, _, status)| copied(name, status.member_id, &names).is_some());
+        .partition(|(name, _, status)| detect_copied_data(name, status.member_id, &names).is_some());
     let copies = copies
         .into_iter()
         .map(|(name, _, status)| (name, status.member_id))
@@ -151,7 +151,7 @@ pub async fn survey_as(
     let leading = leading.map(|(_, api, _)| api.clone());
     let voters = voters
         .iter()
-        .filter(|(name, _, status)| copied(name, status.member_id, &names).is_none());
+        .filter(|(name, _, status)| detect_copied_data(name, status.member_id, &names).is_none());
     let own_votes = voters.clone().any(|(name, ..)| *name == server);
     let voters = voters.map(|(_, api, _)| api.clone()).collect();
     // Those that name another leader don't reach this one, or have not heard of it yet.
@@ -164,7 +164,7 @@ pub async fn survey_as(
         .map(|(_, _, status)| (status.member_id, status.clone()));
     let healthy: BTreeMap<u64, Status> = healthy.collect();
     let connected = connected(etcd_client, &members, &names, &healthy).await;
-    let own = names
+    let own_id = names
         .iter()
         .find(|(_, name)| **name == server)
         .map(|(id, _)| *id)
@@ -176,12 +176,12 @@ pub async fn survey_as(
     let servers = Servers {
         hosts: hosts.into_iter().filter_map(Result::ok).collect(),
         voters: listed.count(),
-        cluster: topology.cluster().to_string(),
+        cluster: topology.cluster_name().to_string(),
     };
     let list = MemberList {
         entries: entries(&members, &names, &healthy, &connected, etcd_client),
-        own,
-        leader: Some(leader),
+        own_id,
+        leader_id: Some(leader),
     };
     Some(Survey {
         api: api.clone(),
@@ -217,7 +217,8 @@ async fn confirmed_list(
                 _ => api.status(QUERY_TIMEOUT).await.ok()?.leader,
             };
             let members = api.members(QUERY_TIMEOUT).await.ok()?;
-            let copy = copied(name, status.member_id, &etcd_client.servers_by_member_id(&members)).is_some();
+            let copy =
+                detect_copied_data(name, status.member_id, &etcd_client.servers_by_member_id(&members)).is_some();
             Some((at, VoterResponse { leader, members, copy }))
         });
         let mut asked: FuturesUnordered<_> = asked.collect();

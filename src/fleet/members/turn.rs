@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::survey::{QUERY_TIMEOUT, Survey};
 use crate::config::distribution::Distribution;
-use crate::core::membership::maintenance::{UNKNOWN_MEMBER, differing};
+use crate::core::membership::maintenance::{UNKNOWN_CORRUPT_MEMBER_ID, blocking_corrupt_members};
 use crate::core::reconcile::session::Session;
 use crate::core::reconcile::turn::{self, Late};
 use crate::etcd::api::Alarm;
@@ -114,11 +114,11 @@ async fn may_disturb(survey: &Survey, distribution: Distribution) -> Result<(), 
     let corrupt = alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);
     let corrupt: Vec<u64> = corrupt.map(|(id, _)| *id).collect();
     let listed: Vec<u64> = survey.members.iter().map(|one| one.id).collect();
-    let differing = differing(&corrupt, &listed, survey.list.own);
+    let differing = blocking_corrupt_members(&corrupt, &listed, survey.list.own_id);
     if differing.is_empty() {
         return Ok(());
     }
-    if differing.contains(&UNKNOWN_MEMBER) {
+    if differing.contains(&UNKNOWN_CORRUPT_MEMBER_ID) {
         return Err(TurnError::Undecided(distribution));
     }
     let name = |id: &u64| survey.names.get(id).cloned().unwrap_or_else(|| format!("{id:x}"));

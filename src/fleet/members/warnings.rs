@@ -2,7 +2,7 @@
 
 use super::closed::{self, Closed};
 use crate::config::distribution::Distribution;
-use crate::core::membership::health::Stall;
+use crate::core::membership::health::WriteStall;
 use crate::core::membership::member::MemberRefusal;
 use crate::etcd::api::Member;
 use crate::etcd::reconnect::ReconnectFault;
@@ -51,7 +51,7 @@ pub(crate) enum Finding<'a> {
     },
     WritesStalled {
         name: &'a str,
-        stall: Stall,
+        stall: WriteStall,
     },
 }
 

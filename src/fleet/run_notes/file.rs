@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ambient::clock;
-use crate::core::membership::rebootstrap::Planned;
+use crate::core::membership::rebootstrap::PlannedCluster;
 use crate::host::platform;
 
 /// How long a plan may take at most. Notes that are older are deleted.
@@ -39,7 +39,7 @@ pub(crate) enum Subject {
     Cluster {
         #[serde(rename = "block")]
         block: String,
-        cluster: Planned,
+        cluster: PlannedCluster,
     },
     ClusterWithToken(String),
     /// Terraform does not tell which object a create replaces, so a cluster's successor is known only by its name.
@@ -229,9 +229,9 @@ mod tests {
     }
 
     fn cluster(block: &str, name: &str, place: &str) -> Subject {
-        let cluster = Planned {
+        let cluster = PlannedCluster {
             name: name.to_owned(),
-            places: [place.to_owned()].into(),
+            server_locations: [place.to_owned()].into(),
         };
         let block = block.to_owned();
         Subject::Cluster { block, cluster }

@@ -10,8 +10,8 @@ use futures::future::join_all;
 use super::connections::Connections;
 use super::dialling::{self, Target};
 use crate::config::model::server::ServerModel;
-use crate::core::membership::server_location::Misplaced;
-use crate::core::topology::{Dialled, Topology};
+use crate::core::membership::server_location::LocationError;
+use crate::core::topology::{DialResult, Topology};
 use crate::etcd::member_probe::member_at;
 use crate::host::Script;
 
@@ -36,7 +36,7 @@ pub struct MemberIdentifier<'a> {
 
 impl MemberIdentifier<'_> {
     /// Those of the servers `moved` at whose public address another server's member answers. Addresses that don't answer are not judged.
-    pub async fn by_others(&self, moved: &BTreeSet<String>) -> BTreeMap<String, Vec<Misplaced>> {
+    pub async fn by_others(&self, moved: &BTreeSet<String>) -> BTreeMap<String, Vec<LocationError>> {
         let runs = moved.iter().filter(|name| self.reached.get(*name) == Some(&true));
         join_all(runs.map(|name| self.by_another(name)))
             .await
@@ -45,14 +45,14 @@ impl MemberIdentifier<'_> {
             .collect()
     }
 
-    async fn by_another(&self, name: &str) -> Option<(String, Vec<Misplaced>)> {
-        let (_, server) = self.topology.find(name).ok()?;
+    async fn by_another(&self, name: &str) -> Option<(String, Vec<LocationError>)> {
+        let (_, server) = self.topology.find_server(name).ok()?;
         let mut viewers =
             self.topology.servers().iter().filter(|(viewer, there)| {
                 there.network != server.network && self.reached.contains_key(viewer.as_str())
             });
         let viewer = viewers.next()?.0.as_str();
-        let place = self.topology.dials(viewer, name).ok()?.socket()?;
+        let place = self.topology.peer_endpoint_from(viewer, name).ok()?.socket_addr()?;
         let connected = self
             .connections
             .connect(self.servers.get(viewer)?, QUERY_TIMEOUT, false);
@@ -64,11 +64,14 @@ impl MemberIdentifier<'_> {
         };
         let script = dialling::append(Script::new("dialling a server"), &[target], DIALLING, 1);
         let dialled = dialling::outcomes(&host.run_checked(&script).await.ok()?, DIALLING);
-        if !matches!(dialled.get(name), Some(Dialled::Open(_))) {
+        if !matches!(dialled.get(name), Some(DialResult::Open(_))) {
             return None;
         }
         let other = self.server_at(viewer, place).await.filter(|other| other != name)?;
-        Some((name.to_owned(), vec![Misplaced::OtherMemberResponds(place.ip(), other)]))
+        Some((
+            name.to_owned(),
+            vec![LocationError::OtherMemberResponds(place.ip(), other)],
+        ))
     }
 
     /// The server whose member answers `viewer` at `place`. The port has to be known to be open: a silent one would hold up the SSH connection.

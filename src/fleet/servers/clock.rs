@@ -5,7 +5,7 @@ use std::fmt;
 use super::connections::Connections;
 use crate::config::model::keys::RUN_LIFETIME;
 use crate::config::warnings::Warning;
-use crate::core::membership::preflight::clock_difference;
+use crate::core::membership::preflight::describe_clock_difference;
 use crate::etcd::certificates::CLOCK_SKEW;
 use crate::host::{ClockOffset, Host};
 use crate::plugin::diagnostics::Diagnostic;
@@ -49,7 +49,7 @@ impl fmt::Display for FarOff {
             "the clock of server {} is {} the clock of the machine that runs Terraform, so certificates may not be valid on the server. Compare `date \
              -u` on both machines. Correct the clock that is wrong, and run a time service (chrony, systemd-timesyncd) to keep it synchronized",
             self.server,
-            clock_difference(self.ms)
+            describe_clock_difference(self.ms)
         )
     }
 }

@@ -15,8 +15,8 @@ use super::coordination::{Coordination, SharedConnection};
 use crate::config::model::server::ServerModel;
 pub use crate::config::provider::CaKeysModel;
 use crate::config::ssh_settings::{ConfigError, Pins, SshConfig};
-use crate::core::membership::k3s::shared::Shared;
-use crate::core::membership::rebootstrap::Clusters;
+use crate::core::membership::k3s::shared_options::SharedOptions;
+use crate::core::membership::rebootstrap::ClustersInPlan;
 use crate::core::reconcile::limits::{Limits, Stopped};
 use crate::core::reconcile::session::Session;
 use crate::fleet::newest::Newest;
@@ -45,7 +45,7 @@ struct Configured {
     /// `etcd_cluster` asks for with it share a connection.
     contacts: Mutex<HashMap<Target, Contact>>,
     /// The clusters of the plan that is being made, by their kind. They are compared with each other, and a new one has no token yet.
-    clusters: Mutex<HashMap<&'static str, Clusters>>,
+    clusters: Mutex<HashMap<&'static str, ClustersInPlan>>,
     /// The pinned host key of each server that this process has tried to reach, by the server's name.
     pinned_keys: Mutex<BTreeMap<String, HostKey>>,
     newest: Arc<Newest>,
@@ -162,14 +162,16 @@ impl Connections {
         }
         if let Ok(configured) = self.configured() {
             configured.newest.new_run();
-            locked(&configured.clusters).values_mut().for_each(Clusters::forget);
+            locked(&configured.clusters)
+                .values_mut()
+                .for_each(ClustersInPlan::reset);
             locked(&configured.contacts).values_mut().for_each(Contact::new_run);
             configured.reported_invalid_ssh_config.store(false, Ordering::Relaxed);
         }
     }
 
     /// The clusters of this kind in the plan that is being made.
-    pub fn clusters<T>(&self, kind: &'static str, use_them: impl FnOnce(&mut Clusters) -> T) -> Option<T> {
+    pub fn clusters<T>(&self, kind: &'static str, use_them: impl FnOnce(&mut ClustersInPlan) -> T) -> Option<T> {
         let configured = self.configured().ok()?;
         let mut clusters = locked(&configured.clusters);
         Some(use_them(clusters.entry(kind).or_default()))
@@ -387,7 +389,7 @@ impl Connections {
     }
 
     /// Records a server's planned shared options, and returns those that this process has planned for the others.
-    pub fn shared_options(&self, cluster: &str, server: &str, own: &Shared) -> BTreeMap<String, Shared> {
+    pub fn shared_options(&self, cluster: &str, server: &str, own: &SharedOptions) -> BTreeMap<String, SharedOptions> {
         self.configured()
             .map(|_| self.session(cluster).plans.exchange_options(server, own))
             .unwrap_or_default()

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::connections::Connections;
 use crate::config::model::server::ServerModel;
-use crate::core::membership::preflight::{Outcome, Pair};
-use crate::core::topology::{Address, Dialled, Endpoint, Topology};
+use crate::core::membership::preflight::{DialOutcome, DialedPair};
+use crate::core::topology::{Address, DialResult, Endpoint, Topology};
 use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
 use crate::host::{Fragment, Output, Script};
 
@@ -25,32 +25,36 @@ pub struct Target {
 }
 
 /// The pair in which one server of `topology` dials another one at `place`.
-pub fn pair(topology: &Topology, (from, to): (&str, &str), place: &Endpoint, outcome: Outcome) -> Pair {
-    let server = |name| topology.find(name).ok().map(|(_, server)| server);
-    let (mut may_be_apart, mut sources) = (false, Vec::new());
+pub fn pair(topology: &Topology, (from, to): (&str, &str), place: &Endpoint, outcome: DialOutcome) -> DialedPair {
+    let server = |name| topology.find_server(name).ok().map(|(_, server)| server);
+    let (mut may_be_at_different_sites, mut sources) = (false, Vec::new());
     if let Some((one, other)) = server(from).zip(server(to)) {
         if one.network == other.network {
-            may_be_apart = one.public_address != other.public_address;
+            may_be_at_different_sites = one.public_address != other.public_address;
             sources.push(one.private_address);
         }
         sources.extend(&one.egress_addresses);
         sources.extend(one.public_ip());
         sources.push(one.private_address);
     }
-    Pair {
+    DialedPair {
         from: from.to_owned(),
         to: to.to_owned(),
         address: place.to_string(),
         port: place.port,
-        may_be_apart,
-        linked: place.socket().is_some_and(|place| place.ip().is_loopback()),
+        may_be_at_different_sites,
+        uses_ssh_link: place.socket_addr().is_some_and(|place| place.ip().is_loopback()),
         expected_sources: sources.iter().map(IpAddr::to_canonical).collect(),
         outcome,
     }
 }
 
 /// Dials each peer once from this server. Empty if the server can't tell.
-pub async fn dial_peers(connections: &Connections, from: &ServerModel, peers: &[Target]) -> BTreeMap<String, Dialled> {
+pub async fn dial_peers(
+    connections: &Connections,
+    from: &ServerModel,
+    peers: &[Target],
+) -> BTreeMap<String, DialResult> {
     if peers.is_empty() {
         return BTreeMap::new();
     }
@@ -60,7 +64,7 @@ pub async fn dial_peers(connections: &Connections, from: &ServerModel, peers: &[
     let script = append(Script::new("dialing the peers"), peers, DIALLING, 1);
     let output = host.run_checked(&script).await;
     let mut dialled = output.map(|output| outcomes(&output, DIALLING)).unwrap_or_default();
-    dialled.retain(|_, outcome| *outcome != Dialled::NoProgram);
+    dialled.retain(|_, outcome| *outcome != DialResult::NoDialTool);
     dialled
 }
 
@@ -80,7 +84,7 @@ pub fn append_with(script: Script, targets: &[Target], others: &str, seconds: u6
 
 /// Has the script replace the names among the targets in this variable by the addresses that the members use for them.
 pub fn resolving(script: Script, targets: &[Target], variable: &str) -> Script {
-    if targets.iter().all(|target| target.address.name().is_none()) {
+    if targets.iter().all(|target| target.address.dns_name().is_none()) {
         return script;
     }
     script
@@ -98,10 +102,10 @@ pub fn script_argument(targets: &[Target]) -> String {
 }
 
 /// The result of each connection attempt, by server name.
-pub fn outcomes(output: &Output, seconds: u64) -> BTreeMap<String, Dialled> {
+pub fn outcomes(output: &Output, seconds: u64) -> BTreeMap<String, DialResult> {
     let outcomes = output.values("dial").filter_map(|line| {
         let (name, outcome) = line.split_once(' ')?;
-        Some((name.to_owned(), Dialled::parse(outcome, seconds)?))
+        Some((name.to_owned(), DialResult::parse(outcome, seconds)?))
     });
     outcomes.collect()
 }
@@ -113,7 +117,7 @@ mod tests {
     use std::net::TcpListener;
     use std::process::Command;
 
-    fn run(shell: &[&str], targets: &[Target]) -> BTreeMap<String, Dialled> {
+    fn run(shell: &[&str], targets: &[Target]) -> BTreeMap<String, DialResult> {
         let words: Vec<String> = targets
             .iter()
             .map(|target| format!("{} {} {}", target.name, target.address, target.port))
@@ -151,10 +155,10 @@ mod tests {
         for shell in shells() {
             let outcomes = run(shell, &[target("open", open), target("closed", closed)]);
             assert!(
-                matches!(&outcomes["open"], Dialled::Open(times) if times.len() == 3 && times.iter().all(|ms| *ms < 1000.0)),
+                matches!(&outcomes["open"], DialResult::Open(times) if times.len() == 3 && times.iter().all(|ms| *ms < 1000.0)),
                 "{shell:?}: {outcomes:?}"
             );
-            assert_eq!(outcomes["closed"], Dialled::Refused, "{shell:?}: {outcomes:?}");
+            assert_eq!(outcomes["closed"], DialResult::Refused, "{shell:?}: {outcomes:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The messages about mounts below a folder to delete, from the answer `mounted` of [`crate::host::MOUNTS`], and the one about a missing disk.
 
 use crate::config::refusals::Code;
-use crate::core::membership::unmounted;
+use crate::core::membership::unmounted_disk;
 use crate::host::Output;
 use crate::host::shell::quote;
 use crate::plugin::diagnostics::Diagnostic;
@@ -46,7 +46,7 @@ pub fn coded(error: Diagnostic) -> Diagnostic {
 pub fn missing(server: &str, point: &str) -> Diagnostic {
     let detail = format!(
         "This step changed nothing on this server: {}.",
-        unmounted::advice(point)
+        unmounted_disk::advice(point)
     );
     Diagnostic::error(format!("Server {server} could not be cleaned up"), detail)
         .coded(Some(Code::ServerDiskNotMounted.into()))

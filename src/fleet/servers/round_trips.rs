@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::topology::measured::milliseconds;
+use crate::core::topology::measurements::parse_milliseconds;
 use crate::host::{Output, Script};
 
 /// Appends the function `report_round_trips PORTS` to a script; [`read`] reads what it prints.
@@ -24,7 +24,7 @@ fn column(output: &Output, at: usize) -> BTreeMap<String, f64> {
     let lines = output.values("rtt").filter_map(|line| {
         let mut words = line.split(' ');
         let peer = words.next()?.to_owned();
-        Some((peer, milliseconds(words.nth(at - 1)?.split('/').next()?)?))
+        Some((peer, parse_milliseconds(words.nth(at - 1)?.split('/').next()?)?))
     });
     lines.collect()
 }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use crate::config::model::server::{ServerModel, describe_addresses};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::server_location::{Machine, Misplaced, Server};
+use crate::core::membership::server_location::{LocatedServer, LocationError, MachineIdentity};
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::core::topology::Topology;
 use crate::host::{Output, interface_addresses, remote_text};
@@ -16,12 +16,12 @@ use crate::plugin::diagnostics::Diagnostic;
 pub const SCRIPT: &str = concat!(include_str!("../../host/interfaces.sh"), include_str!("who.sh"));
 
 /// Parses a machine's answer. `name_of` gives the name of the server that its member is of.
-pub fn machine(output: &Output, name_of: impl Fn(&str) -> Option<String>) -> Machine {
-    Machine {
-        system: output.value("system").map(str::to_owned),
-        member: output.value("member-name").and_then(name_of),
-        other_token: None,
-        addresses: interface_addresses(output).iter().map(IpAddr::to_canonical).collect(),
+pub fn machine(output: &Output, name_of: impl Fn(&str) -> Option<String>) -> MachineIdentity {
+    MachineIdentity {
+        system_id: output.value("system").map(str::to_owned),
+        member_name: output.value("member-name").and_then(name_of),
+        other_cluster_token: None,
+        interface_addresses: interface_addresses(output).iter().map(IpAddr::to_canonical).collect(),
     }
 }
 
@@ -29,15 +29,15 @@ pub fn machine(output: &Output, name_of: impl Fn(&str) -> Option<String>) -> Mac
 pub fn servers(
     topology: &Topology,
     moved: impl Fn(&str) -> bool,
-    machine: impl Fn(&str) -> Option<Machine>,
-) -> BTreeMap<String, Server> {
+    machine: impl Fn(&str) -> Option<MachineIdentity>,
+) -> BTreeMap<String, LocatedServer> {
     let server = |(name, server): (&crate::core::topology::ServerName, &crate::core::topology::Server)| {
         let name = name.to_string();
-        let there = Server {
+        let there = LocatedServer {
             network: server.network.to_string(),
-            private: server.private_address,
-            public: server.public_ip(),
-            moved: moved(&name),
+            private_address: server.private_address,
+            public_address: server.public_ip(),
+            is_new_or_moved: moved(&name),
             machine: machine(&name),
         };
         (name, there)
@@ -46,10 +46,13 @@ pub fn servers(
 }
 
 /// One error for all servers whose machines are copies of other servers' machines. `command` clears such a machine.
-pub fn refuse_copies(cluster: &str, wrong: &BTreeMap<String, Vec<Misplaced>>, command: &str) -> Option<Diagnostic> {
+pub fn refuse_copies(cluster: &str, wrong: &BTreeMap<String, Vec<LocationError>>, command: &str) -> Option<Diagnostic> {
     let (mut text, mut copies) = (String::new(), Vec::new());
     for (name, wrong) in wrong {
-        if let Some(copy) = wrong.iter().find(|one| matches!(one, Misplaced::CopyOf(_))) {
+        if let Some(copy) = wrong
+            .iter()
+            .find(|one| matches!(one, LocationError::CopyOfOtherServer(_)))
+        {
             let _ = writeln!(text, "Server {name} {copy}.");
             copies.push(name.as_str());
         }
@@ -70,7 +73,7 @@ pub fn refuse_copies(cluster: &str, wrong: &BTreeMap<String, Vec<Misplaced>>, co
 /// One error for all servers that are not where the map has them.
 pub fn refusal(
     cluster: &str,
-    wrong: &BTreeMap<String, Vec<Misplaced>>,
+    wrong: &BTreeMap<String, Vec<LocationError>>,
     servers: &BTreeMap<String, ServerModel>,
 ) -> Diagnostic {
     let mut text = String::from("This step changed nothing on any server.\n\n");
@@ -78,24 +81,26 @@ pub fn refusal(
     for (name, wrong) in wrong {
         let place = servers.get(name).map(describe_addresses).unwrap_or_default();
         // Then it is this server that has no machine of its own, and not the machine that has the wrong name.
-        let shares = wrong.iter().any(|one| matches!(one, Misplaced::SameMachine(_)));
+        let shares = wrong
+            .iter()
+            .any(|one| matches!(one, LocationError::SameMachineAsOtherServer(_)));
         for one in wrong {
             let _ = writeln!(text, "Server {name} ({place}) {one}.");
             match one {
-                Misplaced::OtherMember(member) if !shares => {
+                LocationError::HoldsOtherMember(member) if !shares => {
                     right.insert(remote_text::name(member), place.clone());
                 }
-                Misplaced::PrivateAddressOnOtherServer(address, other) => {
+                LocationError::PrivateAddressOnOtherServer(address, other) => {
                     right.insert(other.clone(), format!("private_address = \"{address}\""));
                 }
-                Misplaced::PublicAddressOnOtherServer(address, other)
-                | Misplaced::OtherMemberResponds(address, other) => {
+                LocationError::PublicAddressOnOtherServer(address, other)
+                | LocationError::OtherMemberResponds(address, other) => {
                     right.insert(other.clone(), format!("public_address = \"{address}\""));
                 }
-                Misplaced::OtherMember(_)
-                | Misplaced::CopyOf(_)
-                | Misplaced::OtherCluster(_)
-                | Misplaced::SameMachine(_) => {}
+                LocationError::HoldsOtherMember(_)
+                | LocationError::CopyOfOtherServer(_)
+                | LocationError::OtherCluster(_)
+                | LocationError::SameMachineAsOtherServer(_) => {}
             }
         }
     }

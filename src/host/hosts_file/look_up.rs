@@ -23,7 +23,7 @@ pub fn units(cluster: &ClusterName) -> [String; 2] {
 /// Whether this server has names to look up.
 #[must_use]
 pub fn is_needed_on(topology: &Topology, server: &str) -> bool {
-    view(topology, server).is_some_and(|view| view.addresses.values().any(|address| address.name().is_some()))
+    view(topology, server).is_some_and(|view| view.addresses.values().any(|address| address.dns_name().is_some()))
 }
 
 /// Has the script look up the names in its `block`, and write the copy of that. The script ends if one has no address.
@@ -39,7 +39,7 @@ fn peer_ports(topology: &Topology) -> String {
     let named = topology
         .servers()
         .values()
-        .filter(|server| server.public_name().is_some());
+        .filter(|server| server.public_dns_name().is_some());
     let places = named.map(|server| format!("{}:{}", topology.domain().stable_name(&server.name), server.peer_port));
     places.collect::<Vec<String>>().join(" ")
 }
@@ -74,7 +74,7 @@ pub(crate) fn timer(cluster: &ClusterName) -> String {
 /// Has the names looked up from now on.
 #[must_use]
 pub(super) fn begin(script: Script, topology: &Topology) -> Script {
-    let cluster = topology.cluster();
+    let cluster = topology.cluster_name();
     let [service, timer] = units(cluster);
     let program = format!(
         "#!/bin/sh\n{MANAGED}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\npeer_ports={}\n{DISK}{PRIVILEGE}{EDIT}{DNS_LOOKUP_FUNCTIONS}{}",

@@ -12,8 +12,8 @@ use crate::host::script::Script;
 /// Starts the path unit, now and at each boot.
 pub fn start(script: Script, topology: &Topology, server: &str) -> Script {
     script
-        .set("names", path_name(topology.cluster()))
-        .set("copy", copy(topology.cluster()))
+        .set("names", path_name(topology.cluster_name()))
+        .set("copy", copy(topology.cluster_name()))
         .set("block", block(topology, server, &[]))
         .line(include_str!("watcher.sh"))
 }

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use tokio_util::sync::CancellationToken;
 
 use crate::ambient::clock;
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::host::platform::free_space;
 use crate::store::file::Draft;
 use crate::store::place::Place;
@@ -54,18 +54,18 @@ impl Store for Bucket {
         Draft::temporary()
     }
 
-    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>> {
+    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<TerraformObjectId>> {
         let mark = clock::now().unix_timestamp_nanos().to_string();
         let contents = tokio::fs::File::open(draft.path()).await?;
         self.open(file)?.put(contents, &mark).await.map_err(Error::other)?;
-        Ok(Incarnation::parse(&mark))
+        Ok(TerraformObjectId::parse(&mark))
     }
 
     async fn metadata(&self, file: &str) -> io::Result<Option<Stored>> {
         let head = self.open(file)?.head().await.map_err(Error::other)?;
         Ok(head.map(|head| Stored {
             size: head.size,
-            written: head.mark.as_deref().and_then(Incarnation::parse),
+            written: head.mark.as_deref().and_then(TerraformObjectId::parse),
         }))
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::host::platform::set_read_only;
 use crate::store::file::Draft;
 use crate::store::place::Place;
@@ -43,7 +43,7 @@ impl Store for Disk {
         Draft::begin(place, cluster)
     }
 
-    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>> {
+    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<TerraformObjectId>> {
         draft.keep(Path::new(file))?;
         Ok(self.metadata(file).await?.and_then(|stored| stored.written))
     }
@@ -51,7 +51,7 @@ impl Store for Disk {
     async fn metadata(&self, file: &str) -> io::Result<Option<Stored>> {
         let written = |found: &fs::Metadata| {
             let since = found.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
-            Incarnation::parse(&since.as_nanos().to_string())
+            TerraformObjectId::parse(&since.as_nanos().to_string())
         };
         Ok(none_if_not_found(fs::metadata(file))?.map(|found| Stored {
             size: found.len(),
@@ -121,7 +121,7 @@ mod tests {
                 &place,
                 successor,
                 Retention {
-                    keep: Some(1),
+                    max_count: Some(1),
                     max_age: None,
                 },
                 &files[3],
@@ -129,9 +129,9 @@ mod tests {
             .await
             .unwrap();
         assert_eq!((spared.gone.len(), spared.earlier), (0, 3));
-        let prune = async |keep, max_age| {
+        let prune = async |max_count, max_age| {
             let pruned = store
-                .prune(&place, continuing, Retention { keep, max_age }, &files[3])
+                .prune(&place, continuing, Retention { max_count, max_age }, &files[3])
                 .await;
             pruned.map(|pruned| pruned.gone)
         };

@@ -9,11 +9,11 @@ use super::READ;
 use super::observation::Observation;
 use super::servers::{bootstrap_decision_input, clean_up_server, observe};
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::bootstrap::known;
-use crate::core::membership::phase::Phase;
+use crate::core::membership::bootstrap::is_bootstrapped;
+use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, Failure, Members};
 use crate::core::topology::Topology;
-use crate::core::topology::links::Traffic;
+use crate::core::topology::links::LinkTraffic;
 use crate::fleet::links::Linking;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each, with_causes};
@@ -24,18 +24,18 @@ pub(crate) struct Before {
     pub cluster: ClusterModel,
     pub topology: Topology,
     /// As the state has it. A create ends before its members start.
-    pub phase: Phase,
+    pub phase: BootstrapPhase,
 }
 
 impl Before {
     /// Asks the servers, unless the cluster is known to be founded: another run may have founded it. `None` if they don't say.
     pub(crate) async fn query_bootstrapped(&self, connections: &Connections) -> Option<bool> {
         let session = connections.session(self.cluster.token());
-        if self.phase == Phase::Bootstrapped || session.observations.is_bootstrapped() == Some(true) {
+        if self.phase == BootstrapPhase::Bootstrapped || session.observations.is_bootstrapped() == Some(true) {
             return Some(true);
         }
         let servers = bootstrap_decision_input(&observed(connections, &self.cluster, &self.topology).await);
-        known(self.cluster.token(), &self.cluster.initial_members(), &servers)
+        is_bootstrapped(self.cluster.token(), &self.cluster.initial_members(), &servers)
             .inspect(|founded| session.observations.record_bootstrapped(*founded))
     }
 }
@@ -87,7 +87,7 @@ impl CleanupBackend for Previous<'_> {
             connections: self.connections,
             cluster,
             topology,
-            traffic: Traffic::Peers,
+            traffic: LinkTraffic::EtcdPeers,
             rotation: None,
             before: BTreeSet::new(),
             kept: BTreeMap::new(),

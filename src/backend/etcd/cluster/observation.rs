@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
-use crate::core::membership::bootstrap::Holding;
-use crate::core::membership::older_state::Shown;
-use crate::core::membership::preflight::Server;
-use crate::core::membership::server_location::Machine;
+use crate::core::membership::bootstrap::ServerContents;
+use crate::core::membership::outdated_state::ServerTokenAndCas;
+use crate::core::membership::preflight::ServerMeasurements;
+use crate::core::membership::server_location::MachineIdentity;
 use crate::core::reconcile::cluster::Observed;
 use crate::etcd::certificates::have_ended;
 use crate::fleet::members::etcd_client::Lent;
@@ -18,7 +18,7 @@ use crate::host::ClockOffset;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Observation {
     /// For the decision on founding.
-    pub holding: Holding,
+    pub holding: ServerContents,
     /// Data of a previous member of a cluster of this name, which was set aside.
     pub aside: Vec<String>,
     /// Whether a process of its member runs.
@@ -30,8 +30,8 @@ pub(crate) struct Observation {
     /// The kind of machine if it listens for the preflight, or why it does not. `None` if it was not asked to.
     pub listening: Option<Result<String, String>>,
     /// The facts that the scripts of the preflight's checks found.
-    pub checked: Server,
-    pub machine: Machine,
+    pub checked: ServerMeasurements,
+    pub machine: MachineIdentity,
     /// A certificate to talk to the members with, if it was asked for one.
     pub lent: Option<Lent>,
     /// The addresses that the names of the servers have on this one. Other entries of its block keep the name that they have there.
@@ -61,9 +61,9 @@ pub(super) fn unexpired_ca_digests(bundle: &str, now: OffsetDateTime) -> BTreeSe
 }
 
 impl Observation {
-    pub(crate) fn shown(&self) -> Shown {
-        Shown {
-            token: self.holding.token.clone(),
+    pub(crate) fn shown(&self) -> ServerTokenAndCas {
+        ServerTokenAndCas {
+            token: self.holding.cluster_token.clone(),
             trusted_cas: self.trusted_ca_digests.clone(),
         }
     }

@@ -10,7 +10,10 @@ use std::time::Duration;
 use super::observation::Observation;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::preflight::PreflightModel;
-use crate::core::membership::preflight::{CHECKS, Findings, Firewall, IS_FREE, Outcome, PORTS, Pair, Server, network};
+use crate::core::membership::preflight::{
+    CHECKS, DialOutcome, DialedPair, Firewall, IS_FREE_SCRIPT, PORTS, PreflightMeasurements, ServerMeasurements,
+    network,
+};
 use crate::core::topology::{ClusterName, Topology};
 use crate::fleet::links::{self, Down};
 use crate::fleet::servers::connections::Connections;
@@ -64,11 +67,11 @@ impl<'a> Preflight<'a> {
     /// Appends the scripts of the checks and the listener to the observation of a server. They run at the same time.
     pub(super) fn begin(&self, script: Script, server: &str) -> Script {
         let (fresh, moved) = (self.fresh.contains(server), self.moved.contains(server));
-        let Some((_, place)) = self.topology.find(server).ok().filter(|_| fresh || moved) else {
+        let Some((_, place)) = self.topology.find_server(server).ok().filter(|_| fresh || moved) else {
             return script;
         };
         let mut script = match fresh {
-            true => script.line(IS_FREE),
+            true => script.line(IS_FREE_SCRIPT),
             // Its member runs at another port.
             false => script.line("is_free() { true; }"),
         };
@@ -79,23 +82,23 @@ impl<'a> Preflight<'a> {
             script = script
                 .set(
                     "disk_of",
-                    data.unwrap_or_else(|| format!("/var/lib/etcd/{}", self.topology.cluster())),
+                    data.unwrap_or_else(|| format!("/var/lib/etcd/{}", self.topology.cluster_name())),
                 )
                 .include(PLACES);
             for probe in probes {
-                let call = format!("if is_free; then {} & fi", probe.function);
+                let call = format!("if is_free; then {} & fi", probe.shell_function);
                 script = script.line(probe.script).line(call);
             }
         }
         if self.listens() {
-            let place = place.peer_listener();
+            let place = place.peer_listen_address();
             script = script
-                .set("preflight_unit", unit(self.topology.cluster()))
+                .set("preflight_unit", unit(self.topology.cluster_name()))
                 .set("listen", place.to_string())
                 .set("port", place.port().to_string())
                 .set("answer", network::responder_script(server, place.port()))
                 .set("nonce", &self.nonce)
-                .line(network::LISTEN);
+                .line(network::LISTEN_SCRIPT);
         }
         script.line("wait")
     }
@@ -103,7 +106,7 @@ impl<'a> Preflight<'a> {
     /// Keeps the listener that [`Self::begin`] starts on this server alive, until the pairs have been dialled.
     pub(super) fn keep_listening(&self, host: &Host, server: &str) {
         if self.listening_servers.contains(server) && self.listens() {
-            self.renewing.begin(host.clone(), &unit(self.topology.cluster()));
+            self.renewing.begin(host.clone(), &unit(self.topology.cluster_name()));
         }
     }
 
@@ -115,7 +118,7 @@ impl<'a> Preflight<'a> {
     pub(super) fn forget(&self, observed: &mut Each<Observation>) {
         for observation in observed.values_mut().flatten() {
             if !self.checks.is_on(PORTS.name) {
-                observation.holding.ports_taken.clear();
+                observation.holding.ports_in_use.clear();
             }
         }
     }
@@ -127,26 +130,26 @@ impl<'a> Preflight<'a> {
         fresh: &BTreeSet<String>,
         down: &[Down],
         within: Duration,
-    ) -> Findings {
+    ) -> PreflightMeasurements {
         let names = CHECKS.iter().map(|check| check.name);
-        let mut findings = Findings {
-            switched_off: names.filter(|name| !self.checks.is_on(name)).collect(),
-            ..Findings::default()
+        let mut findings = PreflightMeasurements {
+            disabled_checks: names.filter(|name| !self.checks.is_on(name)).collect(),
+            ..PreflightMeasurements::default()
         };
         let mut scripts = BTreeMap::new();
         for (name, outcome) in observed {
             let Ok(observation) = outcome else { continue };
-            let Ok((_, place)) = self.topology.find(name) else {
+            let Ok((_, place)) = self.topology.find_server(name) else {
                 continue;
             };
             let is_fresh = fresh.contains(name);
             let checked = is_fresh.then(|| observation.checked.clone());
-            let server = Server {
+            let server = ServerMeasurements {
                 network: place.network.to_string(),
-                new: is_fresh,
-                clock: observation.clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
-                ports_taken: if is_fresh || self.moved.contains(name) {
-                    observation.holding.ports_taken.clone()
+                is_new: is_fresh,
+                clock_offset_ms: observation.clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
+                ports_in_use: if is_fresh || self.moved.contains(name) {
+                    observation.holding.ports_in_use.clone()
                 } else {
                     Vec::new()
                 },
@@ -182,24 +185,29 @@ impl<'a> Preflight<'a> {
                 Ok(None) => {}
                 Err(error) => {
                     for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
-                        pair.outcome = Outcome::Untried(error.to_string());
+                        pair.outcome = DialOutcome::NotTested(error.to_string());
                     }
                 }
             }
         }
-        findings.settle_round_trips();
+        findings.make_round_trips_symmetric();
         links::note(down, &mut findings.pairs);
         findings.firewalls = self.firewalls(&findings.pairs, within).await;
         findings
     }
 
     /// Asks only servers that others did not reach. So a good preflight has no further round trip.
-    async fn firewalls(&self, pairs: &[Pair], within: Duration) -> BTreeMap<String, Firewall> {
+    async fn firewalls(&self, pairs: &[DialedPair], within: Duration) -> BTreeMap<String, Firewall> {
         let mut servers = self.cluster.servers.clone();
-        servers.retain(|name, _| pairs.iter().filter_map(Pair::stopped).any(|(_, to, _)| to == name));
+        servers.retain(|name, _| {
+            pairs
+                .iter()
+                .filter_map(DialedPair::possibly_blocked_flow)
+                .any(|(_, to, _)| to == name)
+        });
         let script = &Script::new("looking for a firewall")
             .timeout(ENDING)
-            .line(Firewall::SCRIPT);
+            .line(Firewall::DETECT_SCRIPT);
         let answers = on_each(self.connections, &servers, within, false, |_, host| async move {
             host.run_checked(script).await
         })
@@ -216,7 +224,7 @@ impl<'a> Preflight<'a> {
         &self,
         from: &str,
         (observed, fresh): (&Each<Observation>, &BTreeSet<String>),
-        pairs: &mut Vec<Pair>,
+        pairs: &mut Vec<DialedPair>,
     ) -> Vec<(Target, bool)> {
         let mut targets = Vec::new();
         if !self.checks.dials() {
@@ -227,13 +235,13 @@ impl<'a> Preflight<'a> {
             if ![from, to].iter().any(|name| fresh.contains(*name)) && !self.moved.contains(to) {
                 continue;
             }
-            let Ok(place) = self.topology.dials(from, to) else {
+            let Ok(place) = self.topology.peer_endpoint_from(from, to) else {
                 continue;
             };
             let outcome = match (&there.listening, there.runs) {
-                (Some(Ok(_)), _) | (None, true) => Outcome::Untried("the test gave no result".to_owned()),
-                (Some(Err(why)), _) => Outcome::Untried(format!("nothing can listen on {to}: {why}")),
-                (None, false) => Outcome::Untried(format!("nothing listens on {to}")),
+                (Some(Ok(_)), _) | (None, true) => DialOutcome::NotTested("the test gave no result".to_owned()),
+                (Some(Err(why)), _) => DialOutcome::NotTested(format!("nothing can listen on {to}: {why}")),
+                (None, false) => DialOutcome::NotTested(format!("nothing listens on {to}")),
             };
             let listens = matches!(there.listening, Some(Ok(_)));
             pairs.push(dialling::pair(self.topology, (from, to), &place, outcome));
@@ -254,18 +262,18 @@ impl<'a> Preflight<'a> {
             .set("probes", dialling::script_argument(probes))
             .set("nonce", &self.nonce)
             .set("seconds", DIALLING.to_string());
-        let script = dialling::resolving(script, probes, "probes").line(network::PROBE);
+        let script = dialling::resolving(script, probes, "probes").line(network::PROBE_SCRIPT);
         dialling::append_with(script, plain, "$plain", DIALLING, 1).line("wait")
     }
 
-    fn read(&self, name: &str, output: &Output, observed: &Each<Observation>, findings: &mut Findings) {
+    fn read(&self, name: &str, output: &Output, observed: &Each<Observation>, findings: &mut PreflightMeasurements) {
         let dialled = dialling::outcomes(output, DIALLING);
         let times = self.checks.times();
         for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
             let listening = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
             let machine = listening.and_then(|seen| seen.listening.as_ref()?.as_ref().ok());
             let plain = dialled.get(&pair.to).map(reading::attempt);
-            network::read(pair, output, machine.map(String::as_str), plain, times);
+            network::record_dial_outcome(pair, output, machine.map(String::as_str), plain, times);
         }
     }
 
@@ -298,7 +306,9 @@ impl<'a> Preflight<'a> {
 
     /// Appends the end of what listens to a script.
     pub(super) fn ending(&self, script: Script) -> Script {
-        script.line(network::END).line(end(self.topology.cluster()))
+        script
+            .line(network::STOP_LISTENER_SCRIPT)
+            .line(end(self.topology.cluster_name()))
     }
 }
 

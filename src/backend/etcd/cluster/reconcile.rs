@@ -14,18 +14,18 @@ use super::servers::{has_log, observe_and_borrow, prepare};
 use crate::config::distribution::Distribution as Program;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, relocated};
+use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::phase::Phase;
-use crate::core::membership::preflight::{Findings, Verdict, judge};
-use crate::core::membership::rerouting::{self, NewPath};
-use crate::core::membership::server_location::Misplaced;
+use crate::core::membership::preflight::{PreflightMeasurements, PreflightReport, evaluate_checks};
+use crate::core::membership::rerouting::{self, NewPathTest};
+use crate::core::membership::server_location::LocationError;
 use crate::core::reconcile::cleanup::{Cause, CleanupBackend, CleanupReport, Failure, Members};
 use crate::core::reconcile::cluster::{self, Backend, Change, Kind, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
 use crate::core::topology::Topology;
-use crate::core::topology::links::Traffic;
-use crate::core::topology::routes::{self, Route};
+use crate::core::topology::links::LinkTraffic;
+use crate::core::topology::routes::{self, ChangedRoute};
 use crate::etcd::lock::Lock;
 use crate::fleet::links::{self, Down, Linking, linked};
 use crate::fleet::members::etcd_client::{EtcdClient, Lent};
@@ -90,7 +90,7 @@ impl<'a> ClusterBackend<'a> {
                 connections,
                 &previous.before.cluster,
                 &previous.before.topology,
-                Traffic::Peers,
+                LinkTraffic::EtcdPeers,
                 cluster,
             )
         });
@@ -100,7 +100,7 @@ impl<'a> ClusterBackend<'a> {
                 connections,
                 cluster,
                 topology,
-                traffic: Traffic::Peers,
+                traffic: LinkTraffic::EtcdPeers,
                 rotation: ca_rotation(cluster),
                 before: before.unwrap_or_default(),
                 within,
@@ -123,7 +123,7 @@ impl<'a> ClusterBackend<'a> {
         let before = self.before().map(|before| cluster::Before {
             servers: before.cluster.servers.keys().cloned().collect(),
             initial_members: before.cluster.initial_members(),
-            stranded: before.phase == Phase::Stranded,
+            stranded: before.phase == BootstrapPhase::NeedsNewPermits,
             recovers,
         });
         Change {
@@ -141,10 +141,10 @@ impl<'a> ClusterBackend<'a> {
         }
     }
 
-    fn routes(&self) -> Vec<Route> {
+    fn routes(&self) -> Vec<ChangedRoute> {
         let before = self.before().into_iter();
         before
-            .flat_map(|before| routes::changed(&before.topology, self.topology))
+            .flat_map(|before| routes::changed_routes(&before.topology, self.topology))
             .collect()
     }
 
@@ -155,7 +155,10 @@ impl<'a> ClusterBackend<'a> {
         let names = topology.servers().keys();
         let reached = staying.iter().filter_map(|(name, seen)| {
             let seen = seen.as_ref().ok()?;
-            Some((name.clone(), seen.runs && seen.machine.member.as_ref() == Some(name)))
+            Some((
+                name.clone(),
+                seen.runs && seen.machine.member_name.as_ref() == Some(name),
+            ))
         });
         Some(MemberIdentifier {
             connections: self.connections,
@@ -170,11 +173,11 @@ impl<'a> ClusterBackend<'a> {
     }
 
     /// Tries out the servers that come, and leaves nothing there. For a change that begins with something that can't be taken back.
-    pub(crate) async fn try_out(&self) -> Verdict {
+    pub(crate) async fn try_out(&self) -> PreflightReport {
         let look = Backend::observe(self, &BTreeSet::new()).await;
         let findings = Backend::preflight(self, &look, &self.fresh).await;
         self.end_preflight(&look).await;
-        judge(&findings)
+        evaluate_checks(&findings)
     }
 
     pub(crate) fn before(&self) -> Option<&'a Before> {
@@ -324,7 +327,7 @@ impl Backend for ClusterBackend<'_> {
         &self,
         _: &Self::Observations,
         staying: &cluster::Each,
-    ) -> BTreeMap<String, Vec<Misplaced>> {
+    ) -> BTreeMap<String, Vec<LocationError>> {
         match self.member_identifier(staying) {
             Some(answering) => answering.by_others(&self.fresh).await,
             None => BTreeMap::new(),
@@ -339,7 +342,7 @@ impl Backend for ClusterBackend<'_> {
         let has_data = on_each(self.connections, &new, self.within, false, |name, host| async move {
             match old_data
                 .get(name)
-                .and_then(|seen| seen.as_ref().ok()?.holding.data.as_ref())
+                .and_then(|seen| seen.as_ref().ok()?.holding.member_data_dir.as_ref())
             {
                 Some(data) => has_log(&host, data).await,
                 None => Ok(false),
@@ -350,7 +353,7 @@ impl Backend for ClusterBackend<'_> {
         observed(&old)
     }
 
-    async fn try_new_paths(&self, look: &FleetObservations, empty: &BTreeSet<String>) -> Vec<NewPath> {
+    async fn try_new_paths(&self, look: &FleetObservations, empty: &BTreeSet<String>) -> Vec<NewPathTest> {
         if !self.cluster.preflight.clone().unwrap_or_default().dials() {
             return Vec::new();
         }
@@ -369,13 +372,13 @@ impl Backend for ClusterBackend<'_> {
         };
         let mut paths = new_paths.test(&routes).await;
         // Making the new links ends the old ones, so that comes last.
-        if paths.iter().any(|path| path.pair.linked) && !rerouting::verdict(&paths).refuses() {
+        if paths.iter().any(|path| path.pair.uses_ssh_link) && !rerouting::report_failed_paths(&paths).has_errors() {
             links::note(self.link().await, paths.iter_mut().map(|path| &mut path.pair));
         }
         paths
     }
 
-    async fn preflight(&self, look: &FleetObservations, fresh: &BTreeSet<String>) -> Findings {
+    async fn preflight(&self, look: &FleetObservations, fresh: &BTreeSet<String>) -> PreflightMeasurements {
         let started = Instant::now();
         let down = self.link().await;
         let findings = self.preflight.run(&look.staying, fresh, down, self.within).await;

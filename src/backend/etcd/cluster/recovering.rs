@@ -7,12 +7,12 @@ use futures::future::join_all;
 
 use super::servers::{MAKE_DIRECTORY, observe};
 use super::survivor::{self, QUERY_TIMEOUT, Recovering};
-use crate::core::membership::member_state::Cause;
-use crate::core::membership::recovery::{Holding, ObservedServer, RecoveryRequest};
-use crate::core::membership::unmounted;
+use crate::core::membership::member_state::StartFailure;
+use crate::core::membership::recovery::{ObservedServer, RecoveryRequest, ServerContents};
+use crate::core::membership::unmounted_disk;
 use crate::core::reconcile::cleanup::Failure;
 use crate::core::reconcile::recover::Backend;
-use crate::core::topology::{Dialled, ServerName};
+use crate::core::topology::{DialResult, ServerName};
 use crate::etcd::api::Status;
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::unit_name;
@@ -78,10 +78,10 @@ impl Recovering<'_> {
         });
         let dialled = dial_peers(self.connections, from, &targets.collect::<Vec<_>>()).await;
         let seen = ports.into_keys().map(|name| match dialled.get(&name) {
-            Some(Dialled::Open(_)) => (name, ObservedServer::Stranger),
+            Some(DialResult::Open(_)) => (name, ObservedServer::LiveVoterNotInState),
             _ => (
                 name,
-                ObservedServer::Unreached("it is a voting member, and the state does not have its server".to_owned()),
+                ObservedServer::Unreachable("it is a voting member, and the state does not have its server".to_owned()),
             ),
         });
         seen.collect()
@@ -94,7 +94,7 @@ impl Recovering<'_> {
         survivor: Option<&String>,
     ) -> BTreeMap<String, ObservedServer> {
         let topology = self.topology;
-        let unit = &unit_name(topology.cluster());
+        let unit = &unit_name(topology.cluster_name());
         let observed = on_each(
             self.connections,
             &self.before.servers,
@@ -107,8 +107,8 @@ impl Recovering<'_> {
                 let mut member = observe_service::observe_member_service(&host, self.before, unit)
                     .await?
                     .member;
-                member.token = holding.token;
-                member.data &= holding.data.is_some();
+                member.cluster_token = holding.cluster_token;
+                member.has_data &= holding.member_data_dir.is_some();
                 let script = Script::new("checking the member's data")
                     .set("cluster", &self.before.name)
                     .set("unit", unit);
@@ -118,12 +118,13 @@ impl Recovering<'_> {
                     None => foreign::ObservedForeignService::default(),
                 };
                 Ok((
-                    Holding {
+                    ServerContents {
                         member,
-                        recovered: holding.data.is_some() && restoring::made_for(&of_data) == Some(after),
-                        disk_inside: mounted::disk_inside(&of_data),
+                        has_recovered_data: holding.member_data_dir.is_some()
+                            && restoring::made_for(&of_data) == Some(after),
+                        nested_mount_point: mounted::disk_inside(&of_data),
                         revision: None,
-                        is_unadopted: old.is_unfinished(self.known.adopted.contains(name)),
+                        adoption_is_unfinished: old.is_unfinished(self.known.adopted.contains(name)),
                         membership_report: None,
                     },
                     observed.addresses,
@@ -146,18 +147,20 @@ impl Recovering<'_> {
         };
         let seen = observed.into_iter().map(|(name, outcome)| {
             let seen = match outcome {
-                Ok((mut holding, _)) => match &holding.member.failure {
+                Ok((mut holding, _)) => match &holding.member.start_failure {
                     // Its data is not lost unless the user says so, and it can't be set aside.
-                    Some(Cause::Unmounted(point)) => ObservedServer::Unreached(unmounted::advice(point)),
+                    Some(StartFailure::DataDiskUnmounted(point)) => {
+                        ObservedServer::Unreachable(unmounted_disk::advice(point))
+                    }
                     _ => {
                         let (status, told) = answers.remove(&name).unwrap_or_default();
                         holding.member.has_leader = status.as_ref().is_some_and(Status::has_leader);
                         holding.revision = status.map(|status| status.revision);
                         holding.membership_report = told.map(|told| told.report);
-                        ObservedServer::Reached(holding)
+                        ObservedServer::Reachable(holding)
                     }
                 },
-                Err(error) => ObservedServer::Unreached(error.to_string()),
+                Err(error) => ObservedServer::Unreachable(error.to_string()),
             };
             (name, seen)
         });
@@ -202,11 +205,11 @@ impl Backend for Recovering<'_> {
     type Reader = survivor::Reader;
 
     async fn observe(&self, wanted: &RecoveryRequest) -> BTreeMap<String, ObservedServer> {
-        self.observe_servers(&wanted.after, Some(&wanted.survivor)).await
+        self.observe_servers(&wanted.new_token, Some(&wanted.survivor)).await
     }
 
     async fn fence(&self, wanted: &RecoveryRequest, fenced: &BTreeSet<String>) -> BTreeMap<String, Failure> {
-        self.stop_members(fenced, &wanted.after, None).await
+        self.stop_members(fenced, &wanted.new_token, None).await
     }
 
     async fn read_log(&self, wanted: &RecoveryRequest) -> Result<Self::Reader, String> {

@@ -4,7 +4,7 @@ use super::READ;
 use super::observation::Observation;
 use super::servers::{observe_and_borrow, observe_bootstrapped};
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::phase::Phase;
+use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::topology::Topology;
 use crate::fleet::members::ahead::Opening;
 use crate::fleet::servers::connections::Connections;
@@ -15,13 +15,15 @@ pub(crate) async fn observed(
     connections: &Connections,
     cluster: &ClusterModel,
     topology: &Topology,
-    phase: Phase,
+    phase: BootstrapPhase,
 ) -> Each<Observation> {
     let observed = on_each(connections, &cluster.servers, READ, false, |name, host| async move {
         let opening = Opening::begin(&host, topology, name);
         let mut observation = match phase {
-            Phase::Bootstrapped => observe_bootstrapped(&host, topology, name).await?,
-            Phase::Prepared | Phase::Stranded => observe_and_borrow(&host, topology, name, None, true).await?,
+            BootstrapPhase::Bootstrapped => observe_bootstrapped(&host, topology, name).await?,
+            BootstrapPhase::PermitsIssued | BootstrapPhase::NeedsNewPermits => {
+                observe_and_borrow(&host, topology, name, None, true).await?
+            }
         };
         let lent = observation.lent.take();
         if let Some(opening) = opening.filter(|_| observation.runs) {

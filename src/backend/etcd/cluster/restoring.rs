@@ -45,7 +45,7 @@ impl Restoring {
     pub(super) fn order(&self, cluster: &ClusterModel, topology: &Topology) -> Order {
         Order {
             token: cluster.token().to_owned(),
-            snapshot: remote(topology.cluster()),
+            snapshot: remote(topology.cluster_name()),
             bump_revision: self.bump_revision,
             minor: self.snapshot.snapshot_info.needs_minor(),
             alone: false,

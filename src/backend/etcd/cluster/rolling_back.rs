@@ -9,7 +9,9 @@ use super::servers::{observe, with_permit};
 use super::survivor::{self, Recovering};
 use crate::config::model::server::ServerModel;
 use crate::core::membership::recovery::ObservedServer;
-use crate::core::membership::rollback::{Installed, Observed, Record, Rollback, ServerFacts, Steps};
+use crate::core::membership::rollback::{
+    InstalledMember, ObservedServers, RollbackRecord, RollbackRequest, RollbackServerFacts, RollbackSteps,
+};
 use crate::core::reconcile::cleanup::Failure;
 use crate::core::reconcile::roll_back::Backend;
 use crate::core::topology::Topology;
@@ -38,10 +40,10 @@ pub(crate) struct RollingBack<'a> {
     pub snapshot: &'a Fetched,
 }
 
-fn render(record: &Record) -> String {
+fn render(record: &RollbackRecord) -> String {
     format!(
         "token={}\nsha256={}\nold-revision={}\nfirst={}",
-        record.token, record.sha256, record.old_revision, record.first
+        record.token, record.snapshot_sha256, record.old_revision, record.first_server
     )
 }
 
@@ -49,25 +51,25 @@ fn is_plausible(revision: &i64) -> bool {
     (0..HIGHEST_REVISION).contains(revision)
 }
 
-fn facts(output: &Output) -> ServerFacts {
+fn facts(output: &Output) -> RollbackServerFacts {
     let recorded = |key: &str| output.value(&format!("record.{key}")).map(str::to_owned);
     let record = || {
-        Some(Record {
+        Some(RollbackRecord {
             token: recorded("token")?,
-            sha256: recorded("sha256")?,
+            snapshot_sha256: recorded("sha256")?,
             old_revision: recorded("old-revision")?.parse().ok().filter(is_plausible)?,
-            first: recorded("first")?,
+            first_server: recorded("first")?,
         })
     };
     let version = output.value("version").and_then(|text| Version::parse(text).ok());
     let free = output.value("free").and_then(|kib| kib.parse::<u64>().ok());
-    ServerFacts {
-        installed: version.map(|version| Installed {
-            minor: version.number().1,
-            quota: effective_quota_bytes(output.value("quota")),
+    RollbackServerFacts {
+        installed: version.map(|version| InstalledMember {
+            minor_version: version.number().1,
+            quota_bytes: effective_quota_bytes(output.value("quota")),
         }),
-        free: free.map(|kib| kib.saturating_mul(1024)),
-        revision: database_revision(output).filter(is_plausible),
+        free_bytes: free.map(|kib| kib.saturating_mul(1024)),
+        stopped_member_revision: database_revision(output).filter(is_plausible),
         record: record(),
         old_machine_has_data: false,
     }
@@ -78,7 +80,7 @@ impl RollingBack<'_> {
         &self.recovering.before.name
     }
 
-    fn bump(&self, record: &Record) -> u64 {
+    fn bump(&self, record: &RollbackRecord) -> u64 {
         record.new_revision().abs_diff(self.snapshot.snapshot_info.revision)
     }
 
@@ -99,7 +101,7 @@ impl RollingBack<'_> {
         let observed = on_each(connections, &self.old_machines, within, false, look).await;
         let with_data = observed.into_iter().filter_map(|(name, seen)| {
             let holding = seen.ok()?.holding;
-            (holding.data.is_some() && holding.token.as_deref() == Some(token)).then_some(name)
+            (holding.member_data_dir.is_some() && holding.cluster_token.as_deref() == Some(token)).then_some(name)
         });
         with_data.collect()
     }
@@ -107,7 +109,7 @@ impl RollingBack<'_> {
 
 #[async_trait]
 impl Backend for RollingBack<'_> {
-    async fn observe(&self, rollback: &Rollback) -> Observed {
+    async fn observe(&self, rollback: &RollbackRequest) -> ObservedServers {
         let Recovering {
             connections,
             before,
@@ -115,7 +117,7 @@ impl Backend for RollingBack<'_> {
             ..
         } = self.recovering;
         let mut planned = before.servers.clone();
-        planned.retain(|name, _| !rollback.lost.contains(name));
+        planned.retain(|name, _| !rollback.lost_servers.contains(name));
         let look = |name, host: Host| async move {
             let script = Script::new("checking whether the server can take the snapshot")
                 .set("cluster", &before.name)
@@ -123,9 +125,9 @@ impl Backend for RollingBack<'_> {
             Ok(facts(&host.run_checked(&script.include(FACTS)).await?))
         };
         let (mut servers, looked, old_machines) = tokio::join!(
-            self.recovering.observe_servers(&rollback.after, None),
+            self.recovering.observe_servers(&rollback.new_token, None),
             on_each(connections, &planned, within, false, look),
-            self.old_machines_with(&rollback.before)
+            self.old_machines_with(&rollback.old_token)
         );
         let mut facts = BTreeMap::new();
         for (name, outcome) in looked {
@@ -134,40 +136,42 @@ impl Backend for RollingBack<'_> {
                     seen.old_machine_has_data = old_machines.contains(&name);
                     facts.insert(name, seen);
                 }
-                Err(error) => drop(servers.insert(name, ObservedServer::Unreached(error.to_string()))),
+                Err(error) => drop(servers.insert(name, ObservedServer::Unreachable(error.to_string()))),
             }
         }
         for seen in servers.values_mut() {
-            if let ObservedServer::Reached(holding) = seen {
+            if let ObservedServer::Reachable(holding) = seen {
                 holding.revision = holding.revision.filter(is_plausible);
             }
         }
-        Observed { servers, facts }
+        ObservedServers { servers, facts }
     }
 
-    async fn upload(&self, record: &Record) -> Result<(), String> {
-        let host = self.recovering.connect(&record.first).await?;
-        restoring::upload(&host, self.planned.cluster(), self.snapshot).await
+    async fn upload(&self, record: &RollbackRecord) -> Result<(), String> {
+        let host = self.recovering.connect(&record.first_server).await?;
+        restoring::upload(&host, self.planned.cluster_name(), self.snapshot).await
     }
 
-    async fn restore(&self, record: &Record) -> Result<(), String> {
+    async fn restore(&self, record: &RollbackRecord) -> Result<(), String> {
         let script = self.recovering.on_data("restoring the snapshot", &record.token);
-        let script = self.recovering.alone(script, &record.first, self.bump(record))?;
-        let script = script.set("snapshot", remote(self.planned.cluster())).include(RESTORE);
-        let output = self.run_on(&record.first, &script).await?;
+        let script = self.recovering.alone(script, &record.first_server, self.bump(record))?;
+        let script = script
+            .set("snapshot", remote(self.planned.cluster_name()))
+            .include(RESTORE);
+        let output = self.run_on(&record.first_server, &script).await?;
         self.recovering.note_bump(&output);
         Ok(())
     }
 
-    async fn fence(&self, steps: &Steps) -> BTreeMap<String, Failure> {
+    async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, Failure> {
         let path = format!("/etc/etcd/{}/rollback", self.cluster());
         let record = root_file(path, &render(&steps.record));
         self.recovering
-            .stop_members(&steps.fence, &steps.record.token, Some(&record))
+            .stop_members(&steps.servers_to_stop, &steps.record.token, Some(&record))
             .await
     }
 
-    async fn start(&self, record: &Record) -> Result<(), String> {
+    async fn start(&self, record: &RollbackRecord) -> Result<(), String> {
         let script = self
             .recovering
             .on_data("starting the member with the snapshot's data", &record.token)
@@ -175,14 +179,14 @@ impl Backend for RollingBack<'_> {
             .line("if [ ! -e \"$data/member\" ] && ! to_make; then put_restored; fi")
             .line("if to_make; then echo \"the restored data is no longer in $data\" >&2; exit 3; fi")
             .line(include_str!("go_on.sh"));
-        self.run_on(&record.first, &script).await?;
-        survivor::has_leader(&self.recovering, &record.first).await
+        self.run_on(&record.first_server, &script).await?;
+        survivor::has_leader(&self.recovering, &record.first_server).await
     }
 
-    async fn permit(&self, record: &Record) -> Result<(), String> {
+    async fn permit(&self, record: &RollbackRecord) -> Result<(), String> {
         let order = Order {
             token: record.token.clone(),
-            snapshot: remote(self.planned.cluster()),
+            snapshot: remote(self.planned.cluster_name()),
             bump_revision: Some(self.bump(record)),
             minor: self.snapshot.snapshot_info.needs_minor(),
             alone: true,
@@ -190,6 +194,6 @@ impl Backend for RollingBack<'_> {
         let script = Script::new("permitting the member to start with the snapshot")
             .set("directory", format!("/etc/etcd/{}", self.cluster()));
         let script = with_permit(script, self.planned, &record.token, Some(&order));
-        self.run_on(&record.first, &script).await.map(drop)
+        self.run_on(&record.first_server, &script).await.map(drop)
     }
 }

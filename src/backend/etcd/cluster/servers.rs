@@ -8,11 +8,11 @@ use super::observation::{Observation, unexpired_ca_digests};
 use super::preflight::Preflight;
 use crate::ambient::clock;
 use crate::backend::etcd::member::parts::with_removal;
-use crate::core::membership::bootstrap::{Holding, ObservedServer};
-use crate::core::membership::preflight::{checked, network};
+use crate::core::membership::bootstrap::{ObservedServer, ServerContents};
+use crate::core::membership::preflight::{network, parse_probe_results};
 use crate::core::reconcile::cleanup::{CleanupReport, Members};
 use crate::core::reconcile::cluster::Permit;
-use crate::core::topology::links::Traffic;
+use crate::core::topology::links::LinkTraffic;
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::restoring::Order;
@@ -80,7 +80,7 @@ pub(super) async fn observe_and_borrow(
     borrow: bool,
 ) -> Result<Observation, RunError> {
     let ports = topology
-        .find(server)
+        .find_server(server)
         .map(|(_, server)| format!("{} {}", server.peer_port, server.client_port))
         .unwrap_or_default();
     observe_with(host, topology, server, preflight, borrow, ports).await
@@ -103,7 +103,7 @@ async fn observe_with(
     borrow: bool,
     ports: String,
 ) -> Result<Observation, RunError> {
-    let cluster = topology.cluster();
+    let cluster = topology.cluster_name();
     let mut script = Script::new("observing the server");
     if let Some(preflight) = preflight {
         // A listener from an earlier preflight may still hold the port.
@@ -117,7 +117,7 @@ async fn observe_with(
     let units = finding(topology, server);
     if !units.is_empty() {
         script = script.set("units", units.join(" ")).include(STOPPED);
-        script = links::observe_keys(script, topology, Traffic::Peers);
+        script = links::observe_keys(script, topology, LinkTraffic::EtcdPeers);
     }
     if borrow {
         script = script.include(LEND).line("lend \"$etc/pki\"");
@@ -135,9 +135,9 @@ async fn observe_with(
 
 /// The services by which a server's member finds others, beside its hosts file.
 fn finding(topology: &Topology, server: &str) -> Vec<String> {
-    let mut units = links::unit_names_for_server(topology, Traffic::Peers, server);
+    let mut units = links::unit_names_for_server(topology, LinkTraffic::EtcdPeers, server);
     if look_up::is_needed_on(topology, server) {
-        units.push(look_up::timer_name(topology.cluster()));
+        units.push(look_up::timer_name(topology.cluster_name()));
     }
     units
 }
@@ -153,19 +153,19 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
             .and_modify(|all| *all = format!("{all}, {address}"))
             .or_insert_with(|| address.to_owned());
     }
-    let holding = Holding {
-        token: output.value("token").map(str::to_owned),
+    let holding = ServerContents {
+        cluster_token: output.value("token").map(str::to_owned),
         // Earlier versions of the provider did not write down for which peer URLs it is.
-        permit: output.value("permit").is_some()
+        has_bootstrap_permit: output.value("permit").is_some()
             && output
                 .value("permit-peers")
-                .is_none_or(|peers| peers == topology.name_form()),
-        data: output.value("data").map(str::to_owned),
+                .is_none_or(|peers| peers == topology.initial_cluster_with_names()),
+        member_data_dir: output.value("data").map(str::to_owned),
         initial_members: output.value("founding").map(names_in),
         has_bootstrapped_marker: output.value("founded").is_some(),
-        ports_taken: ports::read(output),
-        unmounted: missing_mount::read(output),
-        token_damaged: output.value("token-damaged").is_some(),
+        ports_in_use: ports::read(output),
+        unmounted_mount_point: missing_mount::read(output),
+        token_file_is_damaged: output.value("token-damaged").is_some(),
     };
     let machine = server_location::machine(output, |name| Some(remote_text::name(name)));
     let runs = ServiceState::main_unit(output).process().is_some();
@@ -175,8 +175,8 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         runs,
         adopting: output.value("adopting").is_some(),
         clock: ClockOffset::from_two_readings(output, received),
-        listening: network::listening(output),
-        checked: checked(output),
+        listening: network::parse_listener_status(output),
+        checked: parse_probe_results(output),
         machine,
         lent: Lent::from_output(output),
         addresses,
@@ -193,8 +193,8 @@ pub(crate) fn bootstrap_decision_input(observations: &Each<Observation>) -> BTre
         .iter()
         .map(|(name, outcome)| {
             let seen = match outcome {
-                Ok(observation) => ObservedServer::Reached(observation.holding.clone()),
-                Err(error) => ObservedServer::Unreached(error.to_string()),
+                Ok(observation) => ObservedServer::Reachable(observation.holding.clone()),
+                Err(error) => ObservedServer::Unreachable(error.to_string()),
             };
             (name.clone(), seen)
         })
@@ -219,7 +219,7 @@ pub(super) async fn prepare(
     preflight: Option<&Preflight<'_>>,
     kept: &[String],
 ) -> Result<(), RunError> {
-    let cluster = topology.cluster();
+    let cluster = topology.cluster_name();
     let directory = format!("/etc/etcd/{cluster}");
     let mut script = Script::new("writing the peers' addresses into /etc/hosts");
     if let Some(preflight) = preflight {
@@ -240,7 +240,7 @@ pub(super) async fn prepare(
 
 /// Appends the steps that leave the permit to bootstrap, from a snapshot if there is an `order`. The script has `directory`.
 pub(super) fn with_permit(script: Script, topology: &Topology, token: &str, order: Option<&Order>) -> Script {
-    let directory = format!("/etc/etcd/{}", topology.cluster());
+    let directory = format!("/etc/etcd/{}", topology.cluster_name());
     // Write the token first: a permit must never exist without it.
     let mut script = script
         .write_file(&root_file(format!("{directory}/token"), token))
@@ -251,7 +251,7 @@ pub(super) fn with_permit(script: Script, topology: &Topology, token: &str, orde
         script = script.write_file(&root_file(format!("{directory}/restore"), &order.render()));
     }
     // The peer URLs make the cluster's ID: with others this permit is void.
-    let permit = format!("{token}\n{}", topology.name_form());
+    let permit = format!("{token}\n{}", topology.initial_cluster_with_names());
     script.write_file(&root_file(format!("{directory}/founding-permit"), &permit))
 }
 
@@ -275,7 +275,7 @@ pub(crate) async fn clean_up_server(
     token: &str,
     members: Members,
 ) -> Result<CleanupReport, RunError> {
-    let name = topology.cluster();
+    let name = topology.cluster_name();
     let script = hosts_file::with_editor(Script::new("taking the cluster off the server"))
         .set("cluster", name.as_str())
         .set("token", token)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::READ;
 use super::cleanup::Before;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::older_state::keeps_name;
+use crate::core::membership::outdated_state::keeps_hosts_file_entry;
 use crate::core::topology::{ServerName, Topology};
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::survey::survey_as;
@@ -35,7 +35,7 @@ pub(crate) async fn kept(
         Err(_) => None,
     };
     let list = survey.map(|survey| survey.list);
-    strangers.retain(|name| server(name).is_some_and(|server| keeps_name(server.as_str(), list.as_ref())));
+    strangers.retain(|name| server(name).is_some_and(|server| keeps_hosts_file_entry(server.as_str(), list.as_ref())));
     strangers
 }
 
@@ -46,7 +46,7 @@ pub(super) async fn lines(
     before: &Before,
     within: Duration,
 ) -> BTreeMap<String, Vec<String>> {
-    let script = &hosts_file::with_marks(Script::new("reading the cluster's names"), topology.cluster())
+    let script = &hosts_file::with_marks(Script::new("reading the cluster's names"), topology.cluster_name())
         .line(hosts_file::REPORT_BLOCK_SCRIPT);
     let told = on_each(connections, &cluster.servers, within, false, |_, host| async move {
         host.run_checked(script).await

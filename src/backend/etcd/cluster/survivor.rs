@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::ClusterPrivateState;
-use crate::core::membership::recovery::{BUMP, Log, RecoveryRequest};
+use crate::core::membership::recovery::{LogReplayProgress, REVISION_BUMP, RecoveryRequest};
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiTarget, Pages};
 use crate::etcd::config::CONFIG_VALUE;
@@ -60,7 +60,7 @@ pub(super) async fn read_log(recovering: &Recovering<'_>, wanted: &RecoveryReque
     let name = &wanted.survivor;
     let host = recovering.connect(name).await?;
     let script = recovering
-        .on_data("replaying the survivor's raft log", &wanted.after)
+        .on_data("replaying the survivor's raft log", &wanted.new_token)
         .include(CATCH_UP);
     let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
     caught_up(recovering, &host, name, &output).await?;
@@ -73,14 +73,14 @@ pub(super) async fn remake(
     wanted: &RecoveryRequest,
     Reader { host, process }: Reader,
 ) -> Result<(), String> {
-    let token = root_file(format!("/etc/etcd/{}/token", recovering.before.name), &wanted.after);
+    let token = root_file(format!("/etc/etcd/{}/token", recovering.before.name), &wanted.new_token);
     let script = recovering.on_data(
         "turning the survivor's data into a single-member cluster",
-        &wanted.after,
+        &wanted.new_token,
     );
     // The survivor may be behind the lost members, so its revision is raised far past theirs.
     let script = recovering
-        .alone(script, &wanted.survivor, BUMP.unsigned_abs())?
+        .alone(script, &wanted.survivor, REVISION_BUMP.unsigned_abs())?
         .set("stamp", stamp())
         .set("process", process)
         .include(REMAKE_SCRIPT)
@@ -109,7 +109,7 @@ impl Recovering<'_> {
 
     /// Sets what `restore_data` needs for a cluster of this server's member alone.
     pub(super) fn alone(&self, script: Script, name: &str, bump: u64) -> Result<Script, String> {
-        let (server, _) = self.topology.find(name).map_err(|error| error.to_string())?;
+        let (server, _) = self.topology.find_server(name).map_err(|error| error.to_string())?;
         let url = self.topology.peer_url(server).map_err(|error| error.to_string())?;
         Ok(script
             .set("name", name)
@@ -128,14 +128,16 @@ impl Recovering<'_> {
 /// Waits until the member has everything in its database that its log says is committed.
 async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output: &Output) -> Result<(), String> {
     let number = |key: &str| output.value(key).and_then(|text| text.parse::<u64>().ok());
-    let (Some(committed), Some(from), Some(port)) = (number("committed"), number("from"), number("port")) else {
+    let (Some(committed_index), Some(snapshot_index), Some(port)) =
+        (number("committed"), number("from"), number("port"))
+    else {
         // Its data was made by an earlier run.
         return Ok(());
     };
-    let mut log = Log {
-        committed,
-        from,
-        applied: 0,
+    let mut log = LogReplayProgress {
+        committed_index,
+        snapshot_index,
+        applied_index: 0,
     };
     let target = ApiTarget {
         address: std::net::Ipv4Addr::LOCALHOST.into(),
@@ -148,10 +150,10 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
     let pages = Pages::new(host, &target).map_err(|error| error.to_string())?;
     let began = Instant::now();
     let mut heard = began;
-    while !log.is_read() {
+    while !log.is_fully_applied() {
         match pages.get("/metrics", QUERY_TIMEOUT).await {
             Ok(text) => {
-                log.applied = Metrics::parse(&text).applied;
+                log.applied_index = Metrics::parse(&text).applied;
                 heard = Instant::now();
             }
             // It may look whether its data is whole before it listens.
@@ -165,7 +167,7 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
         if began.elapsed() > REMAKE.max(recovering.within) {
             return Err(format!("its member is still replaying its write-ahead log: {log}"));
         }
-        if !log.is_read() {
+        if !log.is_fully_applied() {
             recovering
                 .connections
                 .pause(PAUSE)

@@ -9,8 +9,8 @@ use super::membership_changes::own_entry;
 use super::observation::ObservedMemberServer;
 use super::parts::old_service::DropIn;
 use crate::backend::etcd::member::PREPARE;
-use crate::core::membership::member::{Adoption, MemberRefusal, Service};
-use crate::core::topology::{Address, Dialled};
+use crate::core::membership::member::{AdoptionStage, MemberRefusal, MemberServiceState};
+use crate::core::topology::{Address, DialResult};
 use crate::etcd::api::Member;
 use crate::etcd::foreign::Endpoint;
 use crate::fleet::members::foreign;
@@ -32,14 +32,14 @@ const HAND_OVER: Fragment = Fragment::steps(include_str!("hand_over.sh"), &[MOUN
 
 impl MemberApply<'_> {
     /// How far the adoption of this member has come; `None` for a member of this provider's own, and for one that was adopted.
-    pub(super) fn adoption(&self, seen: &ObservedMemberServer) -> Option<Adoption> {
+    pub(super) fn adoption(&self, seen: &ObservedMemberServer) -> Option<AdoptionStage> {
         self.member.cluster.adopted_from.as_ref()?;
         if seen.adopting {
             return Some(match seen.service {
-                _ if seen.hand_over.goes_back => Adoption::GoingBack,
-                Service::Running => Adoption::Renaming,
-                _ if seen.foreign_runs() => Adoption::Runs,
-                _ => Adoption::Begun,
+                _ if seen.hand_over.goes_back => AdoptionStage::RevertingToForeignService,
+                MemberServiceState::Running => AdoptionStage::UpdatingPeerUrl,
+                _ if seen.foreign_runs() => AdoptionStage::ForeignServiceRunning,
+                _ => AdoptionStage::HandoverBegun,
             });
         }
         if seen.token.is_some() {
@@ -47,13 +47,13 @@ impl MemberApply<'_> {
         }
         // A new server may have a service of that name which runs no member of the cluster.
         if !self.existed {
-            return (seen.foreign_runs() && seen.port_taken.is_some()).then_some(Adoption::NotImported);
+            return (seen.foreign_runs() && seen.port_taken.is_some()).then_some(AdoptionStage::NotImported);
         }
         seen.foreign_service.map(|foreign_service| {
             if foreign_service.runs {
-                Adoption::Runs
+                AdoptionStage::ForeignServiceRunning
             } else {
-                Adoption::Stopped
+                AdoptionStage::ForeignServiceStopped
             }
         })
     }
@@ -74,7 +74,7 @@ impl MemberApply<'_> {
             .set("data", self.layout.data_dir().as_str())
             .include(PREPARE);
         // Once the old service is stopped, perhaps no member can answer.
-        let (hosts, old_data) = if self.adoption(seen) == Some(Adoption::Runs) {
+        let (hosts, old_data) = if self.adoption(seen) == Some(AdoptionStage::ForeignServiceRunning) {
             let survey = survey.ok_or_else(|| self.refused(MemberRefusal::NoQuorum))?;
             (
                 previous_hosts(survey),
@@ -120,7 +120,7 @@ impl MemberApply<'_> {
             && let Ok(now) = self.observe(host).await
             && now.adopting
             && !now.foreign_runs()
-            && (now.service != Service::Running || now.ends_again)
+            && (now.service != MemberServiceState::Running || now.ends_again)
         {
             return Ok(now);
         }
@@ -177,11 +177,11 @@ impl MemberApply<'_> {
             code,
         };
         let refuse = |why: String| coded(why, None);
-        if survey.list.own != self.member.id() {
+        if survey.list.own_id != self.member.id() {
             let id = |id: Option<u64>| id.map_or_else(|| "none".to_owned(), |id| format!("{id:x}"));
             return Err(refuse(format!(
                 "the running member has the ID {}, but the imported member has the ID {}. Import the member again",
-                id(survey.list.own),
+                id(survey.list.own_id),
                 id(self.member.id())
             )));
         }
@@ -250,13 +250,13 @@ impl MemberApply<'_> {
             url: own.peer_urls.join(","),
             why: why.join("; "),
         };
-        let (name, _) = self.topology.find(&self.member.server)?;
+        let (name, _) = self.topology.find_server(&self.member.server)?;
         let stable = self.topology.domain().stable_name(name);
         let members: BTreeSet<&String> = survey.names.values().collect();
         let mut servers = self.member.cluster.servers.clone();
         servers.retain(|server, _| members.contains(server) && *server != self.member.server);
         let looked = on_each(self.connections, &servers, QUERY_TIMEOUT * 2, false, |server, host| {
-            let place = self.topology.dials(server, &self.member.server).ok();
+            let place = self.topology.peer_endpoint_from(server, &self.member.server).ok();
             let stable = &stable;
             async move {
                 let targets = place.map(|place| Target {
@@ -271,7 +271,7 @@ impl MemberApply<'_> {
                 let script = dialling::append(script, targets.as_slice(), DIALLING, 1);
                 let output = host.run_checked(&script).await?;
                 let mut wrong = Vec::new();
-                let changes = targets.as_ref().is_some_and(|target| target.address.name().is_some());
+                let changes = targets.as_ref().is_some_and(|target| target.address.dns_name().is_some());
                 let wanted = targets.map(|target| target.address.to_string()).unwrap_or_default();
                 let addresses: Vec<&str> = output.values("address").collect();
                 if addresses.is_empty() || !changes && addresses != [wanted.as_str()] {
@@ -280,7 +280,7 @@ impl MemberApply<'_> {
                     ));
                 }
                 for outcome in dialling::outcomes(&output, DIALLING).values() {
-                    if !matches!(outcome, Dialled::Open(_)) {
+                    if !matches!(outcome, DialResult::Open(_)) {
                         wrong.push(format!("{server} can't connect to the member at {wanted} ({outcome})"));
                     }
                 }
@@ -315,7 +315,7 @@ impl MemberApply<'_> {
         let mut before = own.peer_urls.iter().filter_map(|url| Endpoint::parse(url));
         let before = before.find_map(|url| Some((url.address()?, url.port)));
         on_each(self.connections, &servers, QUERY_TIMEOUT, false, |server, host| {
-            let place = self.topology.dials(server, &self.member.server).ok();
+            let place = self.topology.peer_endpoint_from(server, &self.member.server).ok();
             let before = before.map(|(address, port)| (Address::from(address), port));
             let places = place.map(|place| (place.address, place.port)).into_iter().chain(before);
             let places: Vec<String> = places.map(|(address, port)| format!("{address} {port}")).collect();

@@ -14,7 +14,7 @@ use super::model::MemberModel;
 use super::moved::Moved;
 use crate::config::model::keys::Keys;
 use crate::config::model::server::ServerModel;
-use crate::core::membership::member::Ids;
+use crate::core::membership::member::ClusterAndMemberId;
 use crate::core::reconcile::session::Session;
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
@@ -26,7 +26,7 @@ use crate::fleet::servers::connections::Connections;
 /// What the state had of a member before this change.
 #[derive(Default)]
 pub(crate) struct Previous {
-    pub ids: Option<Ids>,
+    pub ids: Option<ClusterAndMemberId>,
     /// Its server, if that was reached at another address.
     pub server: Option<ServerModel>,
 }
@@ -56,7 +56,7 @@ pub(crate) struct MemberApply<'a> {
     pub program: Known,
     /// The addresses that have changed.
     pub moved: Moved,
-    pub size: crate::core::membership::ordering::Size,
+    pub size: crate::core::membership::ordering::ClusterSize,
     /// All of it must be done by then.
     pub deadline: Instant,
     /// The object that is to have it.
@@ -75,7 +75,7 @@ impl MemberApply<'_> {
     }
 
     pub(super) fn own_peer_url(&self) -> Result<String, MemberApplyError> {
-        let (name, _) = self.topology.find(&self.member.server)?;
+        let (name, _) = self.topology.find_server(&self.member.server)?;
         Ok(self.topology.peer_url(name)?)
     }
 

@@ -21,7 +21,7 @@ pub(super) async fn close_stale_connections(
     layout: &Layout,
     survey: &Survey,
 ) {
-    if survey.list.own.is_none_or(|own| survey.healthy.contains_key(&own)) {
+    if survey.list.own_id.is_none_or(|own| survey.healthy.contains_key(&own)) {
         return;
     }
     let answering = survey.list.healthy_servers();
@@ -38,7 +38,7 @@ pub(super) async fn close_stale_connections(
         limit_ms: member.cluster.silent_after_ms(),
     };
     let each = servers.map(|(name, server)| async move {
-        let dead = topology.dials(name, &member.server).ok();
+        let dead = topology.peer_endpoint_from(name, &member.server).ok();
         let outcome = match connections.connect(server, QUERY_TIMEOUT, false).await {
             Ok(host) => stale
                 .close_on(&host, dead, &[])

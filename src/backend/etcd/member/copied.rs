@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use super::apply_context::MemberApply;
 use super::model::MemberModel;
 use super::observation::ObservedMemberServer;
-use crate::core::membership::damage::{Damage, copied};
+use crate::core::membership::damage::{DataDamage, detect_copied_data};
 use crate::core::membership::identity::initial_member_id;
-use crate::core::membership::member::Service;
+use crate::core::membership::member::MemberServiceState;
 use crate::core::topology::Topology;
 use crate::etcd::api::Status;
 use crate::fleet::members::survey::Survey;
 
 impl MemberApply<'_> {
     /// Of a member that answers. The others are asked only if the state has it by another ID.
-    pub(super) async fn detect_wrong_identity(&self, status: &Status) -> Option<Damage> {
+    pub(super) async fn detect_wrong_identity(&self, status: &Status) -> Option<DataDamage> {
         let known = self.member.member_id.as_deref().filter(|_| !self.suspect);
         if known.and_then(|id| u64::from_str_radix(id, 16).ok()) == Some(status.member_id) {
             return None;
         }
         let survey = self.member.survey(self.etcd_client().ok()?, self.topology).await?;
-        copied(&self.member.server, status.member_id, &survey.names)
+        detect_copied_data(&self.member.server, status.member_id, &survey.names)
     }
 }
 
@@ -30,12 +30,12 @@ pub(crate) fn detect_copy_on_server(
     topology: &Topology,
     seen: &ObservedMemberServer,
     survey: Option<&Survey>,
-) -> Option<Damage> {
+) -> Option<DataDamage> {
     let server = member.server.as_str();
     match survey {
-        Some(survey) => survey.damage((server, seen.service == Service::Running), seen.data_id),
+        Some(survey) => survey.damage((server, seen.service == MemberServiceState::Running), seen.data_id),
         // Without a quorum no list is sure. A founder has its ID from its peer URL and the cluster's token alone.
-        None => copied(
+        None => detect_copied_data(
             server,
             seen.data_id?,
             &servers_by_initial_member_id(topology, member.cluster.token()),

@@ -1,22 +1,22 @@
 //! The member's plan, in the form that the decisions take.
 
 use super::apply_context::MemberApply;
-use crate::core::membership::member::Desired;
+use crate::core::membership::member::DesiredMember;
 
 impl MemberApply<'_> {
-    pub(super) fn desired(&self) -> Desired {
-        Desired {
-            token: self.member.cluster.token().to_owned(),
+    pub(super) fn desired(&self) -> DesiredMember {
+        DesiredMember {
+            cluster_token: self.member.cluster.token().to_owned(),
             initial_member_count: self.member.remaining_initial_members().len(),
             is_initial_member: self.member.is_initial_member(),
-            verify: self.verify,
-            minor: self.version.number().1,
-            may_downgrade: self.member.allow_downgrade == Some(true),
-            peers_moved: !self.moved.is_nothing(),
-            peer_url_differs: self.moved.peer_url,
-            ids: self.expected_ids(),
-            size: self.size,
-            first_member: self.first_member(),
+            verify_peer_connections: self.verify,
+            minor_version: self.version.number().1,
+            allows_downgrade: self.member.allow_downgrade == Some(true),
+            peer_addresses_changed: !self.moved.is_nothing(),
+            listed_peer_url_may_differ: self.moved.peer_url,
+            expected_ids: self.expected_ids(),
+            cluster_size: self.size,
+            restoring_server: self.first_member(),
         }
     }
 

@@ -4,7 +4,7 @@ use super::Decoded;
 use super::difference::{Difference, Drift, Kind, PROCESS};
 use super::observation::ObservedMemberServer;
 use super::parts::{OnServer, PARTS};
-use crate::core::membership::member::{Data, Service};
+use crate::core::membership::member::{DataDirState, MemberServiceState};
 
 /// Compares what was seen with what the state says.
 pub(crate) fn drift(decoded: &Decoded, observed: &ObservedMemberServer, awaits_adoption: bool) -> Drift {
@@ -31,7 +31,7 @@ pub(crate) fn drift(decoded: &Decoded, observed: &ObservedMemberServer, awaits_a
     let token_file = format!("{}/token", decoded.layout.etc_dir());
     if let Some(point) = &observed.unmounted {
         found.note(point, Kind::NotMounted);
-    } else if observed.data != Data::Member {
+    } else if observed.data != DataDirState::MemberData {
         found.note(decoded.layout.data_dir().as_str(), Kind::NoData);
     } else if observed.token.is_none() {
         found.note(&token_file, Kind::TokenMissing);
@@ -39,7 +39,7 @@ pub(crate) fn drift(decoded: &Decoded, observed: &ObservedMemberServer, awaits_a
     if observed.has_damaged(decoded.member.cluster.token()) {
         found.note(token_file, Kind::Differs);
     }
-    if observed.restart_pending && observed.service == Service::Running {
+    if observed.restart_pending && observed.service == MemberServiceState::Running {
         found.note(
             PROCESS,
             Difference::with(Kind::ProcessDiffers, "the member still has to be restarted"),

@@ -279,7 +279,7 @@ impl MemberApplyError {
             Self::Join { refusal, .. } => return refusal.into(),
             Self::OldForSnapshot { .. } => return "version-older-than-snapshot",
             Self::Clock(_) => return Code::ServerClockFarOff.into(),
-            Self::Copied { .. } => ReconcileMemberError::Refused(MemberRefusal::Copied, None),
+            Self::Copied { .. } => ReconcileMemberError::Refused(MemberRefusal::CopiedData, None),
             Self::Halted { failed, .. } => ReconcileMemberError::Halted(failed.clone()),
             Self::Turn {
                 source: TurnError::Late(_) | TurnError::Behind(_),
@@ -318,7 +318,8 @@ impl MemberApplyError {
             | Self::Copied { .. }
             | Self::Configuration { .. } => true,
             Self::Refused { refusal, .. } => {
-                refusal.may_pass() && !matches!(refusal, MemberRefusal::NoCluster | MemberRefusal::ClusterLost)
+                refusal.is_transient()
+                    && !matches!(refusal, MemberRefusal::NoClusterToJoin | MemberRefusal::AllDataLost)
             }
             _ => false,
         }

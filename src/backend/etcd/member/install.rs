@@ -11,7 +11,7 @@ use super::observation::{self, ObservedMemberServer};
 use super::observe::{self, ObserveOptions};
 use super::parts::{self, ApplyInputs, OnServer, PARTS, Part, Stage, certificates, configuration, snapshots};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
-use crate::core::membership::member::{Service, Start};
+use crate::core::membership::member::{MemberServiceState, StartMode};
 use crate::core::membership::restart_reason::RestartReason;
 use crate::core::topology::timing;
 use crate::etcd::config::check;
@@ -52,7 +52,8 @@ impl Plan {
 
     /// Whether other CAs are trusted, or other certificates revoked.
     fn trusts_others(&self) -> bool {
-        self.restarts.contains(&RestartReason::TrustedCas) || self.restarts.contains(&RestartReason::Revocations)
+        self.restarts.contains(&RestartReason::TrustedCas)
+            || self.restarts.contains(&RestartReason::RevokedCertificates)
     }
 }
 
@@ -117,7 +118,7 @@ impl MemberApply<'_> {
         let configuration = configuration::configurations(self.decoded)?.normal;
         let certificates = certificates::issue(self.decoded, self.keys, seen, hosts)?;
         let (mut files, mut differing) = (Vec::new(), Vec::new());
-        let mut restarts = BTreeSet::from_iter(seen.restart_pending.then_some(RestartReason::Pending));
+        let mut restarts = BTreeSet::from_iter(seen.restart_pending.then_some(RestartReason::PendingRestart));
         for part in PARTS {
             let found = part.compare(self.on_server(seen, &certificates))?;
             restarts.extend(
@@ -129,7 +130,11 @@ impl MemberApply<'_> {
             files.extend(found.files);
             differing.extend(found.needs_steps.then_some(part));
         }
-        if self.keeps_running && seen.service == Service::Running && !seen.restart_pending && !restarts.is_empty() {
+        if self.keeps_running
+            && seen.service == MemberServiceState::Running
+            && !seen.restart_pending
+            && !restarts.is_empty()
+        {
             let reasons = restarts.into_iter().collect();
             return Err(MemberApplyError::ChangedSincePlan(self.member.server.clone(), reasons));
         }
@@ -225,13 +230,13 @@ impl MemberApply<'_> {
         host: &Host,
         plan: &Plan,
         seen: &ObservedMemberServer,
-        start: Start,
+        start: StartMode,
         survey: Option<&Survey>,
     ) -> Result<ObservedMemberServer, MemberApplyError> {
-        let as_it_is = start == Start::AsItIs;
+        let as_it_is = start == StartMode::WithOldFiles;
         if !as_it_is {
             let earlier = snapshots::try_bucket(host, self.decoded, seen).await?;
-            if let Some(file) = earlier.filter(|_| start == Start::Bootstrap) {
+            if let Some(file) = earlier.filter(|_| start == StartMode::Bootstrap) {
                 self.earlier_snapshot.get_or_init(|| file);
             }
         }
@@ -242,7 +247,7 @@ impl MemberApply<'_> {
         };
         let unchanged = plan.installed || as_it_is;
         let plan = if unchanged { None } else { Some(self.plan(seen)?) };
-        let is_down = matches!(start, Start::Resume | Start::AsItIs);
+        let is_down = matches!(start, StartMode::ResumeWithData | StartMode::WithOldFiles);
         let mut script = Script::new("installing the member").timeout(self.remaining());
         script = script
             .set("data", self.layout.data_dir().as_str())
@@ -256,17 +261,20 @@ impl MemberApply<'_> {
             .include(PREPARE_DATA);
         // Cut off between the files and the start, the next run knows that it is still to come; and so it does where the server started it
         // by itself meanwhile.
-        let starts = matches!(start, Start::Bootstrap | Start::Join | Start::Resume);
-        let marks = start == Start::Restart || (starts && plan.is_some());
+        let starts = matches!(
+            start,
+            StartMode::Bootstrap | StartMode::Join | StartMode::ResumeWithData
+        );
+        let marks = start == StartMode::Restart || (starts && plan.is_some());
         // A new member whose options and authorities are all the provider's has nothing that etcd could refuse.
-        let is_new = matches!(start, Start::Bootstrap | Start::Join);
+        let is_new = matches!(start, StartMode::Bootstrap | StartMode::Join);
         let tls = self.member.cluster.tls.as_ref();
         let given = tls.is_some_and(|tls| {
             tls.peer_ca_certificate.is_some() || tls.client_ca_certificate.is_some() || tls.revoked.is_some()
         });
-        let asks = start != Start::No && (!is_new || given || self.member.config.is_some());
+        let asks = start != StartMode::KeepRunning && (!is_new || given || self.member.config.is_some());
         let pending = root_file(self.layout.restart_pending().to_string(), "");
-        if let Some(plan) = plan.as_ref().filter(|_| start != Start::No) {
+        if let Some(plan) = plan.as_ref().filter(|_| start != StartMode::KeepRunning) {
             if marks && plan.trusts_others() {
                 script = script.write_file(&pending);
             }
@@ -281,7 +289,7 @@ impl MemberApply<'_> {
             script = script.include(BINARIES);
             script = binary::owner::note(script, self.member, self.program.uploaded.as_ref());
         }
-        if start == Start::Restart {
+        if start == StartMode::Restart {
             script = script.line("before=$(binaries_of \"$unit\")");
         }
         if marks {
@@ -293,7 +301,7 @@ impl MemberApply<'_> {
             script = file.put(script, self.layout);
         }
         script = self.write_parts(script, plan.as_ref(), seen, Stage::BeforePermit)?;
-        if let (Start::Join, Some(survey)) = (start, survey) {
+        if let (StartMode::Join, Some(survey)) = (start, survey) {
             let joining = configuration::joining(self.decoded, survey)?;
             script = joining.put(script, self.layout);
             let token = self.member.cluster.token();
@@ -305,40 +313,47 @@ impl MemberApply<'_> {
             }
         }
         let restores = match &seen.restore {
-            Some(order) if start == Start::Bootstrap => Some(order),
+            Some(order) if start == StartMode::Bootstrap => Some(order),
             _ => None,
         };
         if let Some(order) = restores {
             script = self.restoring(script, order, seen)?;
         }
         script = self.write_parts(script, plan.as_ref(), seen, Stage::BeforeStart)?;
-        let restarts_enabled = start == Start::Restart && seen.enabled;
+        let restarts_enabled = start == StartMode::Restart && seen.enabled;
         script = script.set("restarts_enabled", if restarts_enabled { "yes" } else { "" });
         script = script.line(include_str!("enable.sh"));
-        if start == Start::Bootstrap {
+        if start == StartMode::Bootstrap {
             script = script.line(format!("sleep {:.2}", self.head_start().as_secs_f64()));
         }
-        if start != Start::No {
+        if start != StartMode::KeepRunning {
             script = script
                 .set("pending", self.layout.restart_pending().as_str())
-                .set("verb", if start == Start::Restart { "restart" } else { "start" })
+                .set(
+                    "verb",
+                    if start == StartMode::Restart {
+                        "restart"
+                    } else {
+                        "start"
+                    },
+                )
                 .include(START);
         }
         script = self.write_parts(script, plan.as_ref(), seen, Stage::AfterStart)?;
         script = self.keeping_names(script);
-        if start == Start::Restart {
+        if start == StartMode::Restart {
             script = script.line("remove_unused \"$before\"");
         }
-        if restores.is_some() || start == Start::Join {
+        if restores.is_some() || start == StartMode::Join {
             script = script
-                .set("folder", snapshot_folder(self.topology.cluster()))
+                .set("folder", snapshot_folder(self.topology.cluster_name()))
                 .include(MOUNTS)
                 .line("delete_trees \"$folder\"; rmdir /var/lib/etcd-restore 2>/dev/null || true");
         }
         // The ports are the member's own now, and the binary is what it was.
         let after = self.run_and_observe(host, script, seen).await?;
         // The same process runs the same program.
-        let running_sum = seen.running_sum.clone().filter(|_| start == Start::No);
+        let running_sum = seen.running_sum.clone().filter(|_| start == StartMode::KeepRunning);
         Ok(ObservedMemberServer { running_sum, ..after })
     }
 
@@ -432,7 +447,7 @@ impl MemberApply<'_> {
         let bump = order.bump_revision.filter(|_| bumps).map(|bump| bump.to_string());
         let initial_cluster = match order.alone {
             true => format!("{}={}", self.member.server, self.own_peer_url()?),
-            false => self.topology.name_form(),
+            false => self.topology.initial_cluster_with_names(),
         };
         Ok(script
             .set("cluster", &self.member.cluster.name)
@@ -457,7 +472,9 @@ impl MemberApply<'_> {
         let others = u32::try_from(founders.len().saturating_sub(1)).unwrap_or(u32::MAX);
         let cluster = &self.member.cluster;
         // A heartbeat is about a round trip.
-        let heartbeat = cluster.heartbeat_interval.unwrap_or(timing::DEFAULT.heartbeat_ms);
+        let heartbeat = cluster
+            .heartbeat_interval
+            .unwrap_or(timing::ETCD_DEFAULT_TIMING.heartbeat_interval_ms);
         let measured = self.connections.session(cluster.token()).measured.round_trip();
         let round_trip = measured.unwrap_or(Duration::from_millis(heartbeat.into()));
         (round_trip.saturating_mul(others) + LEEWAY).min(LONGEST_HEAD_START)

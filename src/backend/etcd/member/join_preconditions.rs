@@ -11,19 +11,19 @@ pub(crate) async fn query_join_preconditions(
     quota: Option<u64>,
     others: &[(String, Api, Status)],
 ) -> JoinPreconditions {
-    let database = others.iter().filter_map(|(_, _, status)| status.db_size).max();
+    let largest_db_size = others.iter().filter_map(|(_, _, status)| status.db_size).max();
     let mut facts = JoinPreconditions {
-        database,
+        largest_db_size,
         quota,
         ..JoinPreconditions::default()
     };
-    if let Some((_, size)) = quota.zip(database).filter(|(quota, size)| quota <= size) {
+    if let Some((_, size)) = quota.zip(largest_db_size).filter(|(quota, size)| quota <= size) {
         let names: Vec<String> = others.iter().map(|(name, ..)| name.clone()).collect();
         let metrics = etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
         let smallest = metrics.values().filter_map(|metrics| metrics.quota).min();
         // Members without an alarm have room, also if they don't say how much.
         let has_room = others.iter().all(|(_, _, status)| status.errors.is_empty());
-        facts.others_quota = smallest.or(has_room.then(|| size.saturating_mul(2)));
+        facts.min_existing_quota = smallest.or(has_room.then(|| size.saturating_mul(2)));
     }
     facts
 }

@@ -10,8 +10,8 @@ use super::observation::ObservedMemberServer;
 use super::observe::{self, ObserveOptions};
 use super::parts::with_removal;
 use crate::config::distribution::Distribution;
-use crate::core::membership::leaving::Leaving;
-use crate::core::membership::member::{Data, Service};
+use crate::core::membership::leaving::LeaveDecision;
+use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
 use crate::etcd::wal::HAS_LOG;
@@ -67,8 +67,8 @@ impl Steps for Leave<'_> {
     async fn occupant(&self, host: &Host) -> Result<Occupant, RunError> {
         let seen = self.observe(host, false).await?;
         // One that is stopped has its vote still.
-        let has_data = seen.data == Data::Member || seen.unmounted.is_some();
-        let holds = seen.service == Service::Running || (has_data && !seen.resting);
+        let has_data = seen.data == DataDirState::MemberData || seen.unmounted.is_some();
+        let holds = seen.service == MemberServiceState::Running || (has_data && !seen.resting);
         Ok(Occupant {
             needed: holds && !seen.left_running,
             resting: seen.resting,
@@ -104,15 +104,15 @@ impl Steps for Leave<'_> {
         stale_connections::end(self.connections, &self.member.cluster, self.topology, etcd_client).await;
     }
 
-    async fn remove_from_server(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError> {
+    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<Departed, RunError> {
         let script = self
             .removing()
             .set("token", self.member.cluster.token())
             .include(TOKEN)
             .line("if names_another \"/etc/etcd/$cluster/token\" \"$token\" || is_anothers \"$cluster\" \"$server\"; then exit 0; fi");
-        if !matches!(how, Leaving::Rest | Leaving::LeaveRunning) {
+        if !matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning) {
             let mut script = script.line("remove_member \"$cluster\" \"$stamp\" \"$mode\"");
-            if *how == Leaving::Remove {
+            if *how == LeaveDecision::RemoveAndStop {
                 // A quorum agreed to that. The members that remain may be too few to tell that the cluster was founded.
                 let token = self.member.cluster.token();
                 script = script.write_file(&root_file(self.layout.bootstrapped_marker().to_string(), token));
@@ -120,7 +120,7 @@ impl Steps for Leave<'_> {
             return Ok(Departed::from_output(&host.run_checked(&script).await?));
         }
         let step = match how {
-            Leaving::LeaveRunning => "leave_running",
+            LeaveDecision::LeaveRunning => "leave_running",
             _ => "rest_member",
         };
         let script = script.line(format!("{step} \"$cluster\" \"$mode\""));

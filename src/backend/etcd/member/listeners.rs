@@ -3,7 +3,7 @@
 use futures::future::join_all;
 
 use super::apply_context::MemberApply;
-use crate::core::topology::Dialled;
+use crate::core::topology::DialResult;
 use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::dialling::{Target, dial_peers};
 
@@ -34,14 +34,17 @@ impl MemberApply<'_> {
             .filter_map(|to| self.public_target(survey, from, to))
             .collect();
         let mut dialled = dial_peers(self.connections, server, &targets).await;
-        dialled.retain(|_, outcome| *outcome == Dialled::Refused);
+        dialled.retain(|_, outcome| *outcome == DialResult::Refused);
         dialled.into_keys().collect()
     }
 
     /// The port is that of the member list, since the planned one may need a restart too. With two peer URLs, it is not known.
     fn public_target(&self, survey: &Survey, from: &str, name: String) -> Option<Target> {
-        let (own, peer) = (self.topology.find(from).ok()?.1, self.topology.find(&name).ok()?.1);
-        let id = survey.list.id_on(&name)?;
+        let (own, peer) = (
+            self.topology.find_server(from).ok()?.1,
+            self.topology.find_server(&name).ok()?.1,
+        );
+        let id = survey.list.member_id_on_server(&name)?;
         let [url] = survey
             .members
             .iter()
@@ -51,7 +54,10 @@ impl MemberApply<'_> {
         else {
             return None;
         };
-        let (address, port) = (peer.address_from(&own.network)?, url.rsplit_once(':')?.1.parse().ok()?);
+        let (address, port) = (
+            peer.address_from_network(&own.network)?,
+            url.rsplit_once(':')?.1.parse().ok()?,
+        );
         (own.network != peer.network && !peer.outbound_only).then_some(Target { name, address, port })
     }
 }

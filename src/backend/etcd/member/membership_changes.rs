@@ -11,7 +11,7 @@ use super::apply_context::MemberApply;
 use super::errors::MemberApplyError;
 use super::join_preconditions;
 use crate::core::membership::joining;
-use crate::core::membership::member::PeerUrl;
+use crate::core::membership::member::ListedPeerUrls;
 use crate::etcd::api::{Api, ApiError, Member};
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::list_changes::{Unlisted, until_listed};
@@ -26,13 +26,13 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MemberApply<'_> {
     /// Which peer URLs the member list has of this member.
-    pub(super) fn listed_url(&self, survey: &Survey) -> PeerUrl {
+    pub(super) fn listed_url(&self, survey: &Survey) -> ListedPeerUrls {
         match (own_entry(survey), self.own_peer_url()) {
             // A member keeps its previous peer URLs until its adoption is complete.
             (Some(own), Ok(wanted)) if self.member.cluster.adopted_from.is_none() || self.moved.peer_url => {
-                PeerUrl::compare(&own.peer_urls, &wanted)
+                ListedPeerUrls::compare(&own.peer_urls, &wanted)
             }
-            _ => PeerUrl::OnlyDesired,
+            _ => ListedPeerUrls::OnlyDesired,
         }
     }
 
@@ -95,7 +95,7 @@ impl MemberApply<'_> {
 
     /// Takes a member out of the member list: this one, which lost its data, or one that never voted.
     pub(crate) async fn remove(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
-        let what = match Some(id) == survey.list.own {
+        let what = match Some(id) == survey.list.own_id {
             true => "removing the old member from the cluster",
             false => "removing a member that never became a voter",
         };
@@ -158,7 +158,7 @@ impl MemberApply<'_> {
     /// Makes a voter of a learner, when it has caught up. Only the leader knows whether it has. A follower forwards the request without credentials,
     /// which fails with access control (before 3.5.28 and 3.6.6).
     pub(super) async fn promote(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
-        let what = match Some(id) == survey.list.own {
+        let what = match Some(id) == survey.list.own_id {
             true => "promoting the learner to a voter",
             false => "promoting a learner that an earlier apply left",
         };
@@ -198,5 +198,5 @@ impl MemberApply<'_> {
 
 /// The member's own entry in the member list.
 pub(super) fn own_entry(survey: &Survey) -> Option<&Member> {
-    survey.members.iter().find(|one| Some(one.id) == survey.list.own)
+    survey.members.iter().find(|one| Some(one.id) == survey.list.own_id)
 }

@@ -89,7 +89,7 @@ impl MemberModel {
 impl MetricsModel {
     pub fn address(self, server: &Server) -> SocketAddr {
         match self.listen {
-            Listen::Loopback => (server.loopback(), self.port).into(),
+            Listen::Loopback => (server.loopback_address(), self.port).into(),
             Listen::Private => (server.private_address, self.port).into(),
         }
     }

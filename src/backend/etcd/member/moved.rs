@@ -28,6 +28,6 @@ pub(crate) fn dialled(member: &str, topology: &Topology) -> BTreeMap<String, End
     let peers = topology.servers().keys().map(ToString::to_string);
     let peers = peers.filter(|name| name != member);
     peers
-        .filter_map(|name| Some((name.clone(), topology.dials(member, &name).ok()?)))
+        .filter_map(|name| Some((name.clone(), topology.peer_endpoint_from(member, &name).ok()?)))
         .collect()
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::difference::Kind;
-use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::member::{Data, Ids, Service, is_damaged_token};
+use crate::core::membership::member::{ClusterAndMemberId, DataDirState, MemberServiceState, is_damaged_token};
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::etcd::installation::{HandOver, OtherInstallation};
 use crate::etcd::reconnect::ObservedReconnect;
 use crate::etcd::release::Sha256Sum;
@@ -34,15 +34,15 @@ pub(crate) struct ObservedMemberServer {
     /// Whether its file has a whole line.
     pub token_is_whole: bool,
     /// The IDs in its data, where [`Self::data_id`] was read.
-    pub ids: Option<Ids>,
+    pub ids: Option<ClusterAndMemberId>,
     /// A mount point for its data at which nothing is mounted.
     pub unmounted: Option<String>,
     /// A mount point inside the data of a member that does not run.
     pub disk_inside: Option<String>,
     /// The object of Terraform's that it belongs to.
-    pub object: Option<Incarnation>,
-    pub data: Data,
-    pub service: Service,
+    pub object: Option<TerraformObjectId>,
+    pub data: DataDirState,
+    pub service: MemberServiceState,
     /// Whether its process ends again and again.
     pub ends_again: bool,
     /// Whether its process was started a moment ago.
@@ -179,8 +179,8 @@ impl ObservedMemberServer {
     /// Whether nothing of the member is there.
     pub(crate) fn is_nothing(&self) -> bool {
         let taken_over = self.token.is_some() || !self.foreign_runs();
-        let no_data = self.data == Data::Empty && self.unmounted.is_none();
-        no_data && self.configuration.is_none() && self.service == Service::Stopped && taken_over
+        let no_data = self.data == DataDirState::Empty && self.unmounted.is_none();
+        no_data && self.configuration.is_none() && self.service == MemberServiceState::Stopped && taken_over
     }
 
     /// Whether the file with the token is empty, or has only the start of this one.
@@ -192,7 +192,7 @@ impl ObservedMemberServer {
 
     /// Whether it has a member's data and no token, as a new machine with the volume of an old one.
     pub(super) fn is_returned(&self) -> bool {
-        self.token.is_none() && self.data == Data::Member && self.service != Service::Running
+        self.token.is_none() && self.data == DataDirState::MemberData && self.service != MemberServiceState::Running
     }
 
     /// The minor version of etcd that a member which does not run ran last.
@@ -274,11 +274,11 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         ServiceState::pre_adoption_service(output),
     );
     let service = if own.runs() {
-        Service::Running
+        MemberServiceState::Running
     } else if own.has_failed() {
-        Service::Failed
+        MemberServiceState::Failed
     } else {
-        Service::Stopped
+        MemberServiceState::Stopped
     };
     let sum = |key: &str| Some(Sha256Sum::parse(output.value(key)?).ok()?.as_str().to_owned());
     let mut seen = ObservedMemberServer {
@@ -289,19 +289,21 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         token: text("token"),
         token_is_whole: output.value("token-incomplete").is_none(),
         ids: output.value("log-head").and_then(|head| {
-            Some(Ids {
-                cluster: wal::cluster_id_from_hex(head)?,
-                member: wal::member_id_from_hex(head)?,
+            Some(ClusterAndMemberId {
+                cluster_id: wal::cluster_id_from_hex(head)?,
+                member_id: wal::member_id_from_hex(head)?,
             })
         }),
         unmounted: missing_mount::read(output),
         disk_inside: mounted::disk_inside(output),
-        object: output.value("object").and_then(Incarnation::parse),
+        object: output.value("object").and_then(TerraformObjectId::parse),
         data: match output.value("data") {
-            Some("member") => Data::Member,
-            Some("other") => Data::Other,
-            Some("deleted") if service == Service::Running && missing_mount::read(output).is_none() => Data::Deleted,
-            _ => Data::Empty,
+            Some("member") => DataDirState::MemberData,
+            Some("other") => DataDirState::ForeignFiles,
+            Some("deleted") if service == MemberServiceState::Running && missing_mount::read(output).is_none() => {
+                DataDirState::WalDeleted
+            }
+            _ => DataDirState::Empty,
         },
         service,
         ends_again: ends_again(output),

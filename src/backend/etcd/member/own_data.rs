@@ -8,7 +8,7 @@ use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
 use super::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
-use crate::core::membership::member::{Data, Ids, Inquiry, Service};
+use crate::core::membership::member::{ClusterAndMemberId, DataDirState, MemberServiceState, OwnershipEvidence};
 use crate::etcd::metrics::active_peers;
 use crate::etcd::restoring;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
@@ -21,7 +21,7 @@ const PREVIOUS: Duration = Duration::from_secs(10);
 /// Data that a server had without the cluster's token, and that was accepted by its IDs.
 #[derive(Clone, Copy)]
 pub(crate) struct Accepted {
-    pub ids: Ids,
+    pub ids: ClusterAndMemberId,
     /// Whether it came from another machine, and no quorum could tell whether it is stale.
     pub unconfirmed: bool,
     /// Read only for data that is unconfirmed, and only if etcd's tools are there.
@@ -30,12 +30,12 @@ pub(crate) struct Accepted {
 
 impl MemberApply<'_> {
     /// The IDs that its data should have. A member that is not in the state may be a founder.
-    pub(super) fn expected_ids(&self) -> Option<Ids> {
+    pub(super) fn expected_ids(&self) -> Option<ClusterAndMemberId> {
         self.previous.ids.or_else(|| {
             let (member, cluster) = self.bootstrap_ids();
-            Some(Ids {
-                cluster: cluster?.0,
-                member: member?.0,
+            Some(ClusterAndMemberId {
+                cluster_id: cluster?.0,
+                member_id: member?.0,
             })
         })
     }
@@ -44,21 +44,21 @@ impl MemberApply<'_> {
         &self,
         seen: &ObservedMemberServer,
         survey: Option<&Survey>,
-    ) -> Result<Inquiry, MemberApplyError> {
-        let id = seen.ids.map(|ids| ids.member);
-        let runs_elsewhere = self.runs_on_previous_machine(id).await;
+    ) -> Result<OwnershipEvidence, MemberApplyError> {
+        let id = seen.ids.map(|ids| ids.member_id);
+        let member_runs_elsewhere = self.runs_on_previous_machine(id).await;
         let (Some(survey), Some(id)) = (survey, id) else {
-            return Ok(Inquiry {
+            return Ok(OwnershipEvidence {
                 cluster_id: None,
-                runs_elsewhere,
+                member_runs_elsewhere,
             });
         };
         let others = survey.healthy.keys().filter_map(|id| survey.names.get(id).cloned());
         let others: Vec<String> = others.collect();
         let connected = active_peers(&self.etcd_client()?.metrics_by_server(&others, QUERY_TIMEOUT).await);
-        Ok(Inquiry {
+        Ok(OwnershipEvidence {
             cluster_id: survey.healthy.values().next().map(|status| status.cluster_id),
-            runs_elsewhere: runs_elsewhere
+            member_runs_elsewhere: member_runs_elsewhere
                 || survey.leader == id
                 || connected.values().any(|peers| peers.contains(&id)),
         })
@@ -77,7 +77,7 @@ impl MemberApply<'_> {
             ..ObserveOptions::default()
         };
         let seen = observe::observe(&host, self.member, self.layout, look).await;
-        seen.is_ok_and(|seen| seen.service == Service::Running && seen.data_id == id)
+        seen.is_ok_and(|seen| seen.service == MemberServiceState::Running && seen.data_id == id)
     }
 
     /// Gives the data to the member's user, and then writes the token: a run that is cut off in between begins again.
@@ -113,7 +113,7 @@ impl MemberApply<'_> {
         }
         let script = script.write_file(&root_file(format!("{}/token", layout.etc_dir()), token));
         let output = host.run_checked(&script).await?;
-        let ids = seen.ids.filter(|_| seen.data == Data::Member);
+        let ids = seen.ids.filter(|_| seen.data == DataDirState::MemberData);
         Ok(ids.map(|ids| Accepted {
             ids,
             unconfirmed,

@@ -18,14 +18,15 @@ use super::own_data::Accepted;
 use super::verify::{Lacks, Missing, Verified};
 use super::{binary, copied};
 use crate::config::distribution::Distribution;
-use crate::core::membership::consistency::Disagreement;
-use crate::core::membership::damage::Damage;
+use crate::core::membership::consistency::DataDivergence;
+use crate::core::membership::damage::DataDamage;
 use crate::core::membership::identity::{ClusterId, MemberId};
-use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::{
-    Adoption, Inquiry, MemberRefusal, Observed, PeerUrl, ReportedRole, Start, Versions,
+    AdoptionStage, ClusterVersions, ListedPeerUrls, MemberRefusal, ObservedMember, OwnershipEvidence, ReportedRole,
+    StartMode,
 };
 use crate::core::membership::member_list::MemberList;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::member::{self, Backend, DesiredState, Pairs, ReconcileMemberError};
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
@@ -151,7 +152,7 @@ impl MemberApply<'_> {
         let responded_with_quorum = up.status.is_some();
         let (member_id, cluster_id) = match (&up.status, accepted) {
             (Some(status), _) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
-            (None, Some(Accepted { ids, .. })) => (Some(MemberId(ids.member)), Some(ClusterId(ids.cluster))),
+            (None, Some(Accepted { ids, .. })) => (Some(MemberId(ids.member_id)), Some(ClusterId(ids.cluster_id))),
             (None, None) => self.bootstrap_ids(),
         };
         let ObservationWithPlan { observed, plan } = up.observation;
@@ -207,7 +208,7 @@ impl Admin for Reached<'_, '_> {
             .map_err(refused)
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
+    async fn compare(&self, survey: &Survey) -> Option<DataDivergence> {
         comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
     }
 
@@ -264,50 +265,52 @@ impl Backend for Reached<'_, '_> {
         self.member.compared(seen)
     }
 
-    fn observed(&self, ObservationWithPlan { observed, plan }: &ObservationWithPlan) -> Observed {
-        let token_damaged = observed.has_damaged(self.member.member.cluster.token());
-        Observed {
-            permit: observed.permit.clone(),
-            permit_fits: match &observed.permit_peers {
+    fn observed(&self, ObservationWithPlan { observed, plan }: &ObservationWithPlan) -> ObservedMember {
+        let token_file_is_damaged = observed.has_damaged(self.member.member.cluster.token());
+        ObservedMember {
+            bootstrap_permit_token: observed.permit.clone(),
+            permit_matches_peer_urls: match &observed.permit_peers {
                 // The machine was set back to a time before the founding.
                 _ if self.member.had_quorum => false,
                 _ if observed.restore.as_ref().is_some_and(|order| order.alone) => true,
-                Some(peers) => *peers == self.member.topology.name_form(),
+                Some(peers) => *peers == self.member.topology.initial_cluster_with_names(),
                 // An earlier version of the provider issued it.
                 None => self.member.member.servers_are_initial_members(),
             },
-            token: observed.token.clone().filter(|_| !token_damaged),
-            token_damaged,
-            ids: observed.ids,
-            unmounted: observed.unmounted.clone(),
-            disk_inside: observed.disk_inside.clone(),
-            bare: observed.is_nothing(),
+            cluster_token: observed.token.clone().filter(|_| !token_file_is_damaged),
+            token_file_is_damaged,
+            ids_in_data: observed.ids,
+            unmounted_mount_point: observed.unmounted.clone(),
+            nested_mount_point: observed.disk_inside.clone(),
+            was_never_installed: observed.is_nothing(),
             data: observed.data,
-            restored: observed.restored.as_deref() == Some(self.member.member.cluster.token()),
+            data_is_from_snapshot: observed.restored.as_deref() == Some(self.member.member.cluster.token()),
             service: observed.service,
-            installed: plan.installed,
+            files_are_up_to_date: plan.installed,
             restart_needed: !plan.restarts.is_empty(),
-            expired: plan.has_expired(),
+            certificate_has_expired: plan.has_expired(),
             ca_has_expired: plan.certificates.replaces_expired_ca,
-            port_taken: observed.port_taken.clone(),
-            last_minor: observed.last_minor(),
+            port_in_use: observed.port_taken.clone(),
+            last_minor_version: observed.last_minor(),
             adoption: match self.member.adoption(observed) {
                 // It may never answer with the options of the last attempt.
-                Some(Adoption::Renaming) if plan.has_other_configuration() => Some(Adoption::Runs),
+                Some(AdoptionStage::UpdatingPeerUrl) if plan.has_other_configuration() => {
+                    Some(AdoptionStage::ForeignServiceRunning)
+                }
                 stage => stage,
             },
-            elsewhere: observed.elsewhere.clone(),
-            other_peer_url: observed
+            other_data_dir: observed.elsewhere.clone(),
+            files_have_old_peer_url: observed
                 .advertised()
                 .is_some_and(|url| self.member.own_peer_url().is_ok_and(|wanted| wanted != url)),
         }
     }
 
-    fn owner(&self, sight: &ObservationWithPlan) -> Option<Incarnation> {
+    fn owner(&self, sight: &ObservationWithPlan) -> Option<TerraformObjectId> {
         sight.observed.object.clone()
     }
 
-    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, MemberApplyError> {
+    async fn claim(&self, now: Option<&TerraformObjectId>) -> Result<bool, MemberApplyError> {
         let folder = self.member.layout.etc_dir().as_str();
         Ok(self.member.claim.take(self.host, folder, now).await?)
     }
@@ -316,7 +319,7 @@ impl Backend for Reached<'_, '_> {
         self.member.record_owner_in_cluster(status).await;
     }
 
-    async fn restore_owner(&self, before: Option<&Incarnation>) {
+    async fn restore_owner(&self, before: Option<&TerraformObjectId>) {
         let folder = self.member.layout.etc_dir().as_str();
         self.member.claim.give_back(self.host, folder, before).await;
     }
@@ -337,7 +340,7 @@ impl Backend for Reached<'_, '_> {
         matches!(error, MemberApplyError::Stopped { runs: true })
     }
 
-    fn peer_url(&self, survey: &Survey) -> PeerUrl {
+    fn peer_url(&self, survey: &Survey) -> ListedPeerUrls {
         self.member.listed_url(survey)
     }
 
@@ -345,22 +348,22 @@ impl Backend for Reached<'_, '_> {
         sight.observed.data_id
     }
 
-    fn copied(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Option<Damage> {
+    fn copied(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Option<DataDamage> {
         copied::detect_copy_on_server(self.member.member, self.member.topology, &sight.observed, survey)
     }
 
     async fn install(
         &self,
         sight: &ObservationWithPlan,
-        start: Start,
+        start: StartMode,
         survey: Option<&Survey>,
     ) -> Result<ObservationWithPlan, MemberApplyError> {
         let (host, ObservationWithPlan { observed, plan }) = (self.host, sight);
-        if start == Start::Bootstrap {
+        if start == StartMode::Bootstrap {
             self.member.bootstrap_signal.notify_one();
         }
         let observed = match start {
-            Start::Snapshot => self.member.restart_for_snapshot(host, observed).await?,
+            StartMode::RestartForRaftSnapshot => self.member.restart_for_snapshot(host, observed).await?,
             _ => self.member.install(host, plan, observed, start, survey).await?,
         };
         self.member.compared(observed)
@@ -390,7 +393,7 @@ impl Backend for Reached<'_, '_> {
         }
     }
 
-    async fn detect_wrong_identity(&self, status: &Status) -> Option<Damage> {
+    async fn detect_wrong_identity(&self, status: &Status) -> Option<DataDamage> {
         self.member.detect_wrong_identity(status).await
     }
 
@@ -402,7 +405,7 @@ impl Backend for Reached<'_, '_> {
         observe_service::log(self.host, &self.member.layout.unit_name())
             .await
             .damage
-            == Some(Damage::SetBack)
+            == Some(DataDamage::OlderThanAcknowledged)
     }
 
     async fn is_quorum_blocked(&self, mending: &BTreeSet<String>) -> bool {
@@ -463,7 +466,7 @@ impl member::etcd::Backend for Reached<'_, '_> {
         Ok(version.map(|version| version.number().1))
     }
 
-    async fn versions(&self, from: Option<u64>) -> Result<Versions, MemberApplyError> {
+    async fn versions(&self, from: Option<u64>) -> Result<ClusterVersions, MemberApplyError> {
         Ok(self
             .member
             .examined(self.host)
@@ -475,7 +478,11 @@ impl member::etcd::Backend for Reached<'_, '_> {
         self.member.set_downgrade(begins).await
     }
 
-    async fn inquire(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Result<Inquiry, MemberApplyError> {
+    async fn inquire(
+        &self,
+        sight: &ObservationWithPlan,
+        survey: Option<&Survey>,
+    ) -> Result<OwnershipEvidence, MemberApplyError> {
         self.member.inquire(&sight.observed, survey).await
     }
 

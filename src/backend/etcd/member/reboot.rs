@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::backend::etcd::member::RESTART;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::reboot::Machine;
+use crate::core::membership::reboot::MachineRebootInfo;
 use crate::host::{Host, RunError, Script, remote_text};
 
 fn script(title: &str, cluster: &ClusterModel) -> Script {
@@ -14,14 +14,14 @@ fn script(title: &str, cluster: &ClusterModel) -> Script {
         .include(RESTART)
 }
 
-pub(crate) async fn observe_before_reboot(host: &Host, cluster: &ClusterModel) -> Result<Machine, RunError> {
+pub(crate) async fn observe_before_reboot(host: &Host, cluster: &ClusterModel) -> Result<MachineRebootInfo, RunError> {
     let script = script("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
     let output = host.run_checked(&script).await?;
-    let shares: BTreeSet<String> = output.values("shares").take(20).map(remote_text::one_line).collect();
-    Ok(Machine {
-        boot: remote_text::name(output.value("boot").unwrap_or_default()),
-        shares,
-        starts_at_boot: output.value("not-enabled").is_none(),
+    let other_workloads: BTreeSet<String> = output.values("shares").take(20).map(remote_text::one_line).collect();
+    Ok(MachineRebootInfo {
+        boot_id: remote_text::name(output.value("boot").unwrap_or_default()),
+        other_workloads,
+        member_starts_at_boot: output.value("not-enabled").is_none(),
         has_data_in_memory: output.value("in-memory").is_some(),
     })
 }

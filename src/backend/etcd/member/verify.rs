@@ -11,13 +11,13 @@ use super::errors::MemberApplyError;
 use super::observe::{self, ObserveOptions};
 use crate::ambient::clock;
 use crate::config::distribution::Distribution;
-use crate::core::membership::damage::Damage;
-use crate::core::membership::health::{Fsyncs, Remark, remarks};
-use crate::core::membership::member::Service;
+use crate::core::membership::damage::DataDamage;
+use crate::core::membership::health::{FsyncStats, HealthWarning, health_warnings};
+use crate::core::membership::member::MemberServiceState;
 use crate::core::membership::pairs;
 use crate::core::membership::remedy::Remedy;
 use crate::core::reconcile::member::Pairs;
-use crate::core::topology::{Dialled, timing};
+use crate::core::topology::{DialResult, timing};
 use crate::etcd::api::{ApiError, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::metrics::active_peers;
@@ -42,7 +42,7 @@ pub(crate) struct Verified {
     /// Listed members whose connections were not verified, as they did not answer before either.
     pub outside: Vec<String>,
     /// Warnings about the member, although it is up.
-    pub remarks: Vec<Remark>,
+    pub remarks: Vec<HealthWarning>,
 }
 
 /// The directed pairs that a check could not confirm.
@@ -115,7 +115,7 @@ impl MemberApply<'_> {
     /// Whether the member's process still runs. Nothing is changed here, so a connection that was lost is only made again.
     pub(super) async fn runs(&self, host: &Host) -> Result<bool, MemberApplyError> {
         match observe::observe(host, self.member, self.layout, ObserveOptions::default()).await {
-            Ok(seen) => Ok(seen.service == Service::Running),
+            Ok(seen) => Ok(seen.service == MemberServiceState::Running),
             Err(error) if error.is_connection_error() => {
                 tracing::debug!(%error, "looking again");
                 Ok(true)
@@ -199,8 +199,8 @@ impl MemberApply<'_> {
             .values()
             .cloned()
             .partition(|name| in_scope(name) && !self.unreached(name));
-        let reached = pairs::by_name(&active_peers(&metrics), &names);
-        let mut lacking = pairs::missing(&servers_to_query, &reached);
+        let reached = pairs::connected_peers_by_name(&active_peers(&metrics), &names);
+        let mut lacking = pairs::disconnected_pairs(&servers_to_query, &reached);
         let moving = self.still_to_move(&members, &names);
         lacking.retain(|(from, to)| !moving.contains(to) || !reached.contains_key(from));
         if lacking.is_empty() && self.existed {
@@ -210,12 +210,12 @@ impl MemberApply<'_> {
             );
             let closed = closed::around(etcd_client, own, &others).await.into_iter();
             // Another member may listen at its new address only after its own restart, which checks that.
-            let closed = closed.filter(|one| one.to.name == *own || one.outcome != Dialled::Refused);
+            let closed = closed.filter(|one| one.to.name == *own || one.outcome != DialResult::Refused);
             lacking.extend(closed.map(|one| (one.from, one.to.name)));
         }
         if lacking.is_empty() {
             let own = metrics.get(&self.member.server);
-            let fsyncs = own.and_then(|own| own.fsyncs(None)).map(Fsyncs::from);
+            let fsyncs = own.and_then(|own| own.fsyncs(None)).map(FsyncStats::from);
             return Ok(Pairs::Connected(Verified {
                 outside,
                 remarks: self.remarks(looked.as_ref(), fsyncs),
@@ -234,8 +234,8 @@ impl MemberApply<'_> {
     fn still_to_move(&self, members: &[Member], names: &BTreeMap<u64, String>) -> BTreeSet<String> {
         let moving = members.iter().filter_map(|one| {
             let name = names.get(&one.id).filter(|name| **name != self.member.server)?;
-            let wanted = self.topology.peer_url(self.topology.find(name).ok()?.0).ok()?;
-            pairs::is_still_to_move(&one.peer_urls, &wanted).then(|| name.clone())
+            let wanted = self.topology.peer_url(self.topology.find_server(name).ok()?.0).ok()?;
+            pairs::is_listed_at_old_port(&one.peer_urls, &wanted).then(|| name.clone())
         });
         moving.collect()
     }
@@ -293,20 +293,23 @@ impl MemberApply<'_> {
         Some((output, clock::system_time()))
     }
 
-    fn remarks(&self, looked: Option<&(Output, SystemTime)>, fsyncs: Option<Fsyncs>) -> Vec<Remark> {
+    fn remarks(&self, looked: Option<&(Output, SystemTime)>, fsyncs: Option<FsyncStats>) -> Vec<HealthWarning> {
         let clock = looked.and_then(|(output, received)| ClockOffset::from_two_readings(output, *received));
         // On a new connection, one lost packet would multiply the mean.
         let measured = looked.map(|(output, _)| round_trips::least(output)).unwrap_or_default();
         let peers = self.topology.servers().keys().filter_map(|peer| {
-            let dialled = self.topology.dials(&self.member.server, peer.as_str()).ok()?;
+            let dialled = self
+                .topology
+                .peer_endpoint_from(&self.member.server, peer.as_str())
+                .ok()?;
             Some((peer.to_string(), *measured.get(&dialled.to_string())?))
         });
         let election = self
             .member
             .cluster
             .election_timeout
-            .unwrap_or(timing::DEFAULT.election_ms);
-        remarks(
+            .unwrap_or(timing::ETCD_DEFAULT_TIMING.election_timeout_ms);
+        health_warnings(
             fsyncs,
             clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
             &peers.collect(),
@@ -323,7 +326,7 @@ impl MemberApply<'_> {
         if !asked {
             return format!("  {from} does not respond, so it is not known which members it reaches");
         }
-        match self.topology.dials(from, to) {
+        match self.topology.peer_endpoint_from(from, to) {
             Ok(to_address) => format!(
                 "  {from} does not reach {to}, which it dials at {} port {}: allow TCP from {from} to that address and port",
                 to_address.address, to_address.port
@@ -342,17 +345,17 @@ impl MemberApply<'_> {
     }
 
     /// How to repair damaged data, and whether that is safe now.
-    pub(super) async fn advice(&self, damage: &Damage) -> String {
+    pub(super) async fn advice(&self, damage: &DataDamage) -> String {
         let server = self.member.server.clone();
         let remedy = match self.existed {
-            true => Remedy::Replace {
-                block: Distribution::Etcd.block(),
+            true => Remedy::ReplaceMember {
+                resource_type: Distribution::Etcd.block(),
                 server,
             },
             false => Remedy::MoveDataAsideByHand {
                 server,
-                unit: self.layout.unit_name(),
-                folder: self.layout.data_dir().to_string(),
+                service_unit: self.layout.unit_name(),
+                data_dir: self.layout.data_dir().to_string(),
             },
         };
         let standings = self.who_is_down().await;

@@ -7,7 +7,7 @@ use etcd_client::DowngradeOptions;
 use super::apply_context::MemberApply;
 use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
-use crate::core::membership::member::{MemberVersionReport, Versions};
+use crate::core::membership::member::{ClusterVersions, MemberVersionReport};
 use crate::core::topology::Topology;
 use crate::etcd::api::Status;
 use crate::etcd::layout::Layout;
@@ -39,12 +39,12 @@ pub(crate) enum OldApi {
     Keys,
 }
 
-pub(crate) fn version_report(own: bool, status: &Status) -> Option<MemberVersionReport> {
+pub(crate) fn version_report(is_changing_member: bool, status: &Status) -> Option<MemberVersionReport> {
     Some(MemberVersionReport {
-        own,
-        runs: Version::parse(&status.version).ok()?.number().1,
-        storage: status.storage_minor,
-        downgrade: status.downgrade_minor,
+        is_changing_member,
+        running_minor: Version::parse(&status.version).ok()?.number().1,
+        storage_minor: status.storage_minor,
+        downgrade_target: status.downgrade_minor,
     })
 }
 
@@ -58,7 +58,7 @@ impl Examined<'_> {
     }
 
     /// Asks all members. `from`: the minor version that this one has, if it is to go back from that.
-    pub(crate) async fn versions(&self, topology: &Topology, from: Option<u64>) -> Result<Versions, RunError> {
+    pub(crate) async fn versions(&self, topology: &Topology, from: Option<u64>) -> Result<ClusterVersions, RunError> {
         let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
         let reports = match self.etcd_client {
             Some(etcd_client) => etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await,
@@ -68,7 +68,7 @@ impl Examined<'_> {
             .iter()
             .filter_map(|(name, _, status)| version_report(name == self.server, status))
             .collect();
-        let data_is_newer = match from.filter(|_| !reports.iter().any(|says| says.own)) {
+        let stopped_member_has_newer_data = match from.filter(|_| !reports.iter().any(|says| says.is_changing_member)) {
             Some(from) => {
                 let script = self.script("looking for the version of the member's data");
                 let script = script.set("version", format!("3.{from}")).include(NEWER_DATA);
@@ -76,10 +76,10 @@ impl Examined<'_> {
             }
             None => false,
         };
-        Ok(Versions {
-            silent: servers.len().saturating_sub(reports.len()),
+        Ok(ClusterVersions {
+            unresponsive_count: servers.len().saturating_sub(reports.len()),
             reports,
-            data_is_newer,
+            stopped_member_has_newer_data,
         })
     }
 

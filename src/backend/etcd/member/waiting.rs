@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::apply_context::MemberApply;
 use super::errors::MemberApplyError;
-use crate::core::membership::damage::Damage;
+use crate::core::membership::damage::DataDamage;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member_state::MemberState;
 use crate::core::membership::quorum;
@@ -33,19 +33,19 @@ impl MemberApply<'_> {
     }
 
     /// Names those that are down. Of several members of one cluster the first one does.
-    pub(crate) async fn refusal(&self, refusal: MemberRefusal, damage: Option<Damage>) -> MemberApplyError {
+    pub(crate) async fn refusal(&self, refusal: MemberRefusal, damage: Option<DataDamage>) -> MemberApplyError {
         let server = self.member.server.clone();
         if let Some(damage) = damage {
             let advice = self.advice(&damage).await;
             return MemberApplyError::Copied { server, advice };
         }
-        if !refusal.may_pass() {
+        if !refusal.is_transient() {
             let down = Vec::new();
             return MemberApplyError::Refused { server, refusal, down };
         }
         let lost =
-            refusal == MemberRefusal::NoCluster && self.first_member().is_none() && self.is_all_data_gone().await;
-        let refusal = if lost { MemberRefusal::ClusterLost } else { refusal };
+            refusal == MemberRefusal::NoClusterToJoin && self.first_member().is_none() && self.is_all_data_gone().await;
+        let refusal = if lost { MemberRefusal::AllDataLost } else { refusal };
         if let Some(first) = self.session().once.note_refusal(&server) {
             let code: &'static str = refusal.into();
             return MemberApplyError::AsAnother { server, first, code };
@@ -59,7 +59,7 @@ impl MemberApply<'_> {
 
     /// Says for which members this one waits. Returns whether all of those stay down.
     pub(super) async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
-        if *refusal == MemberRefusal::NoCluster && self.is_all_data_gone().await {
+        if *refusal == MemberRefusal::NoClusterToJoin && self.is_all_data_gone().await {
             return true;
         }
         let down = self.who_is_down().await.down;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::Decoded;
 use crate::backend::k3s::observe::observe;
-use crate::core::membership::k3s::addresses::Occupancy;
-use crate::core::topology::{Dialled, ServerName};
+use crate::core::membership::k3s::addresses::MemberPresence;
+use crate::core::topology::{DialResult, ServerName};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::dialling;
 use crate::fleet::servers::each::on_each;
@@ -18,13 +18,17 @@ const SECONDS: u64 = 4;
 
 impl Decoded {
     /// What each server that is reached has of a member.
-    pub(crate) async fn occupancy(&self, connections: &Connections, within: Duration) -> BTreeMap<String, Occupancy> {
+    pub(crate) async fn occupancy(
+        &self,
+        connections: &Connections,
+        within: Duration,
+    ) -> BTreeMap<String, MemberPresence> {
         let cluster = &self.cluster;
         let observed = on_each(connections, &cluster.servers, within, false, |_, host| async move {
             let seen = observe(&host, cluster).await?;
-            let is_own = seen.holding.id.as_deref() == Some(cluster.id());
+            let is_own = seen.holding.cluster_id.as_deref() == Some(cluster.id());
             let node_ip = seen.option("node-ip").filter(|_| is_own);
-            Ok(Occupancy::from_contents(
+            Ok(MemberPresence::from_contents(
                 &seen.holding,
                 node_ip.and_then(|text| text.parse().ok()),
             ))
@@ -35,7 +39,9 @@ impl Decoded {
 
     /// The member address of a server, if that is on its loopback interface.
     pub(crate) fn extra_address(&self, server: &str) -> Option<Ipv4Addr> {
-        self.translation.as_ref()?.own_address(&ServerName::parse(server).ok()?)
+        self.translation
+            .as_ref()?
+            .extra_member_address(&ServerName::parse(server).ok()?)
     }
 
     /// The servers that can't reach the addresses that they are to get.
@@ -47,7 +53,7 @@ impl Decoded {
     ) -> BTreeMap<String, Ipv4Addr> {
         let new = |name: &str| {
             let stored = before.and_then(|before| before.translation.as_ref());
-            let stored = stored.and_then(|all| all.members().get(&ServerName::parse(name).ok()?));
+            let stored = stored.and_then(|all| all.member_addresses().get(&ServerName::parse(name).ok()?));
             self.extra_address(name).filter(|address| stored != Some(address))
         };
         let mut servers = self.cluster.servers.clone();
@@ -79,6 +85,6 @@ pub(super) fn dial_itself(script: Script) -> Script {
 pub(super) fn is_blocked(output: &Output) -> bool {
     matches!(
         dialling::outcomes(output, SECONDS).get("itself"),
-        Some(Dialled::TimedOut(_))
+        Some(DialResult::TimedOut(_))
     )
 }

@@ -9,8 +9,8 @@ use super::{Decoded, READ};
 use crate::backend::k3s::observe::{self, Observation};
 use crate::backend::k3s::{REMOVE, etcd_client};
 use crate::config::model::k3s::K3sClusterModel;
-use crate::core::membership::k3s::{Data, known};
-use crate::core::membership::server_location::{Machine, Server};
+use crate::core::membership::k3s::{DatastoreState, is_bootstrapped};
+use crate::core::membership::server_location::{LocatedServer, MachineIdentity};
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, Failure, Members};
 use crate::core::topology::{ClusterName, translation};
 use crate::etcd::wal::HAS_LOG;
@@ -43,12 +43,12 @@ pub(crate) struct Before {
 
 impl Before {
     /// The name of the server that a machine's member is of. Servers that were made by an earlier version have its address alone.
-    fn name_of(&self, machine: &Machine) -> Option<String> {
-        let said = machine.member.as_ref()?;
+    fn name_of(&self, machine: &MachineIdentity) -> Option<String> {
+        let said = machine.member_name.as_ref()?;
         let Some(address) = said.strip_prefix('@') else {
             return Some(said.clone());
         };
-        let mut members = self.decoded.translation.iter().flat_map(|all| all.members());
+        let mut members = self.decoded.translation.iter().flat_map(|all| all.member_addresses());
         let found = members.find(|(_, own)| own.to_string() == address);
         found.map(|(name, _)| name.to_string())
     }
@@ -67,14 +67,14 @@ pub(crate) fn places(
     decoded: &Decoded,
     before: Option<&Before>,
     observed: &Each<Observation>,
-) -> BTreeMap<String, Server> {
+) -> BTreeMap<String, LocatedServer> {
     let moved = |name: &str| before.is_none_or(|before| !before.decoded.cluster.servers.contains_key(name));
     server_location::servers(&decoded.topology, moved, |name| {
         let seen = observed.get(name)?.as_ref().ok()?;
         let mut machine = seen.machine.clone();
-        let holds = seen.holding.runs || seen.holding.data == Data::Etcd;
-        let ours = seen.holding.id.as_deref() == Some(decoded.cluster.id());
-        machine.member = before
+        let holds = seen.holding.is_running || seen.holding.data == DatastoreState::EtcdData;
+        let ours = seen.holding.cluster_id.as_deref() == Some(decoded.cluster.id());
+        machine.member_name = before
             .filter(|_| holds && ours)
             .and_then(|before| before.name_of(&machine));
         Some(machine)
@@ -90,7 +90,7 @@ pub(crate) async fn query_bootstrapped(connections: &Connections, cluster: &K3sC
     let observed = on_each(connections, &cluster.servers, READ, false, |_, host| async move {
         observe::observe(&host, cluster).await
     });
-    known(&observe::to_decision_input(&observed.await))
+    is_bootstrapped(&observe::to_decision_input(&observed.await))
         .inspect(|founded| session.observations.record_bootstrapped(*founded))
 }
 
@@ -147,7 +147,7 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
         names: &BTreeSet<String>,
         members: Members,
     ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
-        let table = ClusterName::parse(&self.cluster.name).map(|name| translation::table_name(&name));
+        let table = ClusterName::parse(&self.cluster.name).map(|name| translation::nft_table_name(&name));
         let data = match members {
             Members::Refuse => "refuse",
             Members::RefuseRunning => "aside",

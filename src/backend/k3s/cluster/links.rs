@@ -18,7 +18,7 @@ impl Decoded {
         within: Duration,
     ) -> Option<Linking<'a>> {
         let kept = before.and_then(|before| {
-            let traffic = before.translation.as_ref()?.traffic();
+            let traffic = before.translation.as_ref()?.link_traffic();
             Some(links::way_in::links_needed_for_cleanup(
                 connections,
                 &before.etcd,
@@ -32,7 +32,7 @@ impl Decoded {
             connections,
             cluster: &self.etcd,
             topology: &self.topology,
-            traffic: self.translation.as_ref()?.traffic(),
+            traffic: self.translation.as_ref()?.link_traffic(),
             rotation: self.cluster.link_key_rotation.as_deref(),
             before: before.map_or_else(BTreeSet::new, |before| linked(&before.topology)),
             within,
@@ -88,10 +88,10 @@ impl Decoded {
             script = script
                 .set(
                     "units",
-                    links::unit_names_for_server(&self.topology, all.traffic(), server).join(" "),
+                    links::unit_names_for_server(&self.topology, all.link_traffic(), server).join(" "),
                 )
                 .include(STOPPED);
-            script = links::observe_keys(script, &self.topology, all.traffic());
+            script = links::observe_keys(script, &self.topology, all.link_traffic());
         }
         if let Some(address) = self.extra_address(server) {
             script = addresses::dial_itself(script.set("member", address.to_string()));

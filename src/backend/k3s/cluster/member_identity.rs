@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Decoded;
 use crate::backend::k3s::observe::Observation;
-use crate::core::membership::server_location::Server;
+use crate::core::membership::server_location::LocatedServer;
 use crate::fleet::servers::address_check::MemberIdentifier;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::Each;
@@ -13,7 +13,7 @@ use crate::fleet::servers::each::Each;
 pub(super) fn member_identifier<'a>(
     connections: &'a Connections,
     decoded: &'a Decoded,
-    places: &BTreeMap<String, Server>,
+    places: &BTreeMap<String, LocatedServer>,
     observed: &'a Each<Observation>,
 ) -> Option<MemberIdentifier<'a>> {
     let seen = || {
@@ -24,7 +24,7 @@ pub(super) fn member_identifier<'a>(
     let peer_ca_pem = seen().find_map(|(_, seen)| seen.peer_ca_pem.as_deref())?;
     let is_own = |name: &String| {
         let machine = places.get(name).and_then(|place| place.machine.as_ref());
-        machine.is_some_and(|machine| machine.member.as_ref() == Some(name))
+        machine.is_some_and(|machine| machine.member_name.as_ref() == Some(name))
     };
     Some(MemberIdentifier {
         connections,
@@ -35,7 +35,7 @@ pub(super) fn member_identifier<'a>(
             .filter_map(|(name, seen)| Some((seen.option("node-name")?, name.clone())))
             .collect(),
         reached: seen()
-            .map(|(name, seen)| (name.clone(), seen.holding.runs && is_own(name)))
+            .map(|(name, seen)| (name.clone(), seen.holding.is_running && is_own(name)))
             .collect(),
     })
 }

@@ -15,8 +15,8 @@ use crate::backend::k3s::observe::{NO_FIB, Observation};
 use crate::backend::k3s::unit;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::K3sClusterModel;
-use crate::core::topology::timing::{K3S_ELECTION_MS, silent_after_ms};
-use crate::core::topology::{ServerName, Topology, Translation};
+use crate::core::topology::timing::{K3S_ELECTION_TIMEOUT_MS, peer_idle_timeout_ms};
+use crate::core::topology::{AddressTranslation, ServerName, Topology};
 use crate::etcd::reconnect::{Reconnect, Watched};
 use crate::host::Fragment;
 
@@ -32,14 +32,14 @@ pub(crate) struct Decoded {
     pub etcd: ClusterModel,
     pub topology: Topology,
     /// None where k3s has no etcd of its own.
-    pub translation: Option<Translation>,
+    pub translation: Option<AddressTranslation>,
     /// With a `datastore`: the rules that pods need where the servers advertise public addresses.
-    pub for_pods: Option<Translation>,
+    pub for_pods: Option<AddressTranslation>,
 }
 
 impl Decoded {
     /// The source of the servers' nftables rules, if they get any.
-    pub(crate) fn rules(&self) -> Option<&Translation> {
+    pub(crate) fn rules(&self) -> Option<&AddressTranslation> {
         self.translation.as_ref().or(self.for_pods.as_ref())
     }
 
@@ -50,8 +50,11 @@ impl Decoded {
             .as_ref()
             .filter(|_| self.etcd.closes_silent_connections());
         let watched = translation.map(|translation| {
-            let peers = translation.members().values().map(|address| (*address, PEERS).into());
-            Watched::to_addresses(peers, silent_after_ms(K3S_ELECTION_MS))
+            let peers = translation
+                .member_addresses()
+                .values()
+                .map(|address| (*address, PEERS).into());
+            Watched::to_addresses(peers, peer_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS))
         });
         Reconnect {
             name: unit::instance(&self.cluster.name),
@@ -62,10 +65,12 @@ impl Decoded {
     /// Adds what the server lacks for its own rules.
     fn with_needs(&self, server: &str, mut seen: Observation) -> Observation {
         let rules = self.rules().zip(ServerName::parse(server).ok());
-        if seen.no_fib && rules.is_some_and(|(rules, server)| rules.uses_fib(&server)) {
+        if seen.no_fib && rules.is_some_and(|(rules, server)| rules.needs_nft_fib_module(&server)) {
             seen.no_nftables = Some(NO_FIB.to_owned());
             if self.translation.is_some() {
-                seen.holding.lacks.get_or_insert_with(|| NO_FIB.to_owned());
+                seen.holding
+                    .missing_nat_requirement
+                    .get_or_insert_with(|| NO_FIB.to_owned());
             }
         }
         seen

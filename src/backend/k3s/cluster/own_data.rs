@@ -2,7 +2,7 @@
 
 use super::reconcile::K3sClusterBackend;
 use crate::backend::k3s::observe::{self, Observation};
-use crate::core::membership::k3s::own_data::recognised;
+use crate::core::membership::k3s::data_ownership::servers_with_recognized_data;
 use crate::fleet::servers::each::{Each, on_each};
 
 impl K3sClusterBackend<'_> {
@@ -15,7 +15,7 @@ impl K3sClusterBackend<'_> {
             let seen = seen.as_ref().ok()?;
             Some((name.as_str(), (&seen.holding, seen.peer_ca_pem.as_deref())))
         });
-        let own = recognised(cluster.id(), staying.len(), &reached.collect());
+        let own = servers_with_recognized_data(cluster.id(), staying.len(), &reached.collect());
         // A server that is new in the map had no member.
         let mut previous = before.decoded.cluster.servers.clone();
         previous.retain(|name, _| own.contains(name.as_str()));
@@ -25,9 +25,10 @@ impl K3sClusterBackend<'_> {
         });
         for (name, there) in observed.await {
             if let Some(Ok(here)) = staying.get_mut(&name)
-                && !there.is_ok_and(|there| there.holding.runs && there.machine.system != here.machine.system)
+                && !there
+                    .is_ok_and(|there| there.holding.is_running && there.machine.system_id != here.machine.system_id)
             {
-                here.holding.id = Some(cluster.id().to_owned());
+                here.holding.cluster_id = Some(cluster.id().to_owned());
             }
         }
     }

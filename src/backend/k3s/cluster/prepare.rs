@@ -2,7 +2,7 @@
 
 use super::{Decoded, UNTRANSLATE};
 use crate::backend::k3s::{directory, unit};
-use crate::core::topology::translation::table_name;
+use crate::core::topology::translation::nft_table_name;
 use crate::core::topology::{ClusterName, ServerName};
 use crate::fleet::servers::each::root_file;
 use crate::host::{Host, PRIVILEGE, RunError, Script};
@@ -52,7 +52,7 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, parts:
     } else if let Ok(of) = ClusterName::parse(&cluster.name) {
         script = script
             .set("cluster", &cluster.name)
-            .set("table", table_name(&of))
+            .set("table", nft_table_name(&of))
             .include(UNTRANSLATE)
             .line(r#"if [ -f "$etc/rules.nft" ]; then untranslate; remove_files "$etc/address" "$etc/translation" "$etc/rules.nft"; fi"#);
     }

@@ -17,17 +17,17 @@ use crate::backend::k3s::observe::{self, Observation};
 use crate::config::distribution::Distribution as Program;
 use crate::config::model::k3s::{DATA, K3sClusterModel};
 use crate::config::model::server::relocated;
-use crate::core::membership::bootstrap::Holding;
-use crate::core::membership::k3s::Data;
+use crate::core::membership::bootstrap::ServerContents;
+use crate::core::membership::k3s::DatastoreState;
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::preflight::Findings;
-use crate::core::membership::rerouting::NewPath;
-use crate::core::membership::server_location::{Misplaced, Server};
+use crate::core::membership::preflight::PreflightMeasurements;
+use crate::core::membership::rerouting::NewPathTest;
+use crate::core::membership::server_location::{LocatedServer, LocationError};
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, Failure, Members};
 use crate::core::reconcile::cluster::{self, Backend, Change, Kind, Observed, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
-use crate::core::topology::routes::{self, Route};
+use crate::core::topology::routes::{self, ChangedRoute};
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::fleet::links::Down;
@@ -65,13 +65,17 @@ pub(crate) struct FleetObservations {
 }
 
 /// `places` have the machines with the names of their members.
-fn observed(all: &Each<Observation>, places: &BTreeMap<String, Server>) -> cluster::Each {
+fn observed(all: &Each<Observation>, places: &BTreeMap<String, LocatedServer>) -> cluster::Each {
     let observed = |name: &String, seen: &Observation| Observed {
-        holding: Holding {
-            data: matches!(seen.holding.data, Data::Etcd | Data::Removed).then(|| DATA.to_owned()),
-            ..Holding::default()
+        holding: ServerContents {
+            member_data_dir: matches!(
+                seen.holding.data,
+                DatastoreState::EtcdData | DatastoreState::RemovedMemberData
+            )
+            .then(|| DATA.to_owned()),
+            ..ServerContents::default()
         },
-        runs: seen.holding.runs,
+        runs: seen.holding.is_running,
         machine: places
             .get(name)
             .and_then(|place| place.machine.as_ref())
@@ -113,23 +117,23 @@ impl K3sClusterBackend<'_> {
     }
 
     /// The pairs whose addresses change. [`Self::failed_check`] tries the links.
-    fn routes(&self) -> Vec<Route> {
+    fn routes(&self) -> Vec<ChangedRoute> {
         let Some((before, rules)) = self
             .before
             .and_then(|before| Some((&before.decoded, before.decoded.translation.as_ref()?)))
         else {
             return Vec::new();
         };
-        let mut routes = routes::changed(&before.topology, &self.decoded.topology);
-        routes.retain(|route| !route.is_linked);
+        let mut routes = routes::changed_routes(&before.topology, &self.decoded.topology);
+        routes.retain(|route| !route.uses_ssh_link);
         for route in &mut routes {
             // The present rules would send a connection to a member address along the old path, but only one to etcd's ports.
             let is_translated = rules
-                .members()
+                .member_addresses()
                 .values()
-                .any(|member| route.new.address.ip() == Some((*member).into()));
+                .any(|member| route.new_endpoint.address.ip() == Some((*member).into()));
             if let Some(port) = rules.join_ports().first().filter(|_| is_translated) {
-                (route.old.port, route.new.port) = (*port, *port);
+                (route.old_endpoint.port, route.new_endpoint.port) = (*port, *port);
             }
         }
         routes
@@ -160,7 +164,7 @@ impl K3sClusterBackend<'_> {
         self.previous.connections
     }
 
-    fn places(&self, observed: &Each<Observation>) -> BTreeMap<String, Server> {
+    fn places(&self, observed: &Each<Observation>) -> BTreeMap<String, LocatedServer> {
         places(self.decoded, self.before, observed)
     }
 
@@ -248,7 +252,7 @@ impl Admin for K3sClusterBackend<'_> {
         let mut list = survey.list.clone();
         list.entries
             .iter_mut()
-            .filter(|one| !one.known)
+            .filter(|one| !one.server_is_in_state)
             .for_each(|one| one.server = None);
         list
     }
@@ -292,7 +296,7 @@ impl Backend for K3sClusterBackend<'_> {
         &self,
         look: &FleetObservations,
         _: &cluster::Each,
-    ) -> BTreeMap<String, Vec<Misplaced>> {
+    ) -> BTreeMap<String, Vec<LocationError>> {
         let answering = member_identifier(
             self.connections(),
             self.decoded,
@@ -312,7 +316,7 @@ impl Backend for K3sClusterBackend<'_> {
         observed(&seen, &self.places(&seen))
     }
 
-    async fn try_new_paths(&self, look: &FleetObservations, _: &BTreeSet<String>) -> Vec<NewPath> {
+    async fn try_new_paths(&self, look: &FleetObservations, _: &BTreeSet<String>) -> Vec<NewPathTest> {
         let places = self.places(&look.staying);
         let new_paths = NewPaths {
             connections: self.connections(),
@@ -323,14 +327,14 @@ impl Backend for K3sClusterBackend<'_> {
             within: self.previous.within,
         };
         // A new machine has no member that could lose a path.
-        let has_member = |name: &String| !matches!(look.staying.get(name), Some(Ok(seen)) if !seen.holding.runs);
+        let has_member = |name: &String| !matches!(look.staying.get(name), Some(Ok(seen)) if !seen.holding.is_running);
         let mut routes = self.routes();
         routes.retain(|route| has_member(&route.from) && has_member(&route.to));
         new_paths.test(&routes).await
     }
 
-    async fn preflight(&self, _: &FleetObservations, _: &BTreeSet<String>) -> Findings {
-        Findings::default()
+    async fn preflight(&self, _: &FleetObservations, _: &BTreeSet<String>) -> PreflightMeasurements {
+        PreflightMeasurements::default()
     }
 
     async fn retire(&self, survey: &Survey, id: u64) -> Result<(), String> {

@@ -12,13 +12,13 @@ use super::program::Program;
 use crate::backend::k3s::etcd_client;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::API_PORT;
-use crate::core::membership::k3s::{K3sRefusal, NotNow};
+use crate::core::membership::k3s::{K3sChangeRefusal, K3sRefusal};
 use crate::core::membership::member::MemberRefusal;
-use crate::core::membership::ordering::Size;
+use crate::core::membership::ordering::ClusterSize;
 use crate::core::membership::quorum;
 use crate::core::reconcile::member::ReconcileMemberError;
 use crate::core::reconcile::session::Session;
-use crate::core::topology::{Topology, Translation};
+use crate::core::topology::{AddressTranslation, Topology};
 use crate::fleet::members::claim::Claim;
 use crate::fleet::members::down::{Down, who_is_down};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
@@ -32,13 +32,13 @@ pub(crate) struct K3sServerApply<'a> {
     pub server: &'a K3sServerModel,
     pub topology: &'a Topology,
     /// None where k3s has no etcd of its own.
-    pub translation: Option<&'a Translation>,
+    pub translation: Option<&'a AddressTranslation>,
     /// The same cluster, as the etcd client sees it.
     pub etcd: &'a ClusterModel,
     pub configuration: &'a str,
     pub token: Option<&'a Secret>,
     pub agent_token: Option<&'a Secret>,
-    pub size: Size,
+    pub size: ClusterSize,
     pub deadline: Instant,
     /// The object that is to have it.
     pub claim: &'a Claim,
@@ -74,9 +74,9 @@ impl K3sServerApply<'_> {
 
     /// The URL of the server to join through, in its own network if possible. The token says which authority to trust.
     pub(super) async fn way_in(&self, survey: &Survey) -> Result<(String, Secret), K3sApplyError> {
-        let own = self.topology.find(&self.server.server).ok();
+        let own = self.topology.find_server(&self.server.server).ok();
         let near = |name: &String| {
-            let other = self.topology.find(name).ok();
+            let other = self.topology.find_server(name).ok();
             other
                 .zip(own)
                 .map(|((_, other), (_, own))| (other.outbound_only, other.network != own.network))
@@ -91,9 +91,9 @@ impl K3sServerApply<'_> {
         for name in ways {
             let Some(address) = self
                 .topology
-                .dials(&self.server.server, &name)
+                .peer_endpoint_from(&self.server.server, &name)
                 .ok()
-                .and_then(|place| place.socket())
+                .and_then(|place| place.socket_addr())
             else {
                 continue;
             };
@@ -101,7 +101,8 @@ impl K3sServerApply<'_> {
             if let Some(token) = install::observe_installation(&host, self.server, "").await?.join_token {
                 // The translation leads a member's address to the near end of its link.
                 let linked = self.translation.filter(|_| address.ip().is_loopback());
-                let member = linked.and_then(|all| all.members().get(self.topology.find(&name).ok()?.0));
+                let member =
+                    linked.and_then(|all| all.member_addresses().get(self.topology.find_server(&name).ok()?.0));
                 let url = std::net::SocketAddr::new(member.map_or(address.ip(), |member| (*member).into()), API_PORT);
                 return Ok((format!("https://{url}"), token));
             }
@@ -117,7 +118,7 @@ impl K3sServerApply<'_> {
         let Some(server) = self.server.cluster.servers.get(name) else {
             return Err(K3sApplyError::Refused {
                 server: name.to_owned(),
-                refusal: K3sRefusal::Unreached("the server is not in `servers` of the cluster".to_owned()),
+                refusal: K3sRefusal::Unreachable("the server is not in `servers` of the cluster".to_owned()),
             });
         };
         Ok(self
@@ -203,19 +204,21 @@ impl K3sServerApply<'_> {
                 let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &server).await;
                 self.not_itself(tls.as_ref(), &damage).await
             }
-            ReconcileMemberError::Refused(MemberRefusal::K3s(NotNow::InTheWay(server, refusal)), _) => {
-                K3sApplyError::Refused { server, refusal }
-            }
-            ReconcileMemberError::Refused(MemberRefusal::K3s(NotNow::Differs(other, differences)), _) => {
-                K3sApplyError::Differs {
-                    server,
-                    other,
-                    differences,
-                    code,
-                }
-            }
+            ReconcileMemberError::Refused(
+                MemberRefusal::K3s(K3sChangeRefusal::BlockedByServer(server, refusal)),
+                _,
+            ) => K3sApplyError::Refused { server, refusal },
+            ReconcileMemberError::Refused(
+                MemberRefusal::K3s(K3sChangeRefusal::SharedOptionsDiffer(other, differences)),
+                _,
+            ) => K3sApplyError::Differs {
+                server,
+                other,
+                differences,
+                code,
+            },
             // Of several servers that waited for the same members, the first one names them.
-            ReconcileMemberError::Refused(refusal, _) if refusal.may_pass() => {
+            ReconcileMemberError::Refused(refusal, _) if refusal.is_transient() => {
                 match self.session().once.note_refusal(&server) {
                     Some(first) => not_now(format!("the error for server {first} gives the reason"), Vec::new()),
                     None => {
@@ -248,19 +251,19 @@ fn reason(refusal: &MemberRefusal, down: &[Down]) -> String {
              the apply starts it with the new settings",
             by_hand::stop("k3s")
         ),
-        MemberRefusal::NoCluster => format!(
+        MemberRefusal::NoClusterToJoin => format!(
             "no server that responds has an etcd leader, so there is no cluster to join. Bring back {names} first, and apply again"
         ),
-        MemberRefusal::Quorum { others, healthy } => format!(
-            "its old etcd member has lost its data, and can't be removed without a quorum. {} of the {others} other voters have to agree, but only \
+        MemberRefusal::NoQuorumToRemoveOldMember { other_voters, healthy } => format!(
+            "its old etcd member has lost its data, and can't be removed without a quorum. {} of the {other_voters} other voters have to agree, but only \
              {healthy} are healthy. Bring back {names} first, and apply again",
-            quorum(others)
+            quorum(other_voters)
         ),
         MemberRefusal::TooFewHealthyToAddMember { voters, healthy } => format!(
             "only {healthy} of {voters} voters are healthy, so no member can be added. Bring back {names} first, or remove dead servers from the \
              configuration. Then apply again"
         ),
-        MemberRefusal::Restart { voters, healthy } => format!(
+        MemberRefusal::RestartWouldLoseQuorum { voters, healthy } => format!(
             "a restart would cause quorum loss. Of {voters} voting members, {} have to stay healthy during the restart, but only {healthy} of the other \
              members are healthy. Bring back {names} first, and apply again",
             quorum(voters)

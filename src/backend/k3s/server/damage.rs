@@ -5,7 +5,7 @@ use super::errors::K3sApplyError;
 use crate::backend::k3s::etcd_client;
 use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::damage::Damage;
+use crate::core::membership::damage::DataDamage;
 use crate::etcd::api::TlsMaterial;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::health_checks::ClusterHealthChecks;
@@ -15,7 +15,7 @@ use crate::host::Host;
 
 impl K3sServerApply<'_> {
     /// Says what is wrong with the server's data, and what to do.
-    pub(super) async fn not_itself(&self, tls: Option<&TlsMaterial>, damage: &Damage) -> K3sApplyError {
+    pub(super) async fn not_itself(&self, tls: Option<&TlsMaterial>, damage: &DataDamage) -> K3sApplyError {
         let advice = self.advice(tls, damage).await;
         K3sApplyError::Copied {
             server: self.server.server.clone(),
@@ -30,7 +30,7 @@ impl K3sServerApply<'_> {
         Some(self.advice(tls.as_ref(), &damage).await)
     }
 
-    async fn advice(&self, tls: Option<&TlsMaterial>, damage: &Damage) -> String {
+    async fn advice(&self, tls: Option<&TlsMaterial>, damage: &DataDamage) -> String {
         let Some(etcd_client) = self.etcd_client(tls) else {
             return damage.to_string();
         };

@@ -1,9 +1,9 @@
 //! Why a k3s server is not up, as a user reads it.
 
 use crate::core::membership::k3s::K3sRefusal;
-use crate::core::membership::k3s::needs::Need;
-use crate::core::membership::k3s::shared::Difference;
-use crate::core::membership::k3s::tokens::Mismatch;
+use crate::core::membership::k3s::requirements::StartRequirement;
+use crate::core::membership::k3s::shared_options::OptionDifference;
+use crate::core::membership::k3s::tokens::TokenMismatch;
 use crate::core::membership::k3s::versions::VersionRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::reconcile::member::ReconcileMemberError;
@@ -48,10 +48,10 @@ pub(crate) enum K3sApplyError {
         refusal: VersionRefusal,
     },
     #[error("server {server} {need}.")]
-    Lacks { server: String, need: Need },
+    Lacks { server: String, need: StartRequirement },
     /// The token is not the cluster's.
     #[error("{0}.")]
-    Token(#[from] Mismatch),
+    Token(#[from] TokenMismatch),
     #[error("server {server} {refusal}.")]
     Refused {
         /// The server that is in the way.
@@ -85,7 +85,7 @@ pub(crate) enum K3sApplyError {
         server: String,
         /// One that is in.
         other: String,
-        differences: Vec<Difference>,
+        differences: Vec<OptionDifference>,
         /// The code of the refusal.
         code: &'static str,
     },
@@ -128,7 +128,7 @@ pub(crate) enum K3sApplyError {
     Unplugged(Vec<String>),
 }
 
-fn format_differences(differences: &[Difference]) -> String {
+fn format_differences(differences: &[OptionDifference]) -> String {
     let all: Vec<String> = differences.iter().map(ToString::to_string).collect();
     all.join(", ")
 }
@@ -148,7 +148,7 @@ impl K3sApplyError {
             Self::Token(mismatch) => return mismatch.into(),
             Self::NotNow { code: Some(code), .. } | Self::Differs { code, .. } => return code,
             Self::Clock(_) => return Code::ServerClockFarOff.into(),
-            Self::Copied { .. } => ReconcileMemberError::Refused(MemberRefusal::Copied, None),
+            Self::Copied { .. } => ReconcileMemberError::Refused(MemberRefusal::CopiedData, None),
             Self::Turn {
                 source: TurnError::Late(_) | TurnError::Behind(_),
                 ..
@@ -172,10 +172,10 @@ mod tests {
             server: "a1".to_owned(),
             from: "v1.33.8".to_owned(),
             to: "v1.32.9".to_owned(),
-            refusal: VersionRefusal::Back,
+            refusal: VersionRefusal::Downgrade,
         };
         assert_eq!(version.code(), "k3s-version-downgrade");
-        let token = K3sApplyError::Token(Mismatch::NotRotated);
+        let token = K3sApplyError::Token(TokenMismatch::UnknownToCluster);
         assert_eq!(token.code(), "k3s-token-not-rotated");
     }
 }

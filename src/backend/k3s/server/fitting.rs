@@ -7,9 +7,9 @@ use super::errors::K3sApplyError;
 use super::install::{self, Installed};
 use super::model::{TOKEN, shared};
 use crate::backend::k3s::peers::{Object, delete_object, peers};
-use crate::core::membership::k3s::needs::{Need, needs};
+use crate::core::membership::k3s::requirements::{StartRequirement, requirements_to_check};
 use crate::core::membership::k3s::tokens;
-use crate::core::membership::k3s::versions::{VersionRefusal, misfit};
+use crate::core::membership::k3s::versions::{VersionRefusal, first_incompatible_server};
 use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::each::{on_each, root_file};
 use crate::host::{Host, Script, Secret};
@@ -26,7 +26,7 @@ impl K3sServerApply<'_> {
         let is_as_wanted = seen.service().is_active() && before == Some(self.configuration);
         let (wanted, before) = (shared(self.configuration), before.map(shared));
         let interface = self.server.config.iter().find_map(|config| config.get("flannel-iface"));
-        for need in needs(
+        for need in requirements_to_check(
             &wanted,
             before.as_ref(),
             has_data,
@@ -35,7 +35,7 @@ impl K3sServerApply<'_> {
             interface.is_some(),
         ) {
             // The others take the file from the datastore when they restart.
-            if need == Need::EncryptionKey
+            if need == StartRequirement::EncryptionKeyFile
                 && peers(self.connections, &self.server.cluster)
                     .await
                     .values()
@@ -44,9 +44,9 @@ impl K3sServerApply<'_> {
                 continue;
             }
             let trial = match need {
-                Need::EncryptionKey => "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]",
-                Need::Interface => "ip link show dev \"$interface\" >/dev/null 2>&1",
-                Need::WireGuard => TRY_WIREGUARD,
+                StartRequirement::EncryptionKeyFile => "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]",
+                StartRequirement::FlannelInterface => "ip link show dev \"$interface\" >/dev/null 2>&1",
+                StartRequirement::WireGuardSupport => TRY_WIREGUARD,
             };
             let script = Script::new("checking the requirements of k3s")
                 .set("interface", interface.map_or("", String::as_str))
@@ -56,10 +56,10 @@ impl K3sServerApply<'_> {
                 let server = self.server.server.clone();
                 return Err(K3sApplyError::Lacks { server, need });
             }
-            if need == Need::WireGuard
+            if need == StartRequirement::WireGuardSupport
                 && before
                     .as_ref()
-                    .is_some_and(|before| before.is("flannel-backend", "vxlan"))
+                    .is_some_and(|before| before.has_value("flannel-backend", "vxlan"))
             {
                 self.check_all_have_wireguard().await?;
             }
@@ -83,7 +83,7 @@ impl K3sServerApply<'_> {
         lacking.map_or(Ok(()), |(server, _)| {
             Err(K3sApplyError::Lacks {
                 server,
-                need: Need::WireGuard,
+                need: StartRequirement::WireGuardSupport,
             })
         })
     }
@@ -92,7 +92,7 @@ impl K3sServerApply<'_> {
     pub(super) async fn fit_token(&self, host: &Host) -> Result<(), K3sApplyError> {
         let (cluster, token) = (&self.server.cluster, self.token.map(Secret::expose));
         if let (true, Some(token)) = (
-            tokens::is_new(token, &self.server.server, &peers(self.connections, cluster).await)?,
+            tokens::needs_token_update(token, &self.server.server, &peers(self.connections, cluster).await)?,
             token,
         ) {
             host.run_checked(
@@ -115,14 +115,14 @@ impl K3sServerApply<'_> {
         }
         let cluster = &self.server.cluster;
         let mut running = peers(self.connections, cluster).await;
-        running.retain(|name, peer| *name != self.server.server && peer.version.is_some());
+        running.retain(|name, peer| *name != self.server.server && peer.running_k3s_version.is_some());
         let versions: Vec<(&str, &str)> = running
             .iter()
-            .filter_map(|(name, peer)| Some((name.as_str(), peer.version.as_deref()?)))
+            .filter_map(|(name, peer)| Some((name.as_str(), peer.running_k3s_version.as_deref()?)))
             .collect();
-        match misfit(version, &versions, self.server.has_etcd()).filter(|_| is_new_version) {
+        match first_incompatible_server(version, &versions, self.server.has_etcd()).filter(|_| is_new_version) {
             // A server that is behind may catch up.
-            Some((.., VersionRefusal::Back)) if !seen.is_nothing() => {}
+            Some((.., VersionRefusal::Downgrade)) if !seen.is_nothing() => {}
             Some((other, runs, refusal)) => {
                 return Err(K3sApplyError::Skew {
                     to: version.to_owned(),
@@ -165,9 +165,10 @@ impl K3sServerApply<'_> {
             .members
             .iter()
             .any(|one| one.name.rsplit_once('-').is_some_and(|(name, _)| name == node));
-        let address = self
-            .translation
-            .and_then(|all| all.members().get(self.topology.find(&self.server.server).ok()?.0));
+        let address = self.translation.and_then(|all| {
+            all.member_addresses()
+                .get(self.topology.find_server(&self.server.server).ok()?.0)
+        });
         let Some(address) = address
             .filter(|_| self.server.has_agent() && !has_member)
             .map(ToString::to_string)
@@ -175,7 +176,11 @@ impl K3sServerApply<'_> {
             return Ok(());
         };
         // An outbound-only server runs no API server.
-        let has_api = |name: &&String| self.topology.find(name).is_ok_and(|(_, server)| !server.outbound_only);
+        let has_api = |name: &&String| {
+            self.topology
+                .find_server(name)
+                .is_ok_and(|(_, server)| !server.outbound_only)
+        };
         let on: Vec<&String> = answering.iter().filter(has_api).collect();
         loop {
             let stale = Object::StaleNode(&address);

@@ -1,7 +1,7 @@
 //! Observes and sets the interfaces of flannel on a server. [`crate::core::membership::k3s::flannel`] decides.
 
 use super::model::{K3sServerModel, shared};
-use crate::core::membership::k3s::flannel::{Interfaces, outdated_interfaces, private_interface};
+use crate::core::membership::k3s::flannel::{NetworkInterfaces, desired_flannel_iface, outdated_interfaces};
 use crate::host::{FileSpec, Fragment, Output, Script};
 
 /// The interface is known only on the server, so it is not among the options that a plan renders.
@@ -16,7 +16,7 @@ pub(super) fn add_observe_steps(script: Script, server: &K3sServerModel) -> Scri
         .include(OBSERVE_INTERFACES_SCRIPT)
 }
 
-pub(super) fn interfaces(output: &Output) -> Interfaces {
+pub(super) fn interfaces(output: &Output) -> NetworkInterfaces {
     let is_name = |name: &&str| {
         (1..16).contains(&name.len())
             && name
@@ -24,25 +24,25 @@ pub(super) fn interfaces(output: &Output) -> Interfaces {
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
     };
     let name = |key| output.value(key).filter(is_name).map(str::to_owned);
-    Interfaces {
-        private: name("flannel.private"),
-        default: name("flannel.default"),
-        written: name("flannel.written"),
-        is_chosen: output.value("flannel.chosen").is_some(),
+    NetworkInterfaces {
+        private_interface: name("flannel.private"),
+        default_route_interface: name("flannel.default"),
+        written_flannel_iface: name("flannel.written"),
+        user_sets_flannel_iface: output.value("flannel.chosen").is_some(),
     }
 }
 
 /// The value of `flannel-iface` that keeps this server's pods on the private network, if they need one.
-pub(crate) fn needed<'a>(server: &K3sServerModel, configuration: &str, seen: &'a Interfaces) -> Option<&'a str> {
+pub(crate) fn needed<'a>(server: &K3sServerModel, configuration: &str, seen: &'a NetworkInterfaces) -> Option<&'a str> {
     let is_chosen = server.config.iter().any(|config| config.contains_key("flannel-iface"));
-    private_interface(&shared(configuration), is_chosen, seen).filter(|_| server.has_agent())
+    desired_flannel_iface(&shared(configuration), is_chosen, seen).filter(|_| server.has_agent())
 }
 
 /// The value that the provider writes.
 pub(crate) fn interface_to_write<'a>(
     server: &K3sServerModel,
     configuration: &str,
-    seen: &'a Interfaces,
+    seen: &'a NetworkInterfaces,
 ) -> Option<&'a str> {
     needed(server, configuration, seen).filter(|_| server.cluster.private_flannel == Some(true))
 }

@@ -10,9 +10,9 @@ use super::model::{AGENT_TOKEN, CONFIGURATION, K3sServerModel, TOKEN};
 use crate::ambient::clock;
 use crate::backend::k3s::{INSTALLED, PROBES, PROGRAM, TRUST, directory, unit};
 use crate::config::model::k3s::DATA;
-use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::k3s::flannel::Interfaces;
-use crate::core::membership::k3s::renewal::{Expiring, expiring};
+use crate::core::membership::k3s::certificate_renewal::{ExpiringCertificates, find_expiring_certificates};
+use crate::core::membership::k3s::flannel::NetworkInterfaces;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::etcd::certificates::{ended, parse};
 use crate::etcd::wal;
 use crate::etcd::wal::{HAS_LOG, REPORT_WAL_HEAD_FUNCTION};
@@ -54,14 +54,14 @@ pub(crate) struct Installed {
     /// Whether systemd starts it again and again.
     pub ends_again: bool,
     /// The object of Terraform's that it belongs to.
-    pub object: Option<Incarnation>,
+    pub object: Option<TerraformObjectId>,
     /// It was to be restarted, and was not.
     pub pending: bool,
     /// Its member was removed from the cluster, as k3s itself reports.
     pub removed: bool,
     /// The purpose and expiry time of each expired certificate of its etcd.
     pub ended: BTreeMap<&'static str, OffsetDateTime>,
-    pub expiring: Option<Expiring>,
+    pub expiring: Option<ExpiringCertificates>,
     /// Whether it has a write-ahead log of etcd.
     pub has_data: bool,
     pub runs_without_wal: bool,
@@ -77,7 +77,7 @@ pub(crate) struct Installed {
     pub agent_token: Option<Secret>,
     /// Whether its file for `secrets-encryption` has no key, as `k3s secrets-encrypt enable` leaves it.
     pub encryption_without_key: bool,
-    pub interfaces: Interfaces,
+    pub interfaces: NetworkInterfaces,
 }
 
 impl Installed {
@@ -100,7 +100,7 @@ impl Installed {
         self.configuration.as_deref() == Some(configuration)
             && self.binary.as_deref() == Some(binary)
             && self.files.0.as_ref() == Some(&unit)
-            && self.interfaces.written.as_deref()
+            && self.interfaces.written_flannel_iface.as_deref()
                 == flannel::interface_to_write(server, configuration, &self.interfaces)
     }
 
@@ -111,7 +111,7 @@ impl Installed {
 
     /// Whether a restart is due for its certificates.
     pub(crate) fn is_to_renew(&self) -> bool {
-        self.runs() && self.expiring.is_some_and(|expiring| !expiring.restarted)
+        self.runs() && self.expiring.is_some_and(|expiring| !expiring.restart_did_not_renew)
     }
 
     /// Whether the program is another than the one with this SHA-256.
@@ -157,7 +157,7 @@ fn installed(output: &Output) -> Installed {
     let ends = all.filter_map(|pem| Some(parse(pem?).ok()?.not_after.unix_timestamp()));
     let restarted_with = output.value("restarted-with").and_then(|time| time.parse().ok());
     Installed {
-        expiring: expiring(ends, restarted_with, clock::now().unix_timestamp()),
+        expiring: find_expiring_certificates(ends, restarted_with, clock::now().unix_timestamp()),
         ended: ended(certificates, clock::now()),
         runs_without_wal: output.value("wal-deleted").is_some(),
         has_data: output.value("log-head").is_some(),
@@ -173,7 +173,7 @@ fn installed(output: &Output) -> Installed {
             .map(str::to_owned),
         active: service.name().map(str::to_owned),
         ends_again: service.is_starting() && service.was_restarted_often(),
-        object: output.value("object").and_then(Incarnation::parse),
+        object: output.value("object").and_then(TerraformObjectId::parse),
         pending: output.value("pending").is_some(),
         node_password: output.value("node-password").is_some(),
         removed: output.value("removed").is_some(),
@@ -300,7 +300,7 @@ pub(super) fn start(
         script = script.write_file(&FileSpec::owned_by_root(
             format!("{etc}/restarted-with"),
             0o644,
-            format!("{}\n", expiring.at),
+            format!("{}\n", expiring.earliest_expiry),
         ));
     }
     if !server.has_etcd() {

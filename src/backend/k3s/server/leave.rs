@@ -10,9 +10,9 @@ use crate::backend::k3s::{REMOVE, etcd_client, observe};
 use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DATA;
-use crate::core::membership::k3s::Data;
-use crate::core::membership::leaving::Leaving;
-use crate::core::topology::{Topology, Translation};
+use crate::core::membership::k3s::DatastoreState;
+use crate::core::membership::leaving::LeaveDecision;
+use crate::core::topology::{AddressTranslation, Topology};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::leave::{Leaver, Occupant, Steps};
 use crate::fleet::members::leaving::{Departed, StepError};
@@ -27,7 +27,7 @@ pub(crate) struct Leave<'a> {
     pub server: &'a K3sServerModel,
     pub topology: &'a Topology,
     /// None if k3s has no etcd of its own.
-    pub translation: Option<&'a Translation>,
+    pub translation: Option<&'a AddressTranslation>,
     /// The same cluster, as the etcd client sees it.
     pub etcd: &'a ClusterModel,
 }
@@ -61,8 +61,8 @@ impl Steps for Leave<'_> {
         let seen = observe::observe(host, &self.server.cluster).await?;
         // Without data of its own, one counts once it is ready.
         let ready = self.translation.is_some() || seen.holding.has_bootstrapped_marker;
-        let has_data = seen.holding.data != Data::Empty || seen.holding.unmounted.is_some();
-        let holds = (seen.holding.runs && ready) || (has_data && !seen.resting);
+        let has_data = seen.holding.data != DatastoreState::Empty || seen.holding.unmounted_mount_point.is_some();
+        let holds = (seen.holding.is_running && ready) || (has_data && !seen.resting);
         Ok(Occupant {
             needed: holds && !seen.left_running,
             resting: seen.resting,
@@ -73,7 +73,7 @@ impl Steps for Leave<'_> {
     async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), StepError> {
         // The member of a broken server has to leave all the same.
         let seen = observe::observe(host, &self.server.cluster).await.ok();
-        if let Some(point) = seen.and_then(|seen| seen.holding.unmounted) {
+        if let Some(point) = seen.and_then(|seen| seen.holding.unmounted_mount_point) {
             return Err(StepError::Unmounted(point));
         }
         let script = Script::new("looking for mounts in the data")
@@ -89,7 +89,7 @@ impl Steps for Leave<'_> {
     }
 
     async fn disconnect_member(&self, survey: &Survey) {
-        if survey.list.own().is_some_and(|own| !own.healthy) {
+        if survey.list.own_entry().is_some_and(|own| !own.is_healthy) {
             self.close_stale_connections(Some(survey), None).await;
         }
     }
@@ -106,7 +106,7 @@ impl Steps for Leave<'_> {
         etcd_client::end_stale_connections(self.connections, &self.server.cluster, self.translation, &names).await;
     }
 
-    async fn remove_from_server(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError> {
+    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<Departed, RunError> {
         let mode = self.server.on_destroy.as_deref().unwrap_or("keep_data");
         let script = Script::new("taking k3s off the server")
             .set("cluster", &self.server.cluster.name)
@@ -114,10 +114,10 @@ impl Steps for Leave<'_> {
             .set("mode", mode)
             .include(REMOVE);
         let script = match how {
-            Leaving::Rest => script.line("rest_k3s \"$cluster\" \"$mode\""),
-            Leaving::LeaveRunning => script.line("leave_running \"$cluster\" \"$mode\""),
+            LeaveDecision::StopAndKeepData => script.line("rest_k3s \"$cluster\" \"$mode\""),
+            LeaveDecision::LeaveRunning => script.line("leave_running \"$cluster\" \"$mode\""),
             // The cluster lives on, perhaps only on servers that its state does not have. It must not look as if it was never founded.
-            Leaving::Remove => script
+            LeaveDecision::RemoveAndStop => script
                 .set("id", self.server.cluster.id())
                 .line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\"")
                 .line("if [ -d \"$etc\" ]; then write_text \"$etc/founded\" \"$id\"; fi"),
@@ -131,8 +131,8 @@ impl Steps for Leave<'_> {
     }
 
     /// Deletes the node from Kubernetes, since nothing else does. If that fails, the server still leaves.
-    async fn after_leaving(&self, how: &Leaving) {
-        if matches!(how, Leaving::Rest | Leaving::LeaveRunning) || !self.server.has_agent() {
+    async fn after_leaving(&self, how: &LeaveDecision) {
+        if matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning) || !self.server.has_agent() {
             return;
         }
         let cluster = &self.server.cluster;

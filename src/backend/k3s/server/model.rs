@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 pub(crate) use crate::config::schema::k3s::{Install, K3sServerModel};
-use crate::core::membership::k3s::shared::Shared;
-use crate::core::topology::{Server, ServerName, Topology, Translation};
+use crate::core::membership::k3s::shared_options::SharedOptions;
+use crate::core::topology::{AddressTranslation, Server, ServerName, Topology};
 use crate::etcd::yaml;
 
 impl K3sServerModel {
@@ -122,12 +122,12 @@ pub(crate) const OWNED: &[(&str, &str)] = &[
 pub(crate) fn configuration(
     server: &K3sServerModel,
     topology: &Topology,
-    translation: Option<&Translation>,
+    translation: Option<&AddressTranslation>,
 ) -> Option<String> {
     let name = ServerName::parse(&server.server).ok()?;
     let place = topology.servers().get(&name)?;
     let own = match translation {
-        Some(all) => all.members().get(&name)?.to_string(),
+        Some(all) => all.member_addresses().get(&name)?.to_string(),
         None => place.private_address.to_string(),
     };
     let mut options: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -199,9 +199,9 @@ pub(crate) fn configuration(
     options.insert("tls-san".to_owned(), names);
     let advertises_another = match place.public_ip() {
         // k3s would advertise the public address to pods and agents, which are all in this network.
-        Some(_) => !Shared::from_config(&options).is("flannel-external-ip", "true"),
+        Some(_) => !SharedOptions::from_config(&options).has_value("flannel-external-ip", "true"),
         // It would advertise the member address, which no network routes.
-        None => !place.outbound_only && translation.is_some_and(|all| all.own_address(&name).is_some()),
+        None => !place.outbound_only && translation.is_some_and(|all| all.extra_member_address(&name).is_some()),
     };
     if advertises_another {
         options.insert("advertise-address".to_owned(), vec![place.private_address.to_string()]);
@@ -229,8 +229,8 @@ pub(crate) const AGENT_TOKEN: &str = "/etc/rancher/k3s/etcd-k3s.agent-token.";
 pub(super) const CONFIGURATION: &str = "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml";
 
 /// The shared options in a configuration file.
-pub(crate) fn shared(configuration: &str) -> Shared {
-    Shared::from_config(&read(configuration))
+pub(crate) fn shared(configuration: &str) -> SharedOptions {
+    SharedOptions::from_config(&read(configuration))
 }
 
 /// The names of the options in which two configuration files differ.

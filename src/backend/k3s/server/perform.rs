@@ -15,11 +15,14 @@ use super::install::{self, Installed, Permit};
 use super::program::{Program, provide, upload_ahead};
 use crate::backend::k3s::{directory, etcd_client};
 use crate::config::distribution::Distribution;
-use crate::core::membership::consistency::Disagreement;
-use crate::core::membership::damage::Damage;
-use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::member::{Data, Desired, MemberRefusal, Observed, PeerUrl, ReportedRole, Service, Start};
+use crate::core::membership::consistency::DataDivergence;
+use crate::core::membership::damage::DataDamage;
+use crate::core::membership::member::{
+    DataDirState, DesiredMember, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember, ReportedRole,
+    StartMode,
+};
 use crate::core::membership::member_list::MemberList;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::pairs;
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::member::k3s::reconcile_member;
@@ -84,10 +87,10 @@ impl K3sServerApply<'_> {
         };
         let desired = DesiredState {
             server: self.server.server.clone(),
-            member: Desired {
-                token: self.server.cluster.id().to_owned(),
-                size: self.size,
-                ..Desired::default()
+            member: DesiredMember {
+                cluster_token: self.server.cluster.id().to_owned(),
+                cluster_size: self.size,
+                ..DesiredMember::default()
             },
         };
         let limits = self.connections.limits(self.deadline)?;
@@ -177,7 +180,7 @@ impl Admin for Reached<'_, '_> {
     /// The version of etcd follows that of k3s, which has rules of its own.
     fn list(&self, survey: &Survey) -> MemberList {
         let mut list = survey.list.clone();
-        list.entries.iter_mut().for_each(|one| one.minor = None);
+        list.entries.iter_mut().for_each(|one| one.minor_version = None);
         list
     }
 
@@ -188,7 +191,7 @@ impl Admin for Reached<'_, '_> {
             .map_err(|source| K3sApplyError::Turn { server, source })
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
+    async fn compare(&self, survey: &Survey) -> Option<DataDivergence> {
         comparison::compare_surveyed_voters(survey, Distribution::K3s).await
     }
 
@@ -243,49 +246,49 @@ impl Backend for Reached<'_, '_> {
         Ok(seen)
     }
 
-    fn observed(&self, seen: &Installed) -> Observed {
+    fn observed(&self, seen: &Installed) -> ObservedMember {
         let K3sServerApply {
             server, configuration, ..
         } = self.up;
         let has_another_agent_token =
             seen.agent_token.as_ref().map(Secret::expose) != self.up.agent_token.map(Secret::expose);
-        Observed {
-            disk_inside: None,
-            bare: seen.is_nothing(),
+        ObservedMember {
+            nested_mount_point: None,
+            was_never_installed: seen.is_nothing(),
             data: if seen.removed {
-                Data::Removed
+                DataDirState::RemovedMemberData
             } else if seen.runs_without_wal {
-                Data::Deleted
+                DataDirState::WalDeleted
             } else if seen.has_data || !server.has_etcd() {
-                Data::Member
+                DataDirState::MemberData
             } else {
-                Data::Empty
+                DataDirState::Empty
             },
             service: if seen.runs() {
-                Service::Running
+                MemberServiceState::Running
             } else {
-                Service::Stopped
+                MemberServiceState::Stopped
             },
             restart_needed: self.program.get().is_some_and(|program| {
                 seen.is_to_be_restarted(server, configuration, &program.path)
                     || (seen.runs() && has_another_agent_token)
             }),
-            expired: !seen.ended.is_empty(),
-            ..Observed::to_be_restarted(server.cluster.id())
+            certificate_has_expired: !seen.ended.is_empty(),
+            ..ObservedMember::needing_restart(server.cluster.id())
         }
     }
 
-    fn owner(&self, seen: &Installed) -> Option<Incarnation> {
+    fn owner(&self, seen: &Installed) -> Option<TerraformObjectId> {
         seen.object.clone()
     }
 
-    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, K3sApplyError> {
+    async fn claim(&self, now: Option<&TerraformObjectId>) -> Result<bool, K3sApplyError> {
         Ok(self.up.claim.take(self.host, &self.folder(), now).await?)
     }
 
     async fn record_owner_in_cluster(&self, _: Option<&ReportedRole>) {
         if let Ok(Some(survey)) = self.survey(Some(self.name())).await
-            && let Some(id) = survey.list.own
+            && let Some(id) = survey.list.own_id
         {
             let in_cluster = InCluster {
                 cluster: &self.up.server.cluster.name,
@@ -295,7 +298,7 @@ impl Backend for Reached<'_, '_> {
         }
     }
 
-    async fn restore_owner(&self, before: Option<&Incarnation>) {
+    async fn restore_owner(&self, before: Option<&TerraformObjectId>) {
         self.up.claim.give_back(self.host, &self.folder(), before).await;
     }
 
@@ -303,15 +306,15 @@ impl Backend for Reached<'_, '_> {
         false
     }
 
-    fn peer_url(&self, _: &Survey) -> PeerUrl {
-        PeerUrl::OnlyDesired
+    fn peer_url(&self, _: &Survey) -> ListedPeerUrls {
+        ListedPeerUrls::OnlyDesired
     }
 
     fn data_id(&self, seen: &Installed) -> Option<u64> {
         seen.data_id.filter(|_| !seen.runs())
     }
 
-    fn copied(&self, seen: &Installed, survey: Option<&Survey>) -> Option<Damage> {
+    fn copied(&self, seen: &Installed, survey: Option<&Survey>) -> Option<DataDamage> {
         survey?.damage((self.name(), seen.runs()), seen.data_id)
     }
 
@@ -325,20 +328,20 @@ impl Backend for Reached<'_, '_> {
     async fn install(
         &self,
         seen: &Installed,
-        start: Start,
+        start: StartMode,
         survey: Option<&Survey>,
     ) -> Result<Installed, K3sApplyError> {
         let program = self.program().await?;
         let (token, permit) = match (start, survey) {
-            (Start::Bootstrap, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Bootstrap),
-            (Start::Bootstrap, _) => (self.up.token.cloned(), Permit::None),
-            (Start::Join, Some(survey)) => {
+            (StartMode::Bootstrap, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Bootstrap),
+            (StartMode::Bootstrap, _) => (self.up.token.cloned(), Permit::None),
+            (StartMode::Join, Some(survey)) => {
                 self.up.delete_stale_node(survey).await?;
                 let (url, token) = self.up.way_in(survey).await?;
                 (Some(token), Permit::Join(url))
             }
             // A new machine has the old data volume.
-            (Start::Resume, _) if seen.is_nothing() => (self.up.token.cloned(), Permit::None),
+            (StartMode::ResumeWithData, _) if seen.is_nothing() => (self.up.token.cloned(), Permit::None),
             _ => (None, Permit::None),
         };
         self.up
@@ -364,9 +367,9 @@ impl Backend for Reached<'_, '_> {
     /// A k3s that is ready has caught up.
     async fn query_status(&self, _: bool) -> Result<Result<ReportedRole, ()>, K3sApplyError> {
         let survey = self.survey(Some(self.name())).await?;
-        match survey.and_then(|survey| survey.list.own().cloned()) {
-            Some(own) if own.voter && own.healthy => Ok(Ok(ReportedRole::Voter)),
-            Some(own) if !own.voter && own.started => Ok(Ok(ReportedRole::Learner)),
+        match survey.and_then(|survey| survey.list.own_entry().cloned()) {
+            Some(own) if own.is_voter && own.is_healthy => Ok(Ok(ReportedRole::Voter)),
+            Some(own) if !own.is_voter && own.has_started => Ok(Ok(ReportedRole::Learner)),
             _ => Ok(self.up.connections.pause(AGAIN).await.map(Err)?),
         }
     }
@@ -376,7 +379,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     /// A survey does not count the answer of a copy.
-    async fn detect_wrong_identity(&self, _: &ReportedRole) -> Option<Damage> {
+    async fn detect_wrong_identity(&self, _: &ReportedRole) -> Option<DataDamage> {
         None
     }
 
@@ -410,15 +413,20 @@ impl Backend for Reached<'_, '_> {
         let servers: Vec<String> = self.last().healthy_servers.iter().cloned().collect();
         let connected =
             active_peers(&etcd_client::metrics_of(self.up.connections, &self.up.server.cluster, &servers).await);
-        let reached = pairs::by_name(&connected, &self.last().names);
-        let missing = pairs::missing(&servers, &reached)
+        let reached = pairs::connected_peers_by_name(&connected, &self.last().names);
+        let missing = pairs::disconnected_pairs(&servers, &reached)
             .into_iter()
             .filter(|(from, _)| reached.contains_key(from));
         let mut missing: Vec<String> = missing
             .map(|(from, to)| format!("{from} is not connected to {to}"))
             .collect();
         // All connections of an `outbound_only` server go through its links, and meet no firewall.
-        let is_direct = |name: &str| self.up.topology.find(name).is_ok_and(|(_, one)| !one.outbound_only);
+        let is_direct = |name: &str| {
+            self.up
+                .topology
+                .find_server(name)
+                .is_ok_and(|(_, one)| !one.outbound_only)
+        };
         if missing.is_empty()
             && self.up.previous.is_some()
             && is_direct(self.name())

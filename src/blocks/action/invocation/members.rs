@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use crate::config::distribution::Distribution;
-use crate::core::membership::maintenance::{Member, VersionAndProgress};
+use crate::core::membership::maintenance::{SurveyedMember, VersionAndProgress};
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
@@ -109,18 +109,18 @@ impl Members<'_> {
 }
 
 /// The member list as decisions need it.
-pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<Member> {
+pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<SurveyedMember> {
     let says = |status: &Status| {
         Some(VersionAndProgress {
             version: Version::parse(&status.version).ok()?.triple(),
-            applied: status.raft_applied_index,
-            committed: status.raft_index,
+            applied_index: status.raft_applied_index,
+            committed_index: status.raft_index,
         })
     };
-    let one = |member: &crate::etcd::api::Member| Member {
+    let one = |member: &crate::etcd::api::Member| SurveyedMember {
         id: member.id,
         name: server_name_or_id(survey, member.id),
-        voter: !member.is_learner,
+        is_voter: !member.is_learner,
         status: survey.healthy.get(&member.id).and_then(says),
     };
     survey.members.iter().map(one).collect()

@@ -9,7 +9,9 @@ use tokio::time::timeout;
 use crate::backend::etcd::member::reboot::{observe_before_reboot, reboot};
 use crate::blocks::action::invocation::Invocation;
 use crate::config::refusals::Code;
-use crate::core::membership::reboot::{Machine, RebootRefusal, check_links, check_machine};
+use crate::core::membership::reboot::{
+    MachineRebootInfo, RebootRefusal, check_is_not_only_relay, check_machine_may_reboot,
+};
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::host::Host;
 use crate::plugin::diagnostics::Diagnostic;
@@ -56,7 +58,7 @@ impl Reboots<'_> {
             )
             .await
             {
-                Ok(Ok((_, now))) if now.boot != before.boot => return Ok(()),
+                Ok(Ok((_, now))) if now.boot_id != before.boot_id => return Ok(()),
                 Ok(Ok(_)) => {}
                 Ok(Err(why)) => last = why,
                 Err(_) => "it does not respond".clone_into(&mut last),
@@ -67,7 +69,7 @@ impl Reboots<'_> {
         )))
     }
 
-    async fn allowed(&self, name: &str, answering: &BTreeSet<String>) -> Result<(Host, Machine), Diagnostic> {
+    async fn allowed(&self, name: &str, answering: &BTreeSet<String>) -> Result<(Host, MachineRebootInfo), Diagnostic> {
         let refused = |refusal: RebootRefusal| {
             let detail = format!("Server {name} was not rebooted: {refusal}.");
             self.invocation
@@ -79,18 +81,18 @@ impl Reboots<'_> {
         let others: Vec<(&str, bool)> = others
             .map(|other| (other.network.as_str(), other.outbound_only))
             .collect();
-        check_links(&others).map_err(refused)?;
+        check_is_not_only_relay(&others).map_err(refused)?;
         let looked = self.observe_machine(name, false).await;
         let (host, mut machine) = looked.map_err(|why| self.failed(name, &format!("it was not rebooted: {why}")))?;
         let own_boot = tokio::fs::read_to_string("/proc/sys/kernel/random/boot_id").await;
-        if own_boot.is_ok_and(|own| own.trim() == machine.boot) {
-            machine.shares.insert("this Terraform".to_owned());
+        if own_boot.is_ok_and(|own| own.trim() == machine.boot_id) {
+            machine.other_workloads.insert("this Terraform".to_owned());
         }
-        check_machine(&machine, self.allows_shared).map_err(refused)?;
+        check_machine_may_reboot(&machine, self.allows_shared).map_err(refused)?;
         Ok((host, machine))
     }
 
-    async fn observe_machine(&self, name: &str, patient: bool) -> Result<(Host, Machine), String> {
+    async fn observe_machine(&self, name: &str, patient: bool) -> Result<(Host, MachineRebootInfo), String> {
         let invocation = self.invocation;
         let server = invocation.model.server(name).map_err(|error| error.to_string())?;
         let host = invocation.connections.connect(server, QUERY_TIMEOUT * 3, patient).await;

@@ -12,12 +12,12 @@ use crate::ambient::clock;
 use crate::backend::etcd::status::{Rejected, StatusObservation, agreement};
 use crate::config::distribution::Distribution;
 use crate::config::schema::member::CERTIFICATES;
-use crate::core::membership::damage::copied;
-use crate::core::membership::health::{self, Elsewhere, MemberRole, Pair, judge};
-use crate::core::membership::maintenance::UNKNOWN_MEMBER;
+use crate::core::membership::damage::detect_copied_data;
+use crate::core::membership::health::{self, MemberRole, MembersWithoutServer, ObservedPair, evaluate_health};
+use crate::core::membership::maintenance::UNKNOWN_CORRUPT_MEMBER_ID;
 use crate::core::membership::sockets;
-use crate::core::topology::diagram::{Condition, Diagram, ObservedConnection};
-use crate::core::topology::{Dialled, Server, ServerName, Topology, address};
+use crate::core::topology::diagram::{Diagram, NodeHealth, ObservedConnection};
+use crate::core::topology::{DialResult, Server, ServerName, Topology, peer_address};
 use crate::etcd::api::{Alarm, Member, Status};
 use crate::etcd::certificates::parse;
 use crate::etcd::layout::unit_name;
@@ -66,9 +66,9 @@ pub(super) fn report(
         .iter()
         .map(|(name, look)| (name.to_string(), seen.judged(name, look)))
         .collect();
-    let mut health = judge(&judged, &pairs, &seen.elsewhere());
+    let mut health = evaluate_health(&judged, &pairs, &seen.elsewhere());
     let differs = looks.values().find_map(|look| look.differs.clone());
-    health.problems.extend(differs.map(health::Problem::DataDiffers));
+    health.problems.extend(differs.map(health::HealthProblem::DataDiffers));
     let followed = looks.values().filter_map(|look| Some(look.status.as_ref()?.leader));
     let leader = seen
         .agreed
@@ -85,7 +85,7 @@ pub(super) fn report(
         .next()
         .map(|status| status.cluster_id);
     let problems: Vec<Value> = health.problems.iter().map(|one| one.to_string().into()).collect();
-    state.set(STATUS.id(), topology.cluster().as_str());
+    state.set(STATUS.id(), topology.cluster_name().as_str());
     // If no server was reached, nothing is known.
     let asked = looks.values().any(|look| look.unreached.is_none());
     let known = |value: Value| if asked { value } else { Value::Null };
@@ -115,7 +115,7 @@ pub(super) fn report(
         // Strangers knock at every port. They matter if a peer may be among them.
         let lonely = pairs
             .iter()
-            .any(|pair| pair.to == name.as_str() && pair.connected != Some(true));
+            .any(|pair| pair.to == name.as_str() && pair.is_connected != Some(true));
         let member = seen.member(look, &judged[name.as_str()], lonely);
         (name.to_string(), member)
     });
@@ -124,8 +124,8 @@ pub(super) fn report(
     state.set(STATUS.links(), each);
     state.set(STATUS.relays(), links::value(topology));
     let diagram = seen.diagram(&judged, &pairs);
-    state.set(STATUS.diagram_mermaid(), diagram.mermaid());
-    state.set(STATUS.diagram_svg(), diagram.svg());
+    state.set(STATUS.diagram_mermaid(), diagram.to_mermaid());
+    state.set(STATUS.diagram_svg(), diagram.to_svg());
     state
 }
 
@@ -163,7 +163,7 @@ impl<'a> ObservedCluster<'a> {
     }
 
     /// The members that are on none of the servers, and their alarms.
-    fn elsewhere(&self) -> Elsewhere {
+    fn elsewhere(&self) -> MembersWithoutServer {
         let listed: BTreeMap<u64, String> = self
             .members
             .into_iter()
@@ -183,10 +183,10 @@ impl<'a> ObservedCluster<'a> {
             .collect();
         let whose = |id: &u64| match listed.get(id) {
             Some(member) => member.clone(),
-            None if *id == UNKNOWN_MEMBER => "no member in particular".to_owned(),
+            None if *id == UNKNOWN_CORRUPT_MEMBER_ID => "no member in particular".to_owned(),
             None => format!("a member that has left (ID {id:x})"),
         };
-        Elsewhere {
+        MembersWithoutServer {
             alarms: alarms
                 .into_iter()
                 .map(|(id, alarm)| (whose(id), alarm.to_string()))
@@ -197,11 +197,11 @@ impl<'a> ObservedCluster<'a> {
 
     fn judged(&self, name: &ServerName, look: &StatusObservation) -> health::ObservedMemberHealth {
         let server = self.topology.servers().get(name);
-        let id = self.id(name);
-        let listed = |members: &[Member]| match members.iter().find(|member| Some(member.id) == id) {
+        let member_id = self.id(name);
+        let listed = |members: &[Member]| match members.iter().find(|member| Some(member.id) == member_id) {
             Some(member) if member.is_learner => MemberRole::Learner,
             Some(_) => MemberRole::Voter,
-            None => MemberRole::Stranger,
+            None => MemberRole::NotListed,
         };
         let active = look.server.is_active();
         let no_leader = look.status.as_ref().filter(|status| !status.has_leader());
@@ -212,12 +212,15 @@ impl<'a> ObservedCluster<'a> {
         };
         let status = look.status.as_ref();
         // It takes part as another one, so it is not counted as this one.
-        let copied = status.and_then(|status| copied(name.as_str(), status.member_id, &self.names));
-        let unhealthy = copied.map(|damage| damage.to_string());
-        let unhealthy = unhealthy.or_else(|| look.status_error.clone()).or_else(no_quorum);
-        let unhealthy = unhealthy.or_else(|| no_leader.map(|_| "it has no leader".to_owned()));
-        let apart = id.is_some() && self.agreed.is_some_and(|agreed| look.has_quorum_without(agreed.leader));
-        let unhealthy = unhealthy.or_else(|| apart.then(|| "it has a separate quorum (split brain)".to_owned()));
+        let copied = status.and_then(|status| detect_copied_data(name.as_str(), status.member_id, &self.names));
+        let unhealthy_reason = copied.map(|damage| damage.to_string());
+        let unhealthy_reason = unhealthy_reason
+            .or_else(|| look.status_error.clone())
+            .or_else(no_quorum);
+        let unhealthy_reason = unhealthy_reason.or_else(|| no_leader.map(|_| "it has no leader".to_owned()));
+        let apart = member_id.is_some() && self.agreed.is_some_and(|agreed| look.has_quorum_without(agreed.leader));
+        let unhealthy_reason =
+            unhealthy_reason.or_else(|| apart.then(|| "it has a separate quorum (split brain)".to_owned()));
         let certificates = FILES.iter().filter_map(|(file, _, purpose)| {
             let end = parse(look.server.certificates.get(*file)?).ok()?.not_after;
             Some((
@@ -228,26 +231,26 @@ impl<'a> ObservedCluster<'a> {
         health::ObservedMemberHealth {
             network: server.map(|server| server.network.to_string()).unwrap_or_default(),
             outbound_only: server.is_some_and(|server| server.outbound_only),
-            unreached: look.unreached.clone(),
-            service: Some(look.server.service.clone()).filter(|_| look.unreached.is_none() && !active),
-            log_command: by_hand::log(&unit_name(self.topology.cluster())),
-            stop_command: Distribution::Etcd.stop(self.topology.cluster().as_str()),
-            unhealthy,
-            writes_stall: look.writes_stall,
-            id,
+            unreachable_reason: look.unreached.clone(),
+            inactive_service_state: Some(look.server.service.clone()).filter(|_| look.unreached.is_none() && !active),
+            log_command: by_hand::log(&unit_name(self.topology.cluster_name())),
+            stop_command: Distribution::Etcd.stop(self.topology.cluster_name().as_str()),
+            unhealthy_reason,
+            writes_are_stalled: look.writes_stall,
+            member_id,
             role: self.members.map(listed),
-            leader: look.status.as_ref().map(|status| status.leader),
-            ports_taken: look.server.ports_taken.clone(),
+            leader_id: look.status.as_ref().map(|status| status.leader),
+            ports_in_use: look.server.ports_taken.clone(),
             election_timeout_ms: look.server.election_timeout_ms,
             fsyncs: look.fsyncs,
-            alarms: self.alarms(id),
-            size: look
+            alarms: self.alarms(member_id),
+            db_size_and_quota: look
                 .metrics
                 .as_ref()
                 .and_then(|metrics| metrics.db_size.zip(metrics.quota)),
-            clock: look.server.clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
-            certificate_days: certificates.collect(),
-            snapshots: look.server.snapshots.as_ref().and_then(|look| look.error.clone()),
+            clock_offset_ms: look.server.clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
+            days_to_certificate_expiry: certificates.collect(),
+            scheduled_snapshot_error: look.server.snapshots.as_ref().and_then(|look| look.error.clone()),
         }
     }
 
@@ -259,7 +262,7 @@ impl<'a> ObservedCluster<'a> {
             .collect()
     }
 
-    fn pairs(&self) -> Vec<Pair> {
+    fn pairs(&self) -> Vec<ObservedPair> {
         let servers = self.topology.servers();
         let pairs = servers.iter().flat_map(|from| servers.iter().map(move |to| (from, to)));
         pairs
@@ -268,20 +271,20 @@ impl<'a> ObservedCluster<'a> {
             .collect()
     }
 
-    fn pair(&self, (from, viewer): (&ServerName, &Server), (to, peer): (&ServerName, &Server)) -> Pair {
+    fn pair(&self, (from, viewer): (&ServerName, &Server), (to, peer): (&ServerName, &Server)) -> ObservedPair {
         let here = self.observations.get(from);
-        let expected = address(viewer, peer).ok();
+        let expected = peer_address(viewer, peer).ok();
         // etcd may count a peer as lost that it hears all the time (see `crate::fleet::members::stale_connections`).
         let heard = || {
             let place = self.dialled(from, to, peer.peer_port)?;
             Some(here?.server.heard.contains(&place))
         };
-        let connected = here.and_then(|look| look.metrics.as_ref()).map(|metrics| {
+        let is_connected = here.and_then(|look| look.metrics.as_ref()).map(|metrics| {
             let id = self.id(to);
             let active = metrics.active_ids().into_iter().any(|active| Some(active) == id);
             active || heard() == Some(true)
         });
-        let configured = address(peer, viewer).ok().and_then(|address| address.ip());
+        let configured = peer_address(peer, viewer).ok().and_then(|address| address.ip());
         let known: BTreeSet<String> = [configured, self.source(from, to)]
             .into_iter()
             .flatten()
@@ -292,23 +295,24 @@ impl<'a> ObservedCluster<'a> {
             .into_iter()
             .flat_map(|look| &look.server.rejected)
             .find(|rejected| known.contains(&rejected.address));
-        Pair {
+        ObservedPair {
             from: from.to_string(),
             to: to.to_string(),
-            address: here.and_then(|look| {
+            hosts_file_address: here.and_then(|look| {
                 let (server, to) = (&look.server, to.as_str());
                 server.names.get(to).or_else(|| server.addresses.get(to)).cloned()
             }),
             expected_address: expected.map(|address| address.to_string()),
             port: peer.peer_port,
-            connected,
-            unreachable: here
+            is_connected,
+            dial_error: here
                 .and_then(|look| look.dialled.get(to.as_str()))
-                .filter(|dialled| !matches!(dialled, Dialled::Open(_)))
+                .filter(|dialled| !matches!(dialled, DialResult::Open(_)))
                 .map(ToString::to_string),
-            rejected: rejected.map(|Rejected { count, address, error }| (*count, address.clone(), error.clone())),
+            rejected_connections: rejected
+                .map(|Rejected { count, address, error }| (*count, address.clone(), error.clone())),
             round_trip_ms: self.round_trip(from, to, peer.peer_port),
-            packets: self
+            packets_sent_and_lost: self
                 .source(to, from)
                 .and_then(|source| here?.server.packets.get(&source).copied()),
         }
@@ -342,10 +346,10 @@ impl<'a> ObservedCluster<'a> {
             .collect();
         let others = servers.iter().filter(|(name, _)| *name != from && *name != to);
         let others: BTreeSet<IpAddr> = others
-            .filter_map(|(_, other)| address(peer, other).ok()?.ip())
+            .filter_map(|(_, other)| peer_address(peer, other).ok()?.ip())
             .collect();
-        let configured = address(peer, viewer).ok().and_then(|address| address.ip());
-        sockets::source(&outgoing, &there.incoming, configured, &others)
+        let configured = peer_address(peer, viewer).ok().and_then(|address| address.ip());
+        sockets::observed_source_address(&outgoing, &there.incoming, configured, &others)
     }
 
     /// `lonely`: a peer is not connected to it.
@@ -353,9 +357,12 @@ impl<'a> ObservedCluster<'a> {
         let (status, metrics) = (look.status.as_ref(), look.metrics.as_ref());
         let number = |of: &dyn Fn(&Status) -> Option<u64>| Value::from(status.and_then(of).map(large));
         let counter = |of: &dyn Fn(&Status) -> Option<u64>| if self.counters { number(of) } else { Value::Null };
-        let problem = judged.unreached.clone().or_else(|| {
-            let stopped = judged.service.as_ref().map(|state| format!("its service is {state}"));
-            stopped.or_else(|| judged.unhealthy.clone())
+        let problem = judged.unreachable_reason.clone().or_else(|| {
+            let stopped = judged
+                .inactive_service_state
+                .as_ref()
+                .map(|state| format!("its service is {state}"));
+            stopped.or_else(|| judged.unhealthy_reason.clone())
         });
         // A member that could not be asked may be well.
         let healthy = look
@@ -398,7 +405,7 @@ impl<'a> ObservedCluster<'a> {
         })
     }
 
-    fn pair_status(&self, pair: &Pair) -> Value {
+    fn pair_status(&self, pair: &ObservedPair) -> Value {
         let find = |name: &str| self.observations.keys().find(|known| known.as_str() == name);
         let (from, to) = (find(&pair.from), find(&pair.to));
         let source = from.zip(to).and_then(|(from, to)| self.source(from, to));
@@ -410,27 +417,29 @@ impl<'a> ObservedCluster<'a> {
                 .fold(0, |all: u64, (_, count)| all.saturating_add(*count))
         });
         let dialled = from.and_then(|from| self.observations.get(from)?.dialled.get(&pair.to));
-        let rejected = pair.rejected.as_ref().map_or(0, |(count, ..)| *count);
+        let rejected = pair.rejected_connections.as_ref().map_or(0, |(count, ..)| *count);
         let reached = to
             .and_then(|to| self.observations.get(to))
             .is_some_and(|look| look.unreached.is_none());
         object!(PAIR_STATUS {
             from: pair.from.as_str(),
             to: pair.to.as_str(),
-            connected: pair.connected,
-            reachable: dialled.map(|dialled| matches!(dialled, Dialled::Open(_))),
-            error: pair.unreachable.as_deref(),
-            address: pair.address.as_deref(),
+            connected: pair.is_connected,
+            reachable: dialled.map(|dialled| matches!(dialled, DialResult::Open(_))),
+            error: pair.dial_error.as_deref(),
+            address: pair.hosts_file_address.as_deref(),
             port: i64::from(pair.port),
             source_address: source.map(|address| address.to_string()),
             rtt_ms: self.steady_round_trip(pair),
-            loss_percent: pair.packets.map(|_| pair.loss_percent().unwrap_or(0.0).floor()),
+            loss_percent: pair
+                .packets_sent_and_lost
+                .map(|_| pair.loss_percent().unwrap_or(0.0).floor()),
             lost_streams: lost.map(large),
             rejected: Some(large(rejected)).filter(|_| reached)
         })
     }
 
-    fn steady_round_trip(&self, pair: &Pair) -> Option<f64> {
+    fn steady_round_trip(&self, pair: &ObservedPair) -> Option<f64> {
         let measured = self.measured.get(&(pair.from.clone(), pair.to.clone()));
         Some(steady::round_trip(
             pair.round_trip_ms?,
@@ -439,25 +448,28 @@ impl<'a> ObservedCluster<'a> {
         ))
     }
 
-    fn least_round_trip(&self, pair: &Pair) -> Option<f64> {
+    fn least_round_trip(&self, pair: &ObservedPair) -> Option<f64> {
         let (_, from) = self.observations.iter().find(|(name, _)| name.as_str() == pair.from)?;
         let address = from.server.addresses.get(&pair.to)?.parse().ok()?;
         let dialled = SocketAddr::new(address, pair.port);
         from.server.least_round_trips.get(&dialled.to_string()).copied()
     }
 
-    fn diagram(&self, judged: &BTreeMap<String, health::ObservedMemberHealth>, pairs: &[Pair]) -> Diagram {
+    fn diagram(&self, judged: &BTreeMap<String, health::ObservedMemberHealth>, pairs: &[ObservedPair]) -> Diagram {
         let condition = |(name, look): (&ServerName, &StatusObservation)| {
             let judged = judged.get(name.as_str())?;
             let status = look.status.as_ref();
-            let condition = if judged.unreached.is_some() || judged.service.is_some() || judged.unhealthy.is_some() {
-                Condition::Down
+            let condition = if judged.unreachable_reason.is_some()
+                || judged.inactive_service_state.is_some()
+                || judged.unhealthy_reason.is_some()
+            {
+                NodeHealth::Down
             } else if status.is_some_and(Status::is_leader) {
-                Condition::Leader
+                NodeHealth::Leader
             } else if judged.role == Some(MemberRole::Learner) {
-                Condition::Learner
+                NodeHealth::Learner
             } else {
-                Condition::Healthy
+                NodeHealth::Healthy
             };
             Some((name.to_string(), condition))
         };
@@ -466,9 +478,9 @@ impl<'a> ObservedCluster<'a> {
             from: pair.from.clone(),
             to: pair.to.clone(),
             rtt_ms: self.steady_round_trip(pair),
-            dead: pair.connected == Some(false) || pair.unreachable.is_some(),
+            is_dead: pair.is_connected == Some(false) || pair.dial_error.is_some(),
         });
-        let title = format!("etcd cluster {}", self.topology.cluster());
+        let title = format!("etcd cluster {}", self.topology.cluster_name());
         Diagram::from_topology(self.topology, &title).with_observations(&conditions, &pairs.collect::<Vec<_>>())
     }
 
@@ -479,7 +491,7 @@ impl<'a> ObservedCluster<'a> {
         let id = self.id(to).map(|id| format!("{id:x}"));
         // So near is only the end of a link.
         let servers = self.topology.servers();
-        let linked = servers.get(to)?.is_linked_from(&servers.get(from)?.network);
+        let linked = servers.get(to)?.is_reached_by_link_from(&servers.get(from)?.network);
         let kernel = look.server.round_trips.get(&self.dialled(from, to, port)?);
         let kernel = kernel.filter(|_| !linked);
         let probed = || look.metrics.as_ref()?.round_trips.get(&id?)?.mean();

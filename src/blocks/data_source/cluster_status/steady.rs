@@ -1,6 +1,6 @@
 //! Measured numbers as a state shows them. A number that differs at every read would change the state, and every output that uses it.
 
-use crate::core::membership::health::{Fsyncs, slow_disk};
+use crate::core::membership::health::{FsyncStats, slow_fsync_ms};
 
 /// The steps of a round trip between 1 and 10 ms, about a quarter apart, and so on for longer ones. Each has an exact binary form: Terraform compares the
 /// number that it got with the one that it reads from its state.
@@ -36,9 +36,9 @@ fn nearest(ms: f64, steps: impl Iterator<Item = f64>) -> Option<f64> {
 }
 
 /// A synchronous write in ms: as it is now if that is a problem, else the mean since the member started.
-pub(super) fn disk(now: Option<Fsyncs>, since_start: Option<(u64, f64, u64)>) -> Option<f64> {
+pub(super) fn disk(now: Option<FsyncStats>, since_start: Option<(u64, f64, u64)>) -> Option<f64> {
     let mean = since_start.map(|(_, mean, _)| mean);
-    let ms = slow_disk(now).or(mean)?;
+    let ms = slow_fsync_ms(now).or(mean)?;
     nearest(ms.max(DISK_STEPS[0]), DISK_STEPS.into_iter())
 }
 
@@ -77,11 +77,11 @@ mod tests {
 
     #[test]
     fn a_disk_is_as_it_mostly_is_until_it_is_a_problem() {
-        let all = |mean_ms, slow| {
-            Some(Fsyncs {
-                writes: 10,
+        let all = |mean_ms, slow_count| {
+            Some(FsyncStats {
+                count: 10,
                 mean_ms,
-                slow,
+                slow_count,
             })
         };
         assert_eq!(disk(all(40.0, 1), Some((1000, 2.0, 1))), Some(10.0));

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::{report, schema};
 use crate::backend::etcd::status::{self as look, StatusObservation};
-use crate::core::membership::health::Fsyncs;
+use crate::core::membership::health::FsyncStats;
 use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 use crate::etcd::api::{Member, Status};
 use crate::etcd::metrics::Metrics;
@@ -27,7 +27,7 @@ fn topology_with_servers(servers: &[(&str, &str)]) -> Topology {
         public_address: None,
         egress_addresses: Vec::new(),
         outbound_only: false,
-        ssh_link: false,
+        link_forwards_ssh: false,
         peer_port: 2380,
         client_port: 2379,
     };
@@ -53,7 +53,7 @@ fn fake_observation(number: &str, clock: &str) -> StatusObservation {
     output.elapsed = Duration::from_millis(10);
     StatusObservation {
         server: look::read(&output, &topology(), 2380, SystemTime::now()),
-        fsyncs: metrics.fsyncs(None).map(Fsyncs::from),
+        fsyncs: metrics.fsyncs(None).map(FsyncStats::from),
         metrics: Some(metrics),
         ..StatusObservation::default()
     }

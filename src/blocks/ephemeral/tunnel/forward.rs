@@ -173,10 +173,10 @@ impl Forward {
     }
 
     async fn dial(&self, name: &str) -> Option<Tunnel> {
-        let (_, place) = self.topology.find(name).ok()?;
+        let (_, place) = self.topology.find_server(name).ok()?;
         let server = self.cluster.server(name).ok()?;
         let host = self.connections.connect(server, QUERY_TIMEOUT, false).await.ok()?;
-        let mut addresses = vec![place.loopback()];
+        let mut addresses = vec![place.loopback_address()];
         if self.cluster.adopted_from.is_some() {
             addresses.push(place.private_address);
         }

@@ -1,8 +1,8 @@
 //! The texts about new machines.
 
 use crate::config::schema::cluster::CLUSTER;
+use crate::core::membership::machine_replacement::QuorumRisk;
 use crate::core::membership::quorum;
-use crate::core::membership::replacing::Risk;
 use crate::plugin::diagnostics::Diagnostic;
 
 const GUIDE: &str = "See \"Replace machines\" in the guide \"Add, remove and replace servers\".";
@@ -12,9 +12,9 @@ const GUIDE: &str = "See \"Replace machines\" in the guide \"Add, remove and rep
 #[strum(serialize_all = "kebab-case", prefix = "machines-")]
 pub(crate) enum Finding<'a> {
     #[strum(serialize = "may-be-replaced")]
-    MayBeReplaced { cluster: &'a str, risk: Risk },
+    MayBeReplaced { cluster: &'a str, risk: QuorumRisk },
     #[strum(serialize = "protected")]
-    Protected { cluster: &'a str, risk: Risk },
+    Protected { cluster: &'a str, risk: QuorumRisk },
     #[strum(serialize = "are-new")]
     AreNew { cluster: &'a str, servers: Vec<&'a str> },
 }
@@ -55,26 +55,26 @@ impl From<Finding<'_>> for Diagnostic {
     }
 }
 
-fn count(risk: &Risk, what: &str) -> String {
-    let absent = match risk.absent.is_empty() {
+fn count(risk: &QuorumRisk, what: &str) -> String {
+    let absent = match risk.unavailable_servers.is_empty() {
         true => String::new(),
         false => format!(
             " These servers have no data, are down, are unreachable, or are being removed: {}.",
-            risk.absent.join(", ")
+            risk.unavailable_servers.join(", ")
         ),
     };
-    let repair = match risk.down.is_empty() {
+    let repair = match risk.servers_with_member_down.is_empty() {
         true => String::new(),
         false => format!(
             " Repair {} first, in an apply that replaces no other machine.",
-            risk.down.join(", ")
+            risk.servers_with_member_down.join(", ")
         ),
     };
     format!(
         "These servers {what}: {}.{absent} That leaves {} of {} members, and a quorum needs {}.{repair}",
-        risk.replaced.join(", "),
-        risk.servers - risk.replaced.len() - risk.absent.len(),
-        risk.servers,
-        quorum(risk.servers)
+        risk.replaced_servers.join(", "),
+        risk.server_count - risk.replaced_servers.len() - risk.unavailable_servers.len(),
+        risk.server_count,
+        quorum(risk.server_count)
     )
 }

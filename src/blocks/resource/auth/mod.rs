@@ -64,7 +64,7 @@ impl AuthResource {
         }
         let role = api.role(access::ROOT, READ).await?.is_some();
         let user = api.user(access::ROOT, READ).await?;
-        perform(api, access::enabled(enabled, role, user.as_ref()), None).await?;
+        perform(api, access::calls_to_enable_auth(enabled, role, user.as_ref()), None).await?;
         // As root: that is what everything from now on depends on.
         Ok(api.confirm_quorum(READ).await?)
     }

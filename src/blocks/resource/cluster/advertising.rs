@@ -3,7 +3,7 @@
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::topology::{Advertised, Scheme, Topology};
+use crate::core::topology::{AdvertisedUrlKind, Scheme, Topology};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
 
@@ -26,11 +26,11 @@ pub(super) fn refine(
             },
         );
     }
-    let (kind, topology): (Advertised, _) = (from_value(planned.get(field)).ok()?, topology?);
-    if kind == Advertised::PublicAddresses && topology.scheme() == Scheme::Http {
+    let (kind, topology): (AdvertisedUrlKind, _) = (from_value(planned.get(field)).ok()?, topology?);
+    if kind == AdvertisedUrlKind::PublicAddresses && topology.scheme() == Scheme::Http {
         let is_from_import = config.get(field).is_null();
         return Some(ClusterRefusal::AdvertisedPublicWithoutTls { is_from_import }.into());
     }
-    let servers = kind.misleading(topology);
+    let servers = kind.servers_with_misleading_url(topology);
     (!servers.is_empty()).then(|| Warning::AdvertisedPrivateAcrossNetworks { servers }.into())
 }

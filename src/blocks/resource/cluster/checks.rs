@@ -13,10 +13,10 @@ use crate::blocks::snapshot::planned::note_restore;
 use crate::config::model::ca_checks;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
-use crate::core::membership::intent::Intent::{
-    self, Adopt, Bootstrap, Change, Destroy, NotYetKnown, Recover, Restore, RollBack,
+use crate::core::membership::intent::RunIntent::{
+    self, Adopt, Bootstrap, Destroy, MayReplaceLostCluster, Recover, Restore, RollBack, UpdateExisting,
 };
-use crate::core::membership::intent::{Existence, RequestedOperations};
+use crate::core::membership::intent::{ClusterExistence, RequestedOperations};
 use crate::core::reconcile::session;
 use crate::fleet::servers::blind;
 use crate::fleet::{command, links};
@@ -24,24 +24,24 @@ use crate::plugin::block::{PlanRequest, PlanResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-const ALL: &[Intent] = &[
+const ALL: &[RunIntent] = &[
     Bootstrap,
     Restore,
-    Change,
+    UpdateExisting,
     Adopt,
     Recover,
     RollBack,
-    NotYetKnown,
+    MayReplaceLostCluster,
     Destroy,
 ];
-const BOOTSTRAPPED_INTENTS: &[Intent] = &[Change, Adopt, Recover, RollBack, NotYetKnown];
+const BOOTSTRAPPED_INTENTS: &[RunIntent] = &[UpdateExisting, Adopt, Recover, RollBack, MayReplaceLostCluster];
 /// A rollback needs none of the members' data.
-const KEEPS_DATA: &[Intent] = &[Change, Adopt, Recover, NotYetKnown];
-const NEW: &[Intent] = &[Bootstrap, Restore];
+const KEEPS_DATA: &[RunIntent] = &[UpdateExisting, Adopt, Recover, MayReplaceLostCluster];
+const NEW: &[RunIntent] = &[Bootstrap, Restore];
 
 /// A plan whose values are final.
 struct Plan<'a> {
-    intent: Intent,
+    intent: RunIntent,
     prior: &'a Value,
     /// The state, with what this run knows of the founding.
     known: &'a Value,
@@ -97,32 +97,32 @@ impl ClusterResource {
         }
     }
 
-    fn intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> Intent {
+    fn intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> RunIntent {
         let recovery = recovering::pending_recovery(prior, planned);
         let asked = RequestedOperations {
             destroy: command::is_destroy(),
             recovery: recovery.is_some(),
             rollback: recovery.is_some_and(|recovery| recovery.rolls_back()),
-            snapshot: !planned.get(CLUSTER.restore()).is_null(),
+            restore_from_snapshot: !planned.get(CLUSTER.restore()).is_null(),
         };
         let is_untouched = |token| {
             let shown = self.connections.session(token).observations.shown();
             !shown.is_empty() && shown.values().all(|server| server.token.is_none())
         };
         let cluster = if founded == Some(false) {
-            Existence::Unfounded
+            ClusterExistence::NotBootstrapped
         } else if is_lost(&self.connections, prior, CLUSTER.token()) {
-            Existence::Lost
+            ClusterExistence::DataLost
         } else if prior
             .known(CLUSTER.adopted_from())
             .and(prior.known(CLUSTER.token()))
             .is_some_and(is_untouched)
         {
-            Existence::Foreign
+            ClusterExistence::RunByForeignService
         } else {
-            Existence::Bootstrapped
+            ClusterExistence::Bootstrapped
         };
-        Intent::decide(asked, cluster)
+        RunIntent::decide(asked, cluster)
     }
 
     /// No check changes the plan or depends on another one, and only those of the intent are run.
@@ -135,16 +135,16 @@ impl ClusterResource {
         } = plan;
         let connections = &*self.connections;
         #[rustfmt::skip]
-        let checks: [(&[Intent], BoxFuture<'_, Diagnostics>); 11] = [
+        let checks: [(&[RunIntent], BoxFuture<'_, Diagnostics>); 11] = [
             (ALL,              ready(of_values).boxed()),
-            (BOOTSTRAPPED_INTENTS,          async { plan::check_identity_unchanged(prior, planned, intent == NotYetKnown) }.boxed()),
+            (BOOTSTRAPPED_INTENTS,          async { plan::check_identity_unchanged(prior, planned, intent == MayReplaceLostCluster) }.boxed()),
             (KEEPS_DATA,       self.check_replaced_machines(prior, planned).boxed()),
-            (&[Change],        async { size::check_plan(prior, planned).into_iter().collect() }.boxed()),
+            (&[UpdateExisting],        async { size::check_plan(prior, planned).into_iter().collect() }.boxed()),
             (NEW,              async { self.check_lost_token_not_reused(prior, planned) }.boxed()),
             (ALL,              async { self.check_ca_keys(planned) }.boxed()),
             (ALL,              async { self.check_logins(prior, planned) }.boxed()),
             (ALL,              async { links::check_plan(connections, prior, planned) }.boxed()),
-            (&[Change, Adopt], async { older::check_plan(connections, prior, planned).into_iter().collect() }.boxed()),
+            (&[UpdateExisting, Adopt], async { older::check_plan(connections, prior, planned).into_iter().collect() }.boxed()),
             (ALL,              ready(conflicts).boxed()),
             (BOOTSTRAPPED_INTENTS,          async { renaming::refuse(connections, known, planned).await.into_iter().collect() }.boxed()),
         ];

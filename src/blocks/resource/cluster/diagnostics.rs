@@ -17,7 +17,7 @@ use crate::config::distribution::Distribution;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::server_location::Misplaced;
+use crate::core::membership::server_location::LocationError;
 use crate::core::membership::{bootstrap, server_removal};
 use crate::core::reconcile::cleanup::{Cause, CleanupReport, Failure, Left, Untouched};
 use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
@@ -39,8 +39,8 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
         None | Some(ReconcileClusterError::Preflight | ReconcileClusterError::NotRetired(_)) => {}
         Some(ReconcileClusterError::Snapshot(why)) => diagnostics.push(unusable(why)),
         Some(ReconcileClusterError::Misplaced(wrong)) => diagnostics.push(match other_cluster_tokens(wrong) {
-            Some(tokens) => left_by_previous_cluster(change.topology.cluster(), &tokens),
-            None => server_location::refuse_copies(cluster, wrong, &cleanup_command(change.topology.cluster()))
+            Some(tokens) => left_by_previous_cluster(change.topology.cluster_name(), &tokens),
+            None => server_location::refuse_copies(cluster, wrong, &cleanup_command(change.topology.cluster_name()))
                 .unwrap_or_else(|| server_location::refusal(cluster, wrong, &change.cluster.servers)),
         }),
         Some(
@@ -56,7 +56,11 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
             );
         }
         Some(ReconcileClusterError::BootstrapRefused(reasons)) => {
-            diagnostics.append(refusals(change.topology.cluster(), &change.cluster.servers, reasons));
+            diagnostics.append(refusals(
+                change.topology.cluster_name(),
+                &change.cluster.servers,
+                reasons,
+            ));
         }
         Some(ReconcileClusterError::ServerRemovalRefused(refused)) => {
             let refusal = change
@@ -99,9 +103,9 @@ fn unwritten(name: &str, Failure { cause, why }: &Failure) -> Diagnostic {
 }
 
 /// The tokens of the clusters that servers belong to, if nothing else is wrong with any of them.
-fn other_cluster_tokens(wrong: &BTreeMap<String, Vec<Misplaced>>) -> Option<Vec<(&str, &str)>> {
+fn other_cluster_tokens(wrong: &BTreeMap<String, Vec<LocationError>>) -> Option<Vec<(&str, &str)>> {
     let each = wrong.iter().map(|(name, wrong)| match wrong.as_slice() {
-        [Misplaced::OtherCluster(token)] => Some((name.as_str(), token.as_str())),
+        [LocationError::OtherCluster(token)] => Some((name.as_str(), token.as_str())),
         _ => None,
     });
     each.collect()
@@ -137,7 +141,7 @@ fn refusals(
     let is_there = |reason: &bootstrap::BootstrapRefusal| {
         matches!(
             reason,
-            bootstrap::BootstrapRefusal::OtherCluster(_) | bootstrap::BootstrapRefusal::HoldsData(_)
+            bootstrap::BootstrapRefusal::OtherCluster(_) | bootstrap::BootstrapRefusal::HasMemberData(_)
         )
     };
     let mut is_there = reasons.values().flatten().any(is_there);
@@ -154,7 +158,7 @@ fn refusals(
         }
         let at = CLUSTER.servers().entry(server);
         let at = match reasons.first() {
-            Some(bootstrap::BootstrapRefusal::PortTaken(..)) => at.join(SERVER.peer_port()),
+            Some(bootstrap::BootstrapRefusal::PortInUse(..)) => at.join(SERVER.peer_port()),
             _ => at,
         };
         let error = Diagnostic::error(format!("Cluster {cluster} can't be bootstrapped"), detail).at(at);
@@ -183,7 +187,7 @@ fn server_removal_error(
          into `servers`, with an etcd_member on it, and apply. The provider takes the member over as it is. Then remove both, and apply."
     );
     let listed = refused.iter().find_map(|(name, refusal)| match refusal {
-        server_removal::ServerRemovalRefusal::Listed(id) => Some((name, id)),
+        server_removal::ServerRemovalRefusal::MemberStillListed(id) => Some((name, id)),
         _ => None,
     });
     let other = now
@@ -191,7 +195,7 @@ fn server_removal_error(
         .iter()
         .find(|(name, _)| before.cluster.servers.contains_key(name.as_str()));
     if let (Some((name, id)), Some((other, place))) = (listed, other) {
-        let endpoint = SocketAddr::new(place.loopback(), place.client_port);
+        let endpoint = SocketAddr::new(place.loopback_address(), place.client_port);
         let scheme = now.scheme();
         let certificates = if before.cluster.tls_enabled() {
             format!(

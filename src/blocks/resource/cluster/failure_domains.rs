@@ -12,8 +12,8 @@ pub(super) fn value(topology: &Topology) -> Value {
     object!(FAILURE_DOMAINS {
         voters: number(domains.voters),
         quorum: number(domains.quorum),
-        failures_tolerated: number(domains.tolerated),
-        expendable_networks: networks(&domains.expendable),
-        critical_networks: networks(&domains.critical)
+        failures_tolerated: number(domains.tolerated_server_failures),
+        expendable_networks: networks(&domains.expendable_networks),
+        critical_networks: networks(&domains.critical_networks)
     })
 }

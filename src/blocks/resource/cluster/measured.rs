@@ -9,8 +9,8 @@ use crate::config::model::preflight::{PreflightModel, fresh};
 use crate::config::schema::cluster::{CLUSTER, MEASURED, MEASURED_PAIR};
 use crate::config::schema::server::SERVER;
 use crate::core::membership::leadership;
-use crate::core::membership::preflight::{Findings, Outcome, percent};
-use crate::core::topology::{Server, Timing, Topology, timing};
+use crate::core::membership::preflight::{DialOutcome, PreflightMeasurements, packet_loss_percent};
+use crate::core::topology::{RaftTiming, Server, Topology, timing};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -77,8 +77,8 @@ pub(super) fn refine(
         set_timing(planned, unset_timing(prior, config, longest), config);
     }
     let lowered = config.known(CLUSTER.election_timeout()).filter(|chosen| {
-        *chosen < i64::from(timing::SHORTEST_ELECTION_MS)
-            && before.is_some_and(|before| *chosen < i64::from(before.election_ms))
+        *chosen < i64::from(timing::MIN_ELECTION_TIMEOUT_MS)
+            && before.is_some_and(|before| *chosen < i64::from(before.election_timeout_ms))
     });
     match lowered {
         Some(chosen) => diagnostics.push(ClusterRefusal::ElectionTimeoutTooShort { chosen }.into()),
@@ -87,22 +87,22 @@ pub(super) fn refine(
 }
 
 /// The timing for what the configuration leaves open. It stays as it is, unless it may follow from a short timeout that is no longer configured.
-fn unset_timing(prior: &Value, config: &Value, longest: Option<f64>) -> Timing {
-    let rule = Timing::for_round_trip(longest.unwrap_or(0.0));
+fn unset_timing(prior: &Value, config: &Value, longest: Option<f64>) -> RaftTiming {
+    let rule = RaftTiming::for_round_trip(longest.unwrap_or(0.0));
     let Some(before) = before(prior) else {
-        return timing::DEFAULT;
+        return timing::ETCD_DEFAULT_TIMING;
     };
     // An adopted cluster has its own timing.
     let least = match prior.get(CLUSTER.adopted_from()).is_null() {
-        true => timing::DEFAULT.election_ms,
-        false => timing::SHORTEST_ELECTION_MS,
+        true => timing::ETCD_DEFAULT_TIMING.election_timeout_ms,
+        false => timing::MIN_ELECTION_TIMEOUT_MS,
     };
     let timeout_changes = match config.known(CLUSTER.election_timeout()) {
-        Some(chosen) => chosen != i64::from(before.election_ms),
-        None => before.election_ms < least,
+        Some(chosen) => chosen != i64::from(before.election_timeout_ms),
+        None => before.election_timeout_ms < least,
     };
     if timeout_changes {
-        before.or_longer(rule)
+        before.max_per_field(rule)
     } else {
         before
     }
@@ -111,8 +111,8 @@ fn unset_timing(prior: &Value, config: &Value, longest: Option<f64>) -> Timing {
 /// `longest` is the longest round trip in ms, if any was measured.
 fn short_timeout_warning(config: &Value, longest: Option<f64>) -> Option<Diagnostic> {
     let chosen = config.known(CLUSTER.election_timeout())?;
-    let least = (10.0 * longest.unwrap_or(0.0)).max(timing::SHORTEST_ELECTION_MS.into());
-    let advised = Timing::for_round_trip(longest.unwrap_or(0.0)).election_ms;
+    let least = (10.0 * longest.unwrap_or(0.0)).max(timing::MIN_ELECTION_TIMEOUT_MS.into());
+    let advised = RaftTiming::for_round_trip(longest.unwrap_or(0.0)).election_timeout_ms;
     let is_short = f64::from(u32::try_from(chosen).ok()?) < least && chosen < i64::from(advised);
     is_short.then(|| {
         Warning::ElectionTimeoutShort {
@@ -156,16 +156,16 @@ fn is_between(pair: &Value, from: &str, to: &str) -> bool {
     pair.known(MEASURED_PAIR.from()) == Some(from) && pair.known(MEASURED_PAIR.to()) == Some(to)
 }
 
-fn before(prior: &Value) -> Option<Timing> {
+fn before(prior: &Value) -> Option<RaftTiming> {
     let number = |name: Field<i64>| u32::try_from(prior.known(name)?).ok();
-    Some(Timing {
-        heartbeat_ms: number(CLUSTER.heartbeat_interval())?,
-        election_ms: number(CLUSTER.election_timeout())?,
+    Some(RaftTiming {
+        heartbeat_interval_ms: number(CLUSTER.heartbeat_interval())?,
+        election_timeout_ms: number(CLUSTER.election_timeout())?,
     })
 }
 
 /// Sets what the configuration leaves open.
-fn set_timing(planned: &mut Value, computed: Timing, config: &Value) {
+fn set_timing(planned: &mut Value, computed: RaftTiming, config: &Value) {
     let values = TIMING.map(|name| config.get(name));
     if values.iter().any(|value| value.is_unknown()) {
         for (name, value) in TIMING.into_iter().zip(values) {
@@ -176,9 +176,9 @@ fn set_timing(planned: &mut Value, computed: Timing, config: &Value) {
         return;
     }
     let [heartbeat, election] = values.map(|value| value.as_i64().and_then(|ms| u32::try_from(ms).ok()));
-    let timing = computed.with(heartbeat, election);
-    planned.set(CLUSTER.heartbeat_interval(), i64::from(timing.heartbeat_ms));
-    planned.set(CLUSTER.election_timeout(), i64::from(timing.election_ms));
+    let timing = computed.with_overrides(heartbeat, election);
+    planned.set(CLUSTER.heartbeat_interval(), i64::from(timing.heartbeat_interval_ms));
+    planned.set(CLUSTER.election_timeout(), i64::from(timing.election_timeout_ms));
 }
 
 /// The networks that the state doesn't have; `None` while they are not known.
@@ -198,7 +198,9 @@ fn pairs(prior: &Value, topology: &Topology) -> Vec<Value> {
     let pairs = prior.known(CLUSTER.measured().links()).unwrap_or_default();
     let is_unchanged = |pair: &&Value| {
         let (from, to) = (pair.known(MEASURED_PAIR.from()), pair.known(MEASURED_PAIR.to()));
-        let dials = from.zip(to).and_then(|(from, to)| topology.dials(from, to).ok());
+        let dials = from
+            .zip(to)
+            .and_then(|(from, to)| topology.peer_endpoint_from(from, to).ok());
         dials.is_some_and(|address| pair.known(MEASURED_PAIR.address()) == Some(address.to_string().as_str()))
     };
     pairs.iter().filter(is_unchanged).cloned().collect()
@@ -239,7 +241,7 @@ pub(super) fn set_majority_round_trips(block: &mut Value, topology: &Topology) {
             .values()
             .filter(|other| other.name != own.name && !is_relayed(other));
         let round_trips = others.map(|other| between(own, other)).collect::<Option<_>>()?;
-        let ms = leadership::to_majority(servers.len(), round_trips)?;
+        let ms = leadership::round_trip_to_majority(servers.len(), round_trips)?;
         Some((own.name.to_string(), Value::from(i64::from(ms))))
     });
     block.set(CLUSTER.measured().majority_round_trip_ms(), Value::Map(each.collect()));
@@ -297,12 +299,12 @@ fn source_addresses(pairs: &[Value], topology: &Topology) -> Value {
         ) else {
             continue;
         };
-        let known = topology.find(from).is_ok_and(|(_, server)| {
+        let known = topology.find_server(from).is_ok_and(|(_, server)| {
             let mut own = server.egress_addresses.clone();
             own.push(server.private_address);
             own.extend(server.public_ip());
             // The address behind a name changes, so no list has it.
-            server.public_name().is_some() || own.iter().any(|address| address.to_canonical().to_string() == source)
+            server.public_dns_name().is_some() || own.iter().any(|address| address.to_canonical().to_string() == source)
         });
         if !known {
             all.entry(from.to_owned()).or_default().insert(source.to_owned());
@@ -318,7 +320,10 @@ fn unmeasured(topology: &Topology, (from, to): (&str, &str)) -> Value {
     object!(MEASURED_PAIR {
         from,
         to,
-        address: topology.dials(from, to).ok().map(|place| place.to_string()),
+        address: topology
+            .peer_endpoint_from(from, to)
+            .ok()
+            .map(|place| place.to_string()),
         source_address: Value::Null,
         round_trip_ms: Value::Null,
         loss_percent: Value::Null
@@ -329,7 +334,7 @@ fn unmeasured(topology: &Topology, (from, to): (&str, &str)) -> Value {
 pub(super) fn complete(
     state: &mut Value,
     prior: &Value,
-    findings: &Findings,
+    findings: &PreflightMeasurements,
     topology: &Topology,
     config: &Value,
 ) -> Diagnostics {
@@ -358,10 +363,10 @@ pub(super) fn complete(
     {
         put(state, all, topology);
     }
-    let rule = Timing::for_round_trip(longest.unwrap_or(0.0));
+    let rule = RaftTiming::for_round_trip(longest.unwrap_or(0.0));
     let before = before(prior);
     if TIMING.iter().any(|name| state.get(name).is_unknown()) {
-        set_timing(state, before.map_or(rule, |before| before.or_longer(rule)), config);
+        set_timing(state, before.map_or(rule, |before| before.max_per_field(rule)), config);
     }
     if !findings.pairs.is_empty() {
         diagnostics.extend(short_timeout_warning(config, longest));
@@ -369,17 +374,19 @@ pub(super) fn complete(
     diagnostics
 }
 
-fn pair(pair: &crate::core::membership::preflight::Pair) -> Option<Value> {
-    let Outcome::Open(trip) = &pair.outcome else {
+fn pair(pair: &crate::core::membership::preflight::DialedPair) -> Option<Value> {
+    let DialOutcome::Open(trip) = &pair.outcome else {
         return None;
     };
     let number = |number: f64| Value::from((number * 10.0).round() / 10.0);
-    let loss = trip.packets.and_then(|(sent, lost)| percent(lost, sent));
+    let loss = trip
+        .packets_sent_and_lost
+        .and_then(|(sent, lost)| packet_loss_percent(lost, sent));
     Some(object!(MEASURED_PAIR {
         from: pair.from.as_str(),
         to: pair.to.as_str(),
         address: pair.address.to_string(),
-        source_address: trip.source.map(|source| source.to_string()),
+        source_address: trip.source_address.map(|source| source.to_string()),
         round_trip_ms: trip.round_trip_ms.map(number),
         loss_percent: loss.map(number)
     }))

@@ -52,7 +52,7 @@ use crate::config::model::random::random_text;
 use crate::config::model::{cluster as model, unfinished};
 use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::schema::timeouts;
-use crate::core::membership::recovery::BUMP;
+use crate::core::membership::recovery::REVISION_BUMP;
 use crate::core::reconcile::cleanup::{Left, clean_up_all_servers, remaining};
 use crate::core::reconcile::cluster::reconcile_cluster;
 use crate::core::topology::{ClusterName, Topology};
@@ -99,12 +99,12 @@ impl ClusterResource {
             within,
             not_bumped: std::sync::OnceLock::new(),
         };
-        let at_least = target.known_revision.saturating_add(BUMP);
+        let at_least = target.known_revision.saturating_add(REVISION_BUMP);
         match &recovery.source {
             Source::Survivor(survivor) => (at_least, recovering::run(&old, recovery, survivor).await),
             Source::Snapshot(file) => match rolling_back::run(&old, recovery, file, &target).await {
                 (Some(record), diagnostics) => {
-                    state.set(CLUSTER.founders(), vec![Value::from(record.first.as_str())]);
+                    state.set(CLUSTER.founders(), vec![Value::from(record.first_server.as_str())]);
                     (record.new_revision(), diagnostics)
                 }
                 (None, diagnostics) => (at_least, diagnostics),
@@ -185,7 +185,7 @@ impl ClusterResource {
             // There is no way back from a recovery. So servers that come with it are tried out first.
             if !fresh.is_empty() {
                 let verdict = trial.try_out().await;
-                if verdict.refuses() {
+                if verdict.has_errors() {
                     diagnostics.append(preflight::diagnostics(&cluster.name, &verdict));
                 }
             }

@@ -7,7 +7,7 @@ use crate::blocks::ownership::older_state::OlderState;
 use crate::config::model::cluster::ClusterCas;
 use crate::config::model::preflight::fresh;
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::older_state::{Evidence, Known, evidence};
+use crate::core::membership::outdated_state::{KnownTokensAndCas, OutdatedStateEvidence, find_outdated_state_evidence};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
@@ -25,7 +25,7 @@ pub(super) fn check_plan(connections: &Connections, prior: &Value, planned: &Val
     // The refresh has looked at the previous address of a server that moves.
     let (mut shown, moved) = (session.observations.shown(), fresh(prior, planned).unwrap_or_default());
     shown.retain(|name, _| !moved.contains(name));
-    let known = Known {
+    let known = KnownTokensAndCas {
         tokens: [prior, planned]
             .into_iter()
             .filter_map(|block| block.known(CLUSTER.token()))
@@ -33,9 +33,9 @@ pub(super) fn check_plan(connections: &Connections, prior: &Value, planned: &Val
             .collect(),
         cas: &trusted_cas(prior) | &trusted_cas(planned),
     };
-    let found = match evidence(&known, &shown)? {
-        Evidence::Token(servers) => OlderState::Token(servers),
-        Evidence::UnknownCas(servers) => OlderState::UnknownCas(servers),
+    let found = match find_outdated_state_evidence(&known, &shown)? {
+        OutdatedStateEvidence::UnknownToken(servers) => OlderState::Token(servers),
+        OutdatedStateEvidence::UnknownCas(servers) => OlderState::UnknownCas(servers),
     };
     Some(found.refusal(prior.known(CLUSTER.name())?))
 }

@@ -31,7 +31,7 @@ pub fn members(topology: &Topology) -> Value {
 }
 
 fn member(topology: &Topology, server: &ServerName) -> Value {
-    let view = topology.view(server).ok();
+    let view = topology.peer_address_view(server).ok();
     let addresses = view.iter().flat_map(|view| &view.addresses);
     object!(VIEW {
         peer_url: topology.peer_url(server).ok(),
@@ -206,8 +206,8 @@ pub(super) fn check_identity_unchanged(prior: &Value, planned: &Value, lost: boo
 
 /// etcd refuses to start with an election timeout below five heartbeats or above 50 s (etcd `embed/config.go`).
 pub fn timing(config: &Value) -> Option<Diagnostic> {
-    let longest = i64::from(timing::LONGEST_ELECTION_MS);
-    let beats = i64::from(timing::HEARTBEATS_IN_ELECTION);
+    let longest = i64::from(timing::MAX_ELECTION_TIMEOUT_MS);
+    let beats = i64::from(timing::MIN_HEARTBEATS_PER_ELECTION);
     // Where one is left open it follows the other, as far as etcd starts with it.
     let (heartbeat, election) = match (
         config.get(CLUSTER.heartbeat_interval()),

@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 
 use super::warnings::Warning;
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::preflight::{MTU_CODE, Severity, Verdict, table};
+use crate::core::membership::preflight::{MTU_CODE, PreflightReport, Severity, table};
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// Renders the obstacles as one error, or else the tolerable findings as one warning.
-pub(super) fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
-    if verdict.refuses() {
+pub(super) fn diagnostics(cluster: &str, verdict: &PreflightReport) -> Diagnostics {
+    if verdict.has_errors() {
         let summary = format!("The servers of cluster {cluster} are not ready");
         let error = Diagnostic::error(summary, explain(verdict)).at(CLUSTER.servers());
         // The warnings are about a cluster that works, and the next apply repeats them.
@@ -18,7 +18,7 @@ pub(super) fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
     }
     let mut diagnostics = Diagnostics::new();
     let lines: Vec<String> = verdict
-        .texts(Severity::Warning)
+        .messages(Severity::Warning)
         .map(|warning| format!("{warning}."))
         .collect();
     if !lines.is_empty() {
@@ -29,7 +29,7 @@ pub(super) fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
     diagnostics
 }
 
-fn explain(verdict: &Verdict) -> String {
+fn explain(verdict: &PreflightReport) -> String {
     let mut text = String::from("This step changed nothing on any server.\n");
     let pairs = table(verdict);
     if verdict.codes(Severity::Error) == [MTU_CODE].into() {
@@ -45,10 +45,10 @@ fn explain(verdict: &Verdict) -> String {
              to the private_address within their network, and to the public_address from other networks.\n"
         );
     }
-    for firewall in &verdict.filtered {
+    for firewall in &verdict.suspect_firewalls {
         let _ = write!(text, "\n{firewall}");
     }
-    for refusal in verdict.texts(Severity::Error) {
+    for refusal in verdict.messages(Severity::Error) {
         let _ = write!(text, "\nServer {refusal}.\n");
     }
     let _ = write!(text, "\n{}\n", codes(verdict, Severity::Error));
@@ -56,37 +56,39 @@ fn explain(verdict: &Verdict) -> String {
     text
 }
 
-fn codes(verdict: &Verdict, severity: Severity) -> String {
+fn codes(verdict: &PreflightReport, severity: Severity) -> String {
     format!("Codes: {}.", Vec::from_iter(verdict.codes(severity)).join(", "))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::membership::preflight::{Findings, Outcome, Pair, Server, judge};
+    use crate::core::membership::preflight::{
+        DialOutcome, DialedPair, PreflightMeasurements, ServerMeasurements, evaluate_checks,
+    };
 
     #[test]
     fn the_error_is_a_table_and_words() {
-        let pair = Pair {
+        let pair = DialedPair {
             from: "a1".to_owned(),
             to: "b1".to_owned(),
             address: "203.0.113.21:2380".to_owned(),
             port: 2380,
-            linked: false,
-            may_be_apart: false,
+            uses_ssh_link: false,
+            may_be_at_different_sites: false,
             expected_sources: vec!["203.0.113.11".parse().unwrap(), "10.0.0.11".parse().unwrap()],
-            outcome: Outcome::Closed("no answer within 5 s".to_owned()),
+            outcome: DialOutcome::PortClosed("no answer within 5 s".to_owned()),
         };
-        let ahead = Server {
-            new: true,
-            clock: Some((20_000, 0)),
-            ..Server::default()
+        let ahead = ServerMeasurements {
+            is_new: true,
+            clock_offset_ms: Some((20_000, 0)),
+            ..ServerMeasurements::default()
         };
-        let findings = Findings {
+        let findings = PreflightMeasurements {
             servers: [("c1".to_owned(), ahead)].into(),
             pairs: vec![pair],
-            ..Findings::default()
+            ..PreflightMeasurements::default()
         };
-        insta::assert_snapshot!(explain(&judge(&findings)));
+        insta::assert_snapshot!(explain(&evaluate_checks(&findings)));
     }
 }

@@ -11,7 +11,9 @@ use super::warnings::Warning;
 use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
-use crate::core::membership::consent::{acknowledgement, is_acknowledged, token_given_up};
+use crate::core::membership::consent::{
+    acknowledged_rollback_token, is_recovery_acknowledged, recovery_acknowledgement,
+};
 use crate::core::membership::quorum;
 use crate::core::membership::recovery::{RecoveryRefusal, RecoveryRequest};
 use crate::core::reconcile::recover::{RecoveryError, recover};
@@ -61,8 +63,8 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     }
     // The consent to a rollback names the token, which only a plan has.
     let survivor = survivor?;
-    let phrase = &acknowledgement(cluster, survivor, &lost);
-    let accepted = is_acknowledged(&model.accept_data_loss, cluster, survivor, &lost);
+    let phrase = &recovery_acknowledgement(cluster, survivor, &lost);
+    let accepted = is_recovery_acknowledged(&model.accept_data_loss, cluster, survivor, &lost);
     (!accepted).then(|| ClusterRefusal::RecoveryLossNotAccepted { survivor, phrase }.into())
 }
 
@@ -124,7 +126,7 @@ pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<Planned
             (!decode_recovery_block(prior).is_some_and(is_done)).then_some(Source::Survivor(survivor))?
         }
         (None, file) => {
-            let given_up = token_given_up(&model.accept_data_loss, prior.known(CLUSTER.name())?);
+            let given_up = acknowledged_rollback_token(&model.accept_data_loss, prior.known(CLUSTER.name())?);
             Source::Snapshot(file.filter(|_| given_up == Some(before))?)
         }
     };
@@ -204,11 +206,11 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
 /// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
 pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned, survivor: &str) -> Diagnostics {
     let wanted = RecoveryRequest {
-        before: planned.before.clone(),
-        after: planned.after.clone(),
+        old_token: planned.before.clone(),
+        new_token: planned.after.clone(),
         survivor: survivor.to_owned(),
-        lost: planned.lost.clone(),
-        removed: recovering.known.removed.clone(),
+        lost_servers: planned.lost.clone(),
+        removed_servers: recovering.known.removed.clone(),
     };
     diagnostics(recovering, planned, recover(recovering, &wanted).await.err().as_ref())
 }
@@ -295,7 +297,9 @@ fn refusals(cluster: &str, planned: &Planned, reasons: &BTreeMap<String, Vec<Rec
         }
         let attribute = match reasons.first() {
             Some(
-                RecoveryRefusal::LostServerResponds | RecoveryRefusal::Unreached(_) | RecoveryRefusal::UnknownServer,
+                RecoveryRefusal::LostServerResponds
+                | RecoveryRefusal::Unreachable(_)
+                | RecoveryRefusal::UnknownLostServer,
             ) => RECOVERY.lost().any(),
             _ if planned.rolls_back() => RECOVERY.snapshot_file().any(),
             _ => RECOVERY.survivor().any(),

@@ -16,7 +16,7 @@ impl ClusterResource {
             return Vec::new();
         };
         let etcd_client = borrow(&self.connections, &cluster, &topology, READ).await.ok();
-        let unit = unit_name(topology.cluster());
+        let unit = unit_name(topology.cluster_name());
         who_is_down(etcd_client.as_ref(), &self.connections, &cluster, &unit)
             .await
             .down
@@ -108,17 +108,19 @@ impl ClusterResource {
         state.set(CLUSTER.links(), links::value(topology));
         measured::remember(&self.connections, &state);
         let has_own_member = observed.iter().filter(|(_, seen)| {
-            let is_own = |seen: &Observation| !seen.adopting && seen.holding.token.as_deref() == Some(cluster.token());
+            let is_own =
+                |seen: &Observation| !seen.adopting && seen.holding.cluster_token.as_deref() == Some(cluster.token());
             cluster.adopted_from.is_some() && seen.as_ref().is_ok_and(is_own)
         });
         private.adopted.extend(has_own_member.map(|(name, _)| name.clone()));
-        let mut refreshed = phase(&state).refresh(
+        let mut refreshed = phase(&state).refresh_etcd(
             cluster.token(),
             &cluster.initial_members(),
             &bootstrap_decision_input(&observed),
         );
-        let awaits_adoption = refreshed.lost && self.awaits_adoption(cluster, &state, &private.adopted).await;
-        refreshed.lost &= !awaits_adoption;
+        let awaits_adoption =
+            refreshed.all_data_is_lost && self.awaits_adoption(cluster, &state, &private.adopted).await;
+        refreshed.all_data_is_lost &= !awaits_adoption;
         let session = self.connections.session(cluster.token());
         diagnostics.append(note_refresh(&session, Distribution::Etcd, &mut state, refreshed));
         let shown = observed
@@ -129,12 +131,12 @@ impl ClusterResource {
             !awaits_adoption
                 && observed
                     .values()
-                    .all(|seen| seen.as_ref().is_ok_and(|seen| seen.holding.data.is_none())),
+                    .all(|seen| seen.as_ref().is_ok_and(|seen| seen.holding.member_data_dir.is_none())),
         );
         let machines = observed.iter().map(|(name, seen)| {
             let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {
-                holding if holding.data.is_some() => Holds::Data,
-                holding if holding.token.is_some() || !seen.addresses.is_empty() => Holds::Files,
+                holding if holding.member_data_dir.is_some() => Holds::Data,
+                holding if holding.cluster_token.is_some() || !seen.addresses.is_empty() => Holds::Files,
                 _ => Holds::Nothing,
             });
             (name.as_str(), holds)

@@ -12,7 +12,7 @@ use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::renamed::{models, shifted};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::server_location::Misplaced;
+use crate::core::membership::server_location::LocationError;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::server_location;
 use crate::plugin::diagnostics::Diagnostic;
@@ -35,10 +35,10 @@ pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -
         let before = &before;
         async move {
             let member = holds(connections, &before.cluster, before, &other).await?;
-            (member == other).then(|| (name, vec![Misplaced::OtherMember(other)]))
+            (member == other).then(|| (name, vec![LocationError::HoldsOtherMember(other)]))
         }
     });
-    let wrong: BTreeMap<String, Vec<Misplaced>> = join_all(asked).await.into_iter().flatten().collect();
+    let wrong: BTreeMap<String, Vec<LocationError>> = join_all(asked).await.into_iter().flatten().collect();
     if wrong.is_empty() {
         return None;
     }
@@ -53,5 +53,5 @@ async fn holds(connections: &Connections, cluster: &ClusterModel, before: &Befor
         .ok()?;
     let mut seen = observe(&host, &before.topology, name, None).await.ok()?.observed();
     seen.compare_token(cluster.token());
-    seen.machine.member
+    seen.machine.member_name
 }

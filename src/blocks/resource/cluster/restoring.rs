@@ -8,7 +8,7 @@ use crate::ambient::clock;
 use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::model::cluster::RestoreModel;
 use crate::config::schema::cluster::{CLUSTER, RESTORED};
-use crate::core::membership::intent::Intent;
+use crate::core::membership::intent::RunIntent;
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::core::reconcile::session::Restore;
 use crate::etcd::snapshot::SnapshotInfo;
@@ -32,7 +32,7 @@ pub(super) fn value(facts: &SnapshotInfo) -> Value {
 /// and whether the cluster has to be replaced, since no server has data yet and it is to be founded from something else.
 pub(super) async fn refine(
     connections: &Connections,
-    intent: Intent,
+    intent: RunIntent,
     prior: &Value,
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
@@ -48,7 +48,7 @@ pub(super) async fn refine(
 
 async fn plan_for_new_cluster(
     stores: &Stores,
-    intent: Intent,
+    intent: RunIntent,
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
 ) -> Option<Restore> {
@@ -59,11 +59,12 @@ async fn plan_for_new_cluster(
         unknown_if(restore.is_null() || restore.is_unknown()),
     );
     planned.set(CLUSTER.restored(), unknown_if(!restore.is_null()));
-    if intent == Intent::Restore && !restore.is_unknown() && planned.get(CLUSTER.restore().bump_revision()).is_null() {
+    if intent == RunIntent::Restore && !restore.is_unknown() && planned.get(CLUSTER.restore().bump_revision()).is_null()
+    {
         diagnostics.push(Warning::RestoreNotBumped.into());
     }
     let model = from_value::<RestoreModel>(&restore).ok()?;
-    if intent != Intent::Restore || !restore.is_wholly_known() || !stores.can_fetch(&model.snapshot_file) {
+    if intent != RunIntent::Restore || !restore.is_wholly_known() || !stores.can_fetch(&model.snapshot_file) {
         return None;
     }
     let fetched = stores.fetch(&model.snapshot_file).await;
@@ -81,7 +82,7 @@ async fn plan_for_new_cluster(
 
 fn plan_for_existing_cluster(
     connections: &Connections,
-    intent: Intent,
+    intent: RunIntent,
     prior: &Value,
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
@@ -92,7 +93,7 @@ fn plan_for_existing_cluster(
     let (before, after) = (prior.get(CLUSTER.restore()), planned.get(CLUSTER.restore()));
     if prior.known(CLUSTER.founding()) == Some(BOOTSTRAPPED) {
         // Terraform plans a replacement as a change first. Only a cluster whose data is lost may be replaced.
-        let is_lost = intent == Intent::NotYetKnown;
+        let is_lost = intent == RunIntent::MayReplaceLostCluster;
         let is_replaced =
             is_lost && (command::replaces_cluster() || prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()));
         if before != after && !after.is_null() && !is_replaced {
@@ -169,7 +170,7 @@ mod tests {
             let (prior, mut said) = (block(founding, before), Diagnostics::new());
             plan_for_existing_cluster(
                 &Connections::default(),
-                Intent::Change,
+                RunIntent::UpdateExisting,
                 &prior,
                 &mut block(founding, after),
                 &mut said,

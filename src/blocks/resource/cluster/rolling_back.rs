@@ -14,9 +14,9 @@ use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, relocated};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::consent::{rollback_acknowledgement, token_given_up};
+use crate::core::membership::consent::{acknowledged_rollback_token, rollback_acknowledgement};
 use crate::core::membership::quorum;
-use crate::core::membership::rollback::{Record, Rollback, Snapshot};
+use crate::core::membership::rollback::{RollbackRecord, RollbackRequest, SnapshotInfo};
 use crate::core::reconcile::roll_back::roll_back;
 use crate::core::reconcile::session::Restore;
 use crate::core::topology::Topology;
@@ -39,7 +39,7 @@ pub(super) async fn refine(
         return Ok(None);
     }
     let consent = planned.known(recovery.accept_data_loss());
-    match consent.map(|text| token_given_up(text, cluster)) {
+    match consent.map(|text| acknowledged_rollback_token(text, cluster)) {
         Some(Some(named)) if named != token => return Err(Warning::RollbackInert { named, token }.into()),
         Some(None) => {
             let phrase = &rollback_acknowledgement(cluster, token);
@@ -123,7 +123,7 @@ pub(super) async fn run(
     planned: &Planned,
     file: &str,
     target: &Target<'_>,
-) -> (Option<Record>, Diagnostics) {
+) -> (Option<RollbackRecord>, Diagnostics) {
     let sha256 = target
         .cluster
         .restored
@@ -154,17 +154,17 @@ pub(super) async fn run(
         planned: target.topology,
         snapshot: &snapshot,
     };
-    let rollback = Rollback {
-        before: planned.before.clone(),
-        after: planned.after.clone(),
-        lost: planned.lost.clone(),
-        snapshot: Snapshot {
+    let rollback = RollbackRequest {
+        old_token: planned.before.clone(),
+        new_token: planned.after.clone(),
+        lost_servers: planned.lost.clone(),
+        snapshot: SnapshotInfo {
             sha256: snapshot.snapshot_info.sha256.clone(),
-            size: snapshot.snapshot_info.size,
+            size_bytes: snapshot.snapshot_info.size,
             revision: snapshot.snapshot_info.revision,
-            needs_minor: snapshot.snapshot_info.needs_minor(),
+            min_minor_version: snapshot.snapshot_info.needs_minor(),
         },
-        known_revision: target.known_revision,
+        revision_in_state: target.known_revision,
     };
     let outcome = roll_back(&backend, &rollback).await;
     let diagnostics = recovering::diagnostics(&backend.recovering, planned, outcome.as_ref().err());

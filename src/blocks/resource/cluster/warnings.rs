@@ -379,7 +379,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "With a `public_address`, these members listen for peers on all addresses: {}. {}.",
                     listeners.join(", "),
-                    crate::core::topology::PLAIN_PORTS
+                    crate::core::topology::NO_TLS_PUBLIC_PORT_ADVICE
                 );
                 Diagnostic::warning(code, "The plan opens ports without TLS", detail).at(CLUSTER.servers())
             }

@@ -8,14 +8,17 @@ use super::decoded;
 use super::refusals::K3sClusterRefusal;
 use crate::backend::k3s::cluster::Decoded;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::core::membership::k3s::addresses::{Occupancy, staying};
-use crate::core::topology::Translation;
+use crate::core::membership::k3s::addresses::{MemberPresence, retained_member_addresses};
+use crate::core::topology::AddressTranslation;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 fn members(decoded: &Decoded) -> BTreeMap<String, Ipv4Addr> {
-    let members = decoded.translation.iter().flat_map(Translation::members);
+    let members = decoded
+        .translation
+        .iter()
+        .flat_map(AddressTranslation::member_addresses);
     members.map(|(name, address)| (name.to_string(), *address)).collect()
 }
 
@@ -69,11 +72,11 @@ pub(super) async fn settle(
         return Ok((kept, moved));
     }
     let (stored, reached) = (members(before), kept.occupancy(connections, within).await);
-    let staying = staying(&stored, &moved, &reached);
+    let staying = retained_member_addresses(&stored, &moved, &reached);
     let mut diagnostics = Diagnostics::new();
     let now = decoded(planned, &value(&staying), &mut diagnostics).ok_or(diagnostics)?;
     // A lost cluster has to get into the state with its new machines, since it is replaced from there.
-    let lives = reached.values().any(|one| *one != Occupancy::Empty);
+    let lives = reached.values().any(|one| *one != MemberPresence::Absent);
     if let Some(refusal) = refuse_shadowed(before, &now, &BTreeSet::new()).filter(|_| lives) {
         return Err(refusal.into());
     }
@@ -85,8 +88,8 @@ pub(super) async fn settle(
 
 /// Refuses a change that puts a server at the member address of its neighbour. The addresses of `open` may still change.
 fn refuse_shadowed(before: &Decoded, now: &Decoded, open: &BTreeSet<String>) -> Option<Diagnostic> {
-    let known = before.translation.as_ref()?.shadowed();
-    let mut all = now.translation.as_ref()?.shadowed().into_iter();
+    let known = before.translation.as_ref()?.servers_shadowing_a_neighbor();
+    let mut all = now.translation.as_ref()?.servers_shadowing_a_neighbor().into_iter();
     let (holder, name, address) = all.find(|one| !known.contains(one) && !open.contains(one.0.as_str()))?;
     let (holder, name) = (holder.as_str(), name.as_str());
     Some(K3sClusterRefusal::AddressTaken { name, holder, address }.into())

@@ -14,7 +14,7 @@ use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::bootstrap::BootstrapRefusal;
 use crate::core::membership::k3s::K3sRefusal;
-use crate::core::membership::k3s::addresses::NotRetired;
+use crate::core::membership::k3s::addresses::OldMemberRemovalError;
 use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
 use crate::fleet::links::Down;
 use crate::fleet::servers::server_location;
@@ -101,15 +101,15 @@ fn bootstrap_errors(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<B
     all.collect()
 }
 
-fn not_retired(renewed: &BTreeSet<String>, why: &NotRetired) -> Diagnostic {
+fn not_retired(renewed: &BTreeSet<String>, why: &OldMemberRemovalError) -> Diagnostic {
     let servers = Vec::from_iter(renewed.iter().cloned()).join(", ");
     let next = match why {
-        NotRetired::NoQuorum | NotRetired::Quorum { .. } => format!(
+        OldMemberRemovalError::NoQuorum | OldMemberRemovalError::TooFewHealthyVoters { .. } => format!(
             "Bring the other servers back, run `{}` where k3s is stopped, and apply again. {}",
             by_hand::start("k3s"),
             Distribution::K3s.lost_for_good()
         ),
-        NotRetired::MemberStillResponds(_) | NotRetired::Failed(_) => "Apply again.".to_owned(),
+        OldMemberRemovalError::MemberStillResponds(_) | OldMemberRemovalError::Failed(_) => "Apply again.".to_owned(),
     };
     let detail = format!(
         "These servers are new machines, which get other member addresses: {servers}. The members of their previous machines have to be removed first, \

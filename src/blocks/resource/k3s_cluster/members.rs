@@ -33,7 +33,7 @@ pub(super) async fn refuse_unknown(
     before: &Before,
     planned: &Decoded,
 ) -> Option<Diagnostic> {
-    let urls = planned.translation.as_ref()?.peer_urls();
+    let urls = planned.translation.as_ref()?.servers_by_peer_url();
     let survey = before.survey(connections, &before.decoded).await?;
     let unknown = survey.members.iter().filter(|one| {
         !one.is_learner

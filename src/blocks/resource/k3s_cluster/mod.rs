@@ -40,7 +40,7 @@ use crate::config::warnings::failure_domain_warning;
 use crate::core::membership::k3s::tokens;
 use crate::core::reconcile::cleanup::{Left, clean_up_all_servers, remaining};
 use crate::core::reconcile::cluster::reconcile_cluster;
-use crate::core::topology::{FailureDomainWarning, Translation};
+use crate::core::topology::{AddressTranslation, FailureDomainWarning};
 use crate::fleet::links;
 use crate::fleet::servers::blind;
 use crate::fleet::servers::connections::Connections;
@@ -209,7 +209,7 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
         Ok(cluster) => Some(Decoded {
             etcd: cluster.as_etcd(),
             for_pods: (translation.is_none() && cluster.spans_networks(&topology))
-                .then(|| Translation::without_members(&topology, &k3s::join_ports(block))),
+                .then(|| AddressTranslation::without_members(&topology, &k3s::join_ports(block))),
             cluster,
             topology,
             translation,
@@ -318,7 +318,7 @@ impl Resource for K3sClusterResource {
                 diagnostics.push(refusal);
             }
             for warning in decoded.topology.failure_domains().warnings {
-                if let FailureDomainWarning::FewRelays { .. } = warning {
+                if let FailureDomainWarning::TooFewRelays { .. } = warning {
                     diagnostics.push(failure_domain_warning(&warning).at(K3S_CLUSTER.servers()));
                 }
             }
@@ -356,9 +356,9 @@ impl Resource for K3sClusterResource {
         let (before, after) = (prior.known(K3S_CLUSTER.token()), planned.known(K3S_CLUSTER.token()));
         if let (true, Some(token), Ok(cluster)) =
             (founded && before.is_some() && before != after, after, to_model(&prior))
-            && !tokens::is_stored(token, &peers(&self.connections, &cluster).await)
+            && !tokens::is_stored_on_any_server(token, &peers(&self.connections, &cluster).await)
         {
-            diagnostics.push(refusals::token_change_error(&tokens::Mismatch::NotRotated));
+            diagnostics.push(refusals::token_change_error(&tokens::TokenMismatch::UnknownToCluster));
         }
         let (before, after) = (blind::servers_in_block(&prior), blind::servers_in_block(&planned));
         diagnostics.append(blind::refuse_refusing(&self.connections, &before, &after));

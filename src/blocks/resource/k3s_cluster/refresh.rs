@@ -10,7 +10,7 @@ use crate::blocks::ownership::replacing::{self, Holds};
 use crate::config::distribution::Distribution;
 use crate::config::model::bootstrap_phase::phase;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::core::membership::k3s::Data;
+use crate::core::membership::k3s::DatastoreState;
 use crate::etcd::reconnect;
 use crate::fleet::links;
 use crate::fleet::members::warnings::Finding;
@@ -100,13 +100,13 @@ impl K3sClusterResource {
         state.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
         let mut refreshed = phase(&state).refresh_k3s(cluster.id(), &observe::to_decision_input(&observed));
         // With a `datastore` no server has data.
-        refreshed.lost &= decoded.translation.is_some();
+        refreshed.all_data_is_lost &= decoded.translation.is_some();
         let session = self.connections.session(cluster.id());
         diagnostics.append(note_refresh(&session, Distribution::K3s, &mut state, refreshed));
         let machines = observed.iter().map(|(name, seen)| {
             let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {
-                holding if holding.data == Data::Etcd => Holds::Data,
-                holding if holding.id.is_some() => Holds::Files,
+                holding if holding.data == DatastoreState::EtcdData => Holds::Data,
+                holding if holding.cluster_id.is_some() => Holds::Files,
                 _ => Holds::Nothing,
             });
             (name.as_str(), holds)

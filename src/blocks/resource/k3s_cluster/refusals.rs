@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use crate::blocks::ownership::rebootstrap::TAINTED;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::core::membership::k3s::tokens::Mismatch;
+use crate::core::membership::k3s::tokens::TokenMismatch;
 use crate::host::by_hand;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
@@ -101,7 +101,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
     }
 }
 
-pub(super) fn token_change_error(mismatch: &Mismatch) -> Diagnostic {
+pub(super) fn token_change_error(mismatch: &TokenMismatch) -> Diagnostic {
     Diagnostic::error("The token of a running cluster can't be changed", mismatch.to_string())
         .at(K3S_CLUSTER.token())
         .coded(Some(mismatch.into()))

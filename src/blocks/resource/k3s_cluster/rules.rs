@@ -26,7 +26,7 @@ pub(super) fn digest(rules: &str) -> String {
 pub(super) fn desired_digests(decoded: &Decoded) -> BTreeMap<String, Value> {
     let all = decoded.rules().into_iter().flat_map(|all| {
         let names = decoded.topology.servers().keys();
-        names.map(move |name| (name.to_string(), digest(&all.nft(name)).into()))
+        names.map(move |name| (name.to_string(), digest(&all.nft_ruleset(name)).into()))
     });
     all.collect()
 }

@@ -15,7 +15,7 @@ use crate::config::distribution::Distribution;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::model::renamed;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::core::membership::server_location::Misplaced;
+use crate::core::membership::server_location::LocationError;
 use crate::core::membership::server_removal::ServerRemovalRefusal;
 use crate::core::reconcile::cleanup::{CleanupReport, Left, Untouched};
 use crate::fleet::servers::connections::Connections;
@@ -55,10 +55,10 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
     let there = places(&before.decoded, Some(&before), &observed);
     let wrong = shifted.into_iter().filter(|(_, other)| {
         let machine = there.get(other).and_then(|server| server.machine.as_ref());
-        machine.is_some_and(|machine| machine.member.as_ref() == Some(other))
+        machine.is_some_and(|machine| machine.member_name.as_ref() == Some(other))
     });
     let wrong: BTreeMap<_, _> = wrong
-        .map(|(name, other)| (name, vec![Misplaced::OtherMember(other)]))
+        .map(|(name, other)| (name, vec![LocationError::HoldsOtherMember(other)]))
         .collect();
     (!wrong.is_empty()).then(|| server_location::refusal(&cluster.name, &wrong, &renamed::models(planned)))
 }
@@ -81,7 +81,7 @@ pub(super) fn refusal(
          etcd_k3s_server for it, and apply. That takes over the k3s that runs there. Then remove both, and apply."
     );
     let listed = refused.iter().find_map(|(name, refusal)| match refusal {
-        ServerRemovalRefusal::Listed(id) => Some((name, id)),
+        ServerRemovalRefusal::MemberStillListed(id) => Some((name, id)),
         _ => None,
     });
     if let Some((name, id)) = listed {

@@ -2,7 +2,7 @@
 
 use crate::backend::k3s::server::install::Installed;
 use crate::config::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
-use crate::core::membership::k3s::tokens::Fingerprint;
+use crate::core::membership::k3s::tokens::TokenFingerprint;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_text;
@@ -25,8 +25,10 @@ pub(super) fn join_token(seen: &Installed) -> Option<String> {
 pub(super) fn token_differs(prior: &Value, config: &Value) -> bool {
     let wanted = config.get(K3S_SERVER.cluster().agent_token());
     wanted.is_unknown()
-        || wanted.as_str().map(Fingerprint::from_token)
-            != prior.known(K3S_SERVER.agent_join_token()).map(Fingerprint::from_token)
+        || wanted.as_str().map(TokenFingerprint::from_token)
+            != prior
+                .known(K3S_SERVER.agent_join_token())
+                .map(TokenFingerprint::from_token)
 }
 
 /// Plans `agent_join_token`. Refuses a `cluster` that has lost one of the two attributes of its agent token, as in a module's variable with a type.

@@ -11,8 +11,8 @@ use crate::backend::k3s::server::install::Installed;
 use crate::backend::k3s::server::model::{K3sServerModel, shared};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::core::membership::damage::{Damage, copied};
-use crate::core::membership::k3s::versions::no_way_back;
+use crate::core::membership::damage::{DataDamage, detect_copied_data};
+use crate::core::membership::k3s::versions::irreversible_upgrade;
 use crate::fleet::members::ahead::InitialResponses;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::warnings::Finding;
@@ -32,7 +32,7 @@ impl K3sServerResource {
         let mut diagnostics: Diagnostics = writable_binary_warning(decoded, seen).into_iter().collect();
         let encrypts = seen.configuration.as_deref().map(shared);
         if seen.encryption_without_key
-            && encrypts.is_some_and(|options| options.is("secrets-encryption", "true"))
+            && encrypts.is_some_and(|options| options.has_value("secrets-encryption", "true"))
             && self
                 .connections
                 .session(decoded.server.cluster.id())
@@ -91,7 +91,7 @@ impl K3sServerResource {
                 members,
                 probing,
             }) => {
-                damage = copied(server, status.member_id, &etcd_client.servers_by_member_id(&members));
+                damage = detect_copied_data(server, status.member_id, &etcd_client.servers_by_member_id(&members));
                 if status.is_learner && ServiceState::Running.is_in(state) {
                     ServiceState::Learner.set(state);
                 }
@@ -109,7 +109,7 @@ impl K3sServerResource {
             }
         }
         if let Some(damage) = damage {
-            if matches!(damage, Damage::Copied { .. }) {
+            if matches!(damage, DataDamage::CopiedFromOtherServer { .. }) {
                 ServiceState::Copied.set(state);
             }
             let advice = of_cluster.replacing(server, &damage).await;
@@ -124,7 +124,7 @@ pub(super) fn check_flannel_interface(decoded: &Decoded, seen: &Installed) -> (b
     let (server, interfaces) = (&decoded.server.server, &seen.interfaces);
     let configuration = seen.configuration.as_deref().unwrap_or(&decoded.configuration);
     let wanted = flannel::interface_to_write(&decoded.server, configuration, interfaces);
-    if seen.runs() && wanted != interfaces.written.as_deref() {
+    if seen.runs() && wanted != interfaces.written_flannel_iface.as_deref() {
         let options = vec!["flannel-iface".to_owned()];
         return (true, Some(Warning::Restarts { server, options }.into()));
     }
@@ -140,9 +140,11 @@ pub(super) fn certificate_expiry_warning(decoded: &Decoded, seen: &Installed) ->
     let expiring = seen.expiring.filter(|_| seen.runs() && seen.ended.is_empty())?;
     let (server, date) = (
         &decoded.server.server,
-        OffsetDateTime::from_unix_timestamp(expiring.at).ok()?.date(),
+        OffsetDateTime::from_unix_timestamp(expiring.earliest_expiry)
+            .ok()?
+            .date(),
     );
-    Some(match expiring.restarted && !seen.pending {
+    Some(match expiring.restart_did_not_renew && !seen.pending {
         true => Warning::CertificatesNotRenewed { server, date }.into(),
         false => Warning::CertificatesExpire { server, date }.into(),
     })
@@ -172,7 +174,7 @@ pub(super) fn replaced_binary_warning(server: &K3sServerModel) -> Diagnostic {
 
 /// A warning before k3s goes to another minor version.
 pub(super) fn irreversible_upgrade_warning(planned: &Value, from: &str, to: &str) -> Option<Diagnostic> {
-    let (before, after) = no_way_back(from, to)?;
+    let (before, after) = irreversible_upgrade(from, to)?;
     let cluster = planned.known(K3S_SERVER.cluster().name()).unwrap_or_default();
     Some(Warning::NoWayBack { cluster, before, after }.into())
 }

@@ -6,7 +6,7 @@ use crate::blocks::import::k3s::find;
 use crate::blocks::import::{given, hindered, response};
 use crate::config::refusals::Code;
 use crate::config::schema::k3s::{INSTALL, K3S_CLUSTER, K3S_SERVER};
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
@@ -20,7 +20,7 @@ impl K3sServerResource {
     async fn read_state_from_server(
         &self,
         request: &ImportRequest,
-    ) -> Result<(Value, Option<Incarnation>), Diagnostics> {
+    ) -> Result<(Value, Option<TerraformObjectId>), Diagnostics> {
         let given = given::member(request, "etcd_k3s_server")?;
         let mut found = find(&self.connections, &given).await?;
         let server = found.servers.remove(&given.server).unwrap_or_default();

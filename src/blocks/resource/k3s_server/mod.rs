@@ -35,11 +35,11 @@ use crate::config::model::service_state::ServiceState;
 use crate::config::model::{another_server, k3s as cluster_model};
 use crate::config::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
 use crate::config::schema::{download_password, timeouts};
-use crate::core::membership::incarnation::is_superseded;
-use crate::core::membership::k3s::tokens::{self, Fingerprint};
-use crate::core::membership::k3s::versions::upgrades;
+use crate::core::membership::k3s::tokens::{self, TokenFingerprint};
+use crate::core::membership::k3s::versions::check_upgrade;
 use crate::core::membership::leaving::DeleteReason;
-use crate::core::topology::{Topology, Translation};
+use crate::core::membership::object_id::is_superseded_by_newer_object;
+use crate::core::topology::{AddressTranslation, Topology};
 use crate::fleet::members::claim::Owner;
 use crate::fleet::members::leave::Delete;
 use crate::fleet::members::warnings::Finding;
@@ -74,7 +74,7 @@ pub struct K3sServerResource {
 struct Decoded {
     server: K3sServerModel,
     topology: Topology,
-    translation: Option<Translation>,
+    translation: Option<AddressTranslation>,
     etcd: ClusterModel,
     configuration: String,
     url: String,
@@ -216,7 +216,7 @@ impl K3sServerResource {
         if let Some(version) = seen.version.as_ref().filter(|version| *version != "unknown") {
             state.set(K3S_SERVER.running_version(), version.as_str());
         }
-        let rotated = tokens::differs(name, &peers(&self.connections, &decoded.server.cluster).await);
+        let rotated = tokens::configured_token_differs(name, &peers(&self.connections, &decoded.server.cluster).await);
         if rotated
             && self
                 .connections
@@ -238,7 +238,7 @@ impl K3sServerResource {
         if seen.removed {
             ServiceState::Removed.set(&mut state);
         }
-        if is_superseded(PrivateState::read(private).object.as_ref(), seen.object.as_ref()) {
+        if is_superseded_by_newer_object(PrivateState::read(private).object.as_ref(), seen.object.as_ref()) {
             ServiceState::TakenOver.set(&mut state);
         }
         diagnostics.append(self.check_health(&mut state, &decoded, &host, &seen).await);
@@ -281,7 +281,7 @@ fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
     if cluster.get(K3S_CLUSTER.agent_token_id()).is_unknown() {
         server.cluster.agent_token_id = Some("new".to_owned());
     }
-    let (_, place) = match topology.find(&server.server) {
+    let (_, place) = match topology.find_server(&server.server) {
         Ok(found) => found,
         Err(error) => {
             diagnostics.push(Diagnostic::error("No such server", error.to_string()).at(K3S_SERVER.server()));
@@ -341,8 +341,8 @@ impl Resource for K3sServerResource {
         let token_not_stored = cluster.as_map().is_some() && cluster.get(K3S_CLUSTER.token()).is_null();
         if token_not_stored || !config.get(K3S_SERVER.token_wo()).is_null() {
             planned.set(K3S_SERVER.join_token(), Value::Null);
-        } else if cluster.known(K3S_CLUSTER.token()).map(Fingerprint::from_token)
-            != planned.known(K3S_SERVER.join_token()).map(Fingerprint::from_token)
+        } else if cluster.known(K3S_CLUSTER.token()).map(TokenFingerprint::from_token)
+            != planned.known(K3S_SERVER.join_token()).map(TokenFingerprint::from_token)
         {
             planned.set(K3S_SERVER.join_token(), Value::Unknown);
         }
@@ -362,7 +362,7 @@ impl Resource for K3sServerResource {
             version(&request.prior, K3S_SERVER.running_version()),
             version(&planned, K3S_SERVER.version()),
         ) {
-            if let Err(misstep) = upgrades(&from, &to, cluster.get(K3S_CLUSTER.datastore()).is_null()) {
+            if let Err(misstep) = check_upgrade(&from, &to, cluster.get(K3S_CLUSTER.datastore()).is_null()) {
                 diagnostics.push(refusals::version_change_error(&from, &to, &misstep));
             }
             if let (Some(id), Some(warning)) = (
@@ -445,13 +445,13 @@ impl Resource for K3sServerResource {
                 decoded.server.on_destroy = None;
             }
             let reason = if private.has(Note::Created) {
-                DeleteReason::Replaced
+                DeleteReason::Replacement
             } else {
-                DeleteReason::Gone
+                DeleteReason::PermanentRemoval
             };
             let owner = match reason {
-                DeleteReason::Gone => self.owner(&decoded, &private).await,
-                DeleteReason::Replaced => Owner::Itself,
+                DeleteReason::PermanentRemoval => self.owner(&decoded, &private).await,
+                DeleteReason::Replacement => Owner::Itself,
             };
             if owner != Owner::Itself {
                 let server = &decoded.server.server;

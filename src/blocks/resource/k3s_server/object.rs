@@ -6,7 +6,7 @@ use crate::backend::k3s::server::server_resource_key;
 use crate::blocks::ownership::objects::Members;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::fleet::members::claim::{OnServer, Owner};
 
 /// Its servers, for what concerns all kinds of members.
@@ -36,7 +36,7 @@ impl K3sServerResource {
         }
     }
 
-    pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<Incarnation> {
+    pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<TerraformObjectId> {
         let folder = directory(&decoded.server.cluster.name);
         decoded.on_server(&folder)?.belongs_to(&self.connections).await
     }

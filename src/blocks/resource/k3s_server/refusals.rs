@@ -1,7 +1,7 @@
 //! The refusals that the plan of a k3s server makes. `docs/guides/codes.md` lists their codes.
 
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::core::membership::k3s::shared::Difference;
+use crate::core::membership::k3s::shared_options::OptionDifference;
 use crate::core::membership::k3s::versions::VersionRefusal;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -11,12 +11,12 @@ pub(crate) enum K3sServerRefusal<'a> {
     #[strum(serialize = "dual-stack")]
     DualStack { option: &'a str },
     #[strum(serialize = "fixed-option-changed")]
-    FixedOptionChanged { server: &'a str, one: &'a Difference },
+    FixedOptionChanged { server: &'a str, one: &'a OptionDifference },
     #[strum(serialize = "options-differ")]
     OptionsDiffer {
         server: &'a str,
         other: &'a str,
-        one: &'a Difference,
+        one: &'a OptionDifference,
     },
 }
 

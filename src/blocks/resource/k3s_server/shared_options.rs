@@ -8,7 +8,7 @@ use super::warnings::Warning;
 use crate::backend::k3s::server::model::shared;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::core::membership::k3s::shared::{Difference, Shared};
+use crate::core::membership::k3s::shared_options::{OptionDifference, SharedOptions};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -50,13 +50,13 @@ fn key(cluster: &K3sClusterModel) -> String {
 fn compare(
     server: &str,
     config: Option<&BTreeMap<String, String>>,
-    own: &Shared,
-    before: Option<&Shared>,
-    others: &BTreeMap<String, Shared>,
+    own: &SharedOptions,
+    before: Option<&SharedOptions>,
+    others: &BTreeMap<String, SharedOptions>,
 ) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let at = |difference: &Difference| place(config, difference.option);
-    for one in before.map(|before| own.impossible(before)).into_iter().flatten() {
+    let at = |difference: &OptionDifference| place(config, difference.option);
+    for one in before.map(|before| own.immutable_changes(before)).into_iter().flatten() {
         let refusal = K3sServerRefusal::FixedOptionChanged { server, one: &one };
         diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
     }
@@ -77,13 +77,14 @@ fn compare(
     for one in before.map(|before| own.differences(before)).into_iter().flatten() {
         let warning = match one.option {
             "flannel-backend" => Warning::FlannelBackendChanged { server, one: &one },
-            "secrets-encryption" if one.own == "false" => Warning::SecretsEncryptionEnded { server, one: &one },
+            "secrets-encryption" if one.own_value == "false" => Warning::SecretsEncryptionEnded { server, one: &one },
             _ => continue,
         };
         diagnostics.push(Diagnostic::from(warning).at(at(&one)));
     }
-    let is_open =
-        |options: &Shared| options.is("flannel-backend", "vxlan") && options.is("flannel-external-ip", "true");
+    let is_open = |options: &SharedOptions| {
+        options.has_value("flannel-backend", "vxlan") && options.has_value("flannel-external-ip", "true")
+    };
     if is_open(own) && !before.is_some_and(is_open) {
         diagnostics.push(Diagnostic::from(Warning::FlannelUnencrypted).at(place(config, "flannel-backend")));
     }
@@ -99,7 +100,7 @@ mod tests {
         let config = |option: &str, value: &str| BTreeMap::from([(option.to_owned(), value.to_owned())]);
         let of = |config: &BTreeMap<String, String>| {
             let options = config.iter().map(|(name, value)| (name.clone(), vec![value.clone()]));
-            Shared::from_config(&options.collect())
+            SharedOptions::from_config(&options.collect())
         };
         let nothing = of(&BTreeMap::new());
         let others = BTreeMap::from([("a1".to_owned(), nothing.clone())]);

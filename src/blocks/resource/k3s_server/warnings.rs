@@ -4,7 +4,7 @@ use time::Date;
 
 use crate::config::model::k3s::DATA;
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::core::membership::k3s::shared::Difference;
+use crate::core::membership::k3s::shared_options::OptionDifference;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -19,12 +19,12 @@ pub(crate) enum Warning<'a> {
     FlannelUnencrypted,
     FlannelBackendChanged {
         server: &'a str,
-        one: &'a Difference,
+        one: &'a OptionDifference,
     },
     #[strum(serialize = "secrets-encryption-disabled")]
     SecretsEncryptionEnded {
         server: &'a str,
-        one: &'a Difference,
+        one: &'a OptionDifference,
     },
     MemberNotObserved {
         name: &'a str,
@@ -242,7 +242,7 @@ impl From<Warning<'_>> for Diagnostic {
     }
 }
 
-fn option_change_warning(code: &'static str, server: &str, one: &Difference, advice: &str) -> Diagnostic {
+fn option_change_warning(code: &'static str, server: &str, one: &OptionDifference, advice: &str) -> Diagnostic {
     let detail = format!("After this apply, on server {server}, {one} as it is now. {advice}");
     Diagnostic::warning(code, format!("The k3s option {} changes", one.option), detail)
 }

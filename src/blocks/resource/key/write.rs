@@ -7,7 +7,7 @@ use crate::blocks::access::warnings::Warning;
 use crate::blocks::access::{AccessError, READ, by_hand};
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
-use crate::core::access::key::{ObservedKey, Occasion, Owner, Step, step};
+use crate::core::access::key::{ChangeTrigger, KeyOwner, KeyStep, ObservedKey, decide_key_step};
 use crate::etcd::api::Api;
 use crate::etcd::api::keys::Entry;
 use crate::fleet::run_notes::Event;
@@ -34,34 +34,34 @@ pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'
         );
         // An ephemeral secret may differ in each run.
         let is_untouched =
-            is_secret && occasion != Occasion::NewValue && request.prior.known(KEY.revision()) == revision;
+            is_secret && occasion != ChangeTrigger::ValueChanged && request.prior.known(KEY.revision()) == revision;
         let found = match &there {
             None => ObservedKey::Missing,
-            Some(there) if is_untouched || (wanted.is_some() && there.value == wanted) => ObservedKey::Same,
-            Some(_) => ObservedKey::Different,
+            Some(there) if is_untouched || (wanted.is_some() && there.value == wanted) => ObservedKey::SameValue,
+            Some(_) => ObservedKey::DifferentValue,
         };
         let owner = owner(claim, note.as_ref(), there.as_ref());
         let mut seen = vec![(note_key.as_str(), noted.unwrap_or(0))];
         let mut changes = vec![(note_key.as_str(), Some(object.as_bytes()))];
         let mut warnings = Vec::new();
-        let step = step(occasion, found, owner);
+        let step = decide_key_step(occasion, found, owner);
         match (step, &wanted) {
-            (Step::RefuseForeign, _) => return Err(foreign(request, is_secret).into()),
-            (Step::RefuseTwice, _) => return Err(AccessRefusal::KeyTwice(key.to_owned()).into()),
-            (Step::Write, Some(wanted)) => {
+            (KeyStep::RefuseForeignKey, _) => return Err(foreign(request, is_secret).into()),
+            (KeyStep::RefuseDuplicateKey, _) => return Err(AccessRefusal::DuplicateKey(key.to_owned()).into()),
+            (KeyStep::WriteValueAndClaim, Some(wanted)) => {
                 value::check_size(key, wanted)?;
                 changes.push((key, Some(wanted)));
                 // A planned change overwrites whatever the key has, however often an application writes it.
-                seen.extend((occasion != Occasion::NewValue).then_some((key, revision.unwrap_or(0))));
+                seen.extend((occasion != ChangeTrigger::ValueChanged).then_some((key, revision.unwrap_or(0))));
             }
-            (Step::Write, None) => warnings.push(Warning::KeyNotWritten { key }),
-            (Step::Claim | Step::Nothing, _) => {
-                let is_news = found == ObservedKey::Different && occasion != Occasion::Retake;
+            (KeyStep::WriteValueAndClaim, None) => warnings.push(Warning::KeyNotWritten { key }),
+            (KeyStep::WriteClaimOnly | KeyStep::NoChange, _) => {
+                let is_news = found == ObservedKey::DifferentValue && occasion != ChangeTrigger::Reclaim;
                 warnings.extend(is_news.then_some(Warning::KeyDiffers { key }));
             }
         }
-        let mut revision = revision.filter(|_| found == ObservedKey::Same);
-        if step != Step::Nothing {
+        let mut revision = revision.filter(|_| found == ObservedKey::SameValue);
+        if step != KeyStep::NoChange {
             let size = key.len() + wanted.as_ref().map_or(0, Vec::len);
             let changed = match api.change_unless_changed(&seen, &changes, READ).await {
                 Err(error) if error.is_request_too_large() => return Err(AccessRefusal::RequestTooLarge(size).into()),
@@ -71,8 +71,9 @@ pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'
             claim.noted();
             revision = if changes.len() > 1 { Some(now) } else { revision };
         }
-        let is_taken =
-            owner == Owner::OtherResource && found != ObservedKey::Missing && occasion != Occasion::OtherData;
+        let is_taken = owner == KeyOwner::OtherResource
+            && found != ObservedKey::Missing
+            && occasion != ChangeTrigger::ClusterDataReplaced;
         warnings.extend(is_taken.then_some(Warning::KeyTaken { key }));
         let warnings = warnings
             .into_iter()
@@ -84,33 +85,33 @@ pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'
 }
 
 /// A value that only changes its form, such as from base64 to text, is no new value.
-fn occasion(request: &ApplyRequest) -> Occasion {
+fn occasion(request: &ApplyRequest) -> ChangeTrigger {
     let (prior, planned) = (&request.prior, &request.planned);
     let is_new = value::shown(prior) != value::shown(planned)
         || prior.get(KEY.value_wo_version()) != planned.get(KEY.value_wo_version());
     match Cause::from_plan(prior, planned, &request.private) {
-        Cause::Create => Occasion::Create,
-        _ if is_new => Occasion::NewValue,
-        _ if has_other_data(prior, planned) => Occasion::OtherData,
-        _ => Occasion::Retake,
+        Cause::Create => ChangeTrigger::Create,
+        _ if is_new => ChangeTrigger::ValueChanged,
+        _ if has_other_data(prior, planned) => ChangeTrigger::ClusterDataReplaced,
+        _ => ChangeTrigger::Reclaim,
     }
 }
 
-fn owner(claim: &Claim<'_>, note: Option<&OwnerNote>, there: Option<&Entry>) -> Owner {
+fn owner(claim: &Claim<'_>, note: Option<&OwnerNote>, there: Option<&Entry>) -> KeyOwner {
     let Some(note) = note.filter(|note| note.object.is_some()) else {
-        return Owner::Unknown;
+        return KeyOwner::Unclaimed;
     };
-    let snapshot = note.is_from_snapshot.then(|| Owner::Snapshot {
-        wrote_value: there.is_some_and(|there| there.revision == note.revision),
+    let snapshot = note.is_from_snapshot.then(|| KeyOwner::ClaimFromSnapshot {
+        terraform_wrote_value: there.is_some_and(|there| there.revision == note.revision),
     });
     if note.object.as_ref() == Some(claim.object()) {
-        return snapshot.unwrap_or(Owner::This);
+        return snapshot.unwrap_or(KeyOwner::ThisResource);
     }
     match note.in_this_run() {
-        _ if note.is_left() => Owner::Predecessor,
-        Some(Event::Comes) => Owner::OtherBlock,
-        Some(_) => Owner::Predecessor,
-        None => snapshot.unwrap_or(Owner::OtherResource),
+        _ if note.is_left() => KeyOwner::Predecessor,
+        Some(Event::Comes) => KeyOwner::OtherBlock,
+        Some(_) => KeyOwner::Predecessor,
+        None => snapshot.unwrap_or(KeyOwner::OtherResource),
     }
 }
 

@@ -99,7 +99,7 @@ fn hand_over(
         .into(),
     );
     let now = topology_in(planned, MEMBER.cluster(), &mut Diagnostics::new());
-    if let Some((now, (_, own))) = now.as_ref().and_then(|now| Some((now, now.find(server).ok()?))) {
+    if let Some((now, (_, own))) = now.as_ref().and_then(|now| Some((now, now.find_server(server).ok()?))) {
         findings.extend(check_opened_listeners(old, now, own));
         findings.extend(closed_listeners_warning(old, own));
     }
@@ -141,7 +141,7 @@ fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Ser
             .filter_map(Endpoint::address)
             .any(|old| old.is_unspecified() || Some(old) == at)
     };
-    let (peers, name) = (server.peer_listener(), server.name.as_str());
+    let (peers, name) = (server.peer_listen_address(), server.name.as_str());
     let everywhere = peers.ip().is_unspecified();
     let peers_open = !listened(
         &old.listen_peer,
@@ -182,10 +182,10 @@ fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Ser
 fn closed_listeners_warning(old: &ForeignMember, server: &Server) -> Option<Diagnostic> {
     let new = client_listeners(server, old.tls);
     let stays = |url: &&Endpoint| {
-        let address = url.address().unwrap_or(server.loopback());
+        let address = url.address().unwrap_or(server.loopback_address());
         url.port == server.client_port && new.iter().any(|new| new.is_unspecified() || *new == address)
     };
-    let socket = |url: &Endpoint| SocketAddr::new(url.address().unwrap_or(server.loopback()), url.port);
+    let socket = |url: &Endpoint| SocketAddr::new(url.address().unwrap_or(server.loopback_address()), url.port);
     let closed: Vec<SocketAddr> = old.listen_client.iter().filter(|url| !stays(url)).map(socket).collect();
     let remaining = new
         .iter()
@@ -280,7 +280,7 @@ mod tests {
                 public_address: has_public.then(|| format!("203.0.113.{last}").parse().unwrap()),
                 egress_addresses: Vec::new(),
                 outbound_only: false,
-                ssh_link: false,
+                link_forwards_ssh: false,
                 peer_port: 2380,
                 client_port: 2379,
             };

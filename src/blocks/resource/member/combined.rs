@@ -10,7 +10,7 @@ use crate::blocks::ownership::ordering::{leaves_too_few, refuse_join, refuse_swa
 use crate::blocks::snapshot::planned::planned_restore;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::member::{MemberVersionReport, joins_without_restart};
+use crate::core::membership::member::{MemberVersionReport, can_join_without_restart};
 use crate::etcd::restoring::can_bump;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrowing::borrow;
@@ -61,7 +61,7 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
             let staying = query_remaining_members(connections, prior, planned)
                 .await
                 .unwrap_or_default();
-            match joins_without_restart(wanted, &staying) {
+            match can_join_without_restart(wanted, &staying) {
                 true => None,
                 false => refuse_swap(&session, prior, planned, "`version`"),
             }

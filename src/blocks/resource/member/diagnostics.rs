@@ -7,7 +7,7 @@ use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::observation::Setting;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::joining::BEFORE_ROTATION;
+use crate::core::membership::joining::ADVICE_BEFORE_CA_ROTATION;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::ClusterName;
@@ -53,12 +53,12 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &MemberApplyEr
         MemberApplyError::DesiredFiles(_) => MEMBER.cluster().certificate_authorities().to_path(),
         MemberApplyError::Refused { refusal, .. } => match refusal {
             MemberRefusal::ForeignData
-            | MemberRefusal::DataElsewhere(_)
-            | MemberRefusal::Unmounted(_)
-            | MemberRefusal::DiskInData(_) => MEMBER.data_dir().to_path(),
-            MemberRefusal::Skew { .. } | MemberRefusal::JoinsApart { .. } | MemberRefusal::Version { .. } => {
-                MEMBER.version().to_path()
-            }
+            | MemberRefusal::DataInOtherDirectory(_)
+            | MemberRefusal::DataDiskUnmounted(_)
+            | MemberRefusal::MountPointInsideData(_) => MEMBER.data_dir().to_path(),
+            MemberRefusal::VersionSkew { .. }
+            | MemberRefusal::JoinVersionMismatch { .. }
+            | MemberRefusal::DataVersionIncompatible { .. } => MEMBER.version().to_path(),
             _ => MEMBER.server().to_path(),
         },
         _ => MEMBER.server().to_path(),
@@ -78,7 +78,7 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &MemberApplyEr
         MemberApplyError::Refused { refusal, .. } => format!("{error}{}", more(member, existed, refusal)),
         // An adoption needs certificates of the old CAs, so no rotation can come before it.
         _ if error.lacks_ca_key() && !drift::is_to_be_adopted(prior) => {
-            format!("{error}.\n\n{} {BEFORE_ROTATION}", Remedy::RotateCas)
+            format!("{error}.\n\n{} {ADVICE_BEFORE_CA_ROTATION}", Remedy::RotateCas)
         }
         _ => error.to_string(),
     };
@@ -92,10 +92,10 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
     let (cluster, data) = (&member.cluster.name, member.data_dir());
     match refusal {
         MemberRefusal::ForeignData => format!(" The data directory is {data}."),
-        MemberRefusal::TokenGone | MemberRefusal::Unrecognised => {
+        MemberRefusal::TokenAndIdsUnreadable | MemberRefusal::UnrecognizedData => {
             format!(" The file is /etc/etcd/{cluster}/token. The data directory is {data}.")
         }
-        MemberRefusal::DataElsewhere(_) if existed => {
+        MemberRefusal::DataInOtherDirectory(_) if existed => {
             " Before that, remove this member from the state (`terraform state rm`), because the state has a different data directory too."
                 .to_owned()
         }
@@ -107,7 +107,7 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
                 format!("\nTo move that data aside, run as root on the server:\n\n  {command}")
             })
         }
-        MemberRefusal::Unlisted | MemberRefusal::NoQuorum => {
+        MemberRefusal::RunningButNotListed | MemberRefusal::NoQuorum => {
             let command = by_hand::stop_member(&format!("etcd-{cluster}"));
             format!("\nTo stop the service, run as root on the server:\n\n  {command}")
         }

@@ -7,7 +7,7 @@ pub(super) use sentences::upgrade;
 use crate::backend::etcd::member::difference::{Difference, Drift, Kind};
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::damage::Damage;
+use crate::core::membership::damage::DataDamage;
 use crate::etcd::reconnect;
 use crate::plugin::value::Value;
 
@@ -24,9 +24,9 @@ pub(super) fn awaits_adoption(state: &Value, seen: &ObservedMemberServer) -> boo
 }
 
 /// Notes that the data of the member is wrong in a way that a plan shows nowhere else.
-pub(super) fn note_damage(state: &mut Value, damage: &Damage) {
-    if let Damage::Copied { from } = damage {
-        let text = format!("is that of the member on {from}, whose data was copied");
+pub(super) fn note_damage(state: &mut Value, damage: &DataDamage) {
+    if let DataDamage::CopiedFromOtherServer { source_server } = damage {
+        let text = format!("is that of the member on {source_server}, whose data was copied");
         add(state, MEMBER_ID, Difference::with(Kind::Copied, text));
     }
 }

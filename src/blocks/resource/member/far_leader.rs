@@ -21,15 +21,18 @@ pub(super) fn warning(
         .leader_preference()
         .unwrap_or_else(|| cluster.leader_preference());
     let leader = names.get(&status.leader).filter(|_| !status.is_learner)?;
-    let (far, near) = preference.far_leader(leader, &member.server)?;
-    let near_servers = cluster.servers.iter().filter(|(name, _)| preference.is_near(name));
+    let (far, near) = preference.round_trips_if_much_faster(leader, &member.server)?;
+    let near_servers = cluster
+        .servers
+        .iter()
+        .filter(|(name, _)| preference.is_among_fastest_leaders(name));
     let networks: BTreeSet<&str> = near_servers.map(|(_, server)| server.network.as_str()).collect();
     let warning = Warning::LeaderFar {
         cluster: &cluster.name,
         leader: (leader, far),
         nearer: (&member.server, near),
         id: status.member_id,
-        networks: preference.servers.is_empty().then_some(networks),
+        networks: preference.preferred_servers.is_empty().then_some(networks),
     };
     session.once.claim_message("leader far").then(|| warning.into())
 }

@@ -13,7 +13,7 @@ use crate::backend::etcd::member::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{copied, transfer};
 use crate::config::distribution::Distribution;
 use crate::config::model::service_state::ServiceState;
-use crate::core::membership::damage::Damage;
+use crate::core::membership::damage::DataDamage;
 use crate::etcd::api::{Api, Status};
 use crate::fleet::members::ahead::InitialResponses;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -84,7 +84,7 @@ impl MemberHealthChecks<'_> {
     }
 
     /// Whether a running member that does not answer has another member's data. Only its log can tell.
-    pub(super) async fn detect_damage_from_log(&self, host: &Host) -> Option<Damage> {
+    pub(super) async fn detect_damage_from_log(&self, host: &Host) -> Option<DataDamage> {
         let Decoded {
             member,
             topology,
@@ -157,7 +157,7 @@ impl MemberHealthChecks<'_> {
     }
 
     /// A warning if the member's data is wrong, with what to do.
-    pub(super) async fn damaged_data_warning(&self, damage: &Damage) -> Diagnostic {
+    pub(super) async fn damaged_data_warning(&self, damage: &DataDamage) -> Diagnostic {
         let server = &self.decoded.member.server;
         let advice = self.cluster_health_checks().replacing(server, damage).await;
         Warning::MemberNotItself { server, advice }.into()

@@ -8,7 +8,7 @@ use crate::blocks::import::{ImportedMember, find, given, hindered, response};
 use crate::config::refusals::Code;
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::{BINARY, MEMBER};
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::etcd::config::extra_options;
 use crate::etcd::layout::{binaries_dir, other_binaries_dir};
 use crate::etcd::version::Version;
@@ -39,7 +39,7 @@ impl MemberResource {
     async fn read_state_from_server(
         &self,
         request: &ImportRequest,
-    ) -> Result<(Value, Option<Incarnation>), Diagnostics> {
+    ) -> Result<(Value, Option<TerraformObjectId>), Diagnostics> {
         let given = given::member(request, "etcd_member")?;
         let found = find(&self.connections, &given).await?;
         let what = format!("The member on server {}", given.server);

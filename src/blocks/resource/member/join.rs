@@ -76,14 +76,14 @@ fn is_without_data(session: &Session, server: &str) -> bool {
         .absent()
         .filter(|_| session.observations.is_bootstrapped() == Some(true));
     absent.is_some_and(|absent| {
-        let is_new = !absent.unreached.contains(server) && !session.observations.shown().contains_key(server);
+        let is_new = !absent.unreachable.contains(server) && !session.observations.shown().contains_key(server);
         is_new || absent.without_data.contains(server)
     })
 }
 
 fn explain(server: &str, replaces: bool, refusal: JoinRefusal) -> Diagnostic {
     let (at, until_then) = match refusal {
-        JoinRefusal::Quota { .. } => (MEMBER.config().to_path(), ""),
+        JoinRefusal::QuotaTooSmall { .. } => (MEMBER.config().to_path(), ""),
         JoinRefusal::NoCaKeys if replaces => (
             MEMBER.server().to_path(),
             " Until the rotation has finished, leave out `-replace`, and run `terraform untaint` if the member is tainted.",

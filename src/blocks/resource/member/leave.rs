@@ -26,8 +26,8 @@ impl MemberResource {
         within: Duration,
     ) -> Diagnostics {
         let (reason, owner) = match private.has(Note::Created) {
-            true => (DeleteReason::Replaced, Owner::Itself),
-            false => (DeleteReason::Gone, self.owner(&decoded, private).await),
+            true => (DeleteReason::Replacement, Owner::Itself),
+            false => (DeleteReason::PermanentRemoval, self.owner(&decoded, private).await),
         };
         // A member whose own server went to another cluster may still be in the member list of this one.
         if !matches!(owner, Owner::Itself | Owner::OtherCluster) {
@@ -41,7 +41,7 @@ impl MemberResource {
         }
         let strangers = leave_out_strangers(&self.connections, &mut decoded.member.cluster).await;
         let member = &decoded.member;
-        if strangers.are_all {
+        if strangers.no_own_member_is_left {
             let warning = warnings::Warning::NotDeletedFromOtherCluster {
                 what: &format!("The member {}", member.server),
                 servers: &strangers.servers,

@@ -37,9 +37,9 @@ pub(super) fn refine(planned: &mut Value, topology: Option<&Topology>) -> Option
     let unset = planned.get(MEMBER.metrics()).is_null();
     planned.set(MEMBER.scrape_target(), if unset { Value::Null } else { Value::Unknown });
     let metrics = from_value::<MetricsModel>(planned.get(MEMBER.metrics())).ok()?;
-    let (name, server) = topology?.find(planned.known(MEMBER.server())?).ok()?;
+    let (name, server) = topology?.find_server(planned.known(MEMBER.server())?).ok()?;
     let labels = object!(LABELS {
-        cluster: topology?.cluster().as_str(),
+        cluster: topology?.cluster_name().as_str(),
         instance: name.as_str(),
         network: server.network.to_string()
     });

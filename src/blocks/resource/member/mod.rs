@@ -118,7 +118,7 @@ fn decoded(block: &Value) -> Result<Decoded, Diagnostics> {
         });
     };
     let member: MemberModel = from_value(&block.unknown_as_null()).map_err(|error| unreadable(error.to_string()))?;
-    let layout = plan::layout(block, topology.cluster())?;
+    let layout = plan::layout(block, topology.cluster_name())?;
     let version = Version::parse(&member.version)
         .map_err(|error| Diagnostic::error("Invalid etcd version", error.to_string()).at(MEMBER.version()))?;
     Ok(Decoded {

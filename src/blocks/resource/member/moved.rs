@@ -23,9 +23,9 @@ pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) ->
         let now = member.cluster.servers.get(server);
         now.is_some_and(|now| changed(server, SERVER.private_address(), Some(&now.private_address)))
     };
-    let own = topology.find(&member.server).ok();
+    let own = topology.find_server(&member.server).ok();
     let now = own
-        .and_then(|(name, _)| topology.view(name).ok())
+        .and_then(|(name, _)| topology.peer_address_view(name).ok())
         .map(|view| view.initial_cluster);
     let now: BTreeMap<&str, &str> = now
         .as_deref()
@@ -74,7 +74,7 @@ mod tests {
             public_address: Some(public.into()),
             egress_addresses: Vec::new(),
             outbound_only: false,
-            ssh_link: false,
+            link_forwards_ssh: false,
             peer_port: 2380,
             client_port: 2379,
         }

@@ -7,7 +7,7 @@ use crate::backend::etcd::member::member_resource_key;
 use crate::blocks::ownership::objects::Members;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::fleet::members::claim::{OnServer, Owner};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
@@ -38,7 +38,7 @@ impl MemberResource {
         }
     }
 
-    pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<Incarnation> {
+    pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<TerraformObjectId> {
         decoded.on_server()?.belongs_to(&self.connections).await
     }
 

@@ -6,23 +6,23 @@ use crate::backend::etcd::member::apply_context::Previous;
 use crate::backend::etcd::member::own_data::Accepted;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::member::Ids;
+use crate::core::membership::member::ClusterAndMemberId;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
-pub(super) fn previous(prior: &Value, member: &MemberModel) -> Previous {
+pub(super) fn previous(prior: &Value, member_id: &MemberModel) -> Previous {
     // A cluster that was recovered is another one, with other IDs.
-    if prior.known(MEMBER.cluster().token()) != Some(member.cluster.token()) {
+    if prior.known(MEMBER.cluster().token()) != Some(member_id.cluster.token()) {
         return Previous::default();
     }
     let id = |name: Field<String>| u64::from_str_radix(prior.known(name)?, 16).ok();
     let ids = id(MEMBER.cluster_id()).zip(id(MEMBER.member_id()));
-    let server: Option<ServerModel> = from_value(prior.get(MEMBER.cluster().servers()).entry(&member.server)).ok();
+    let server: Option<ServerModel> = from_value(prior.get(MEMBER.cluster().servers()).entry(&member_id.server)).ok();
     Previous {
-        ids: ids.map(|(cluster, member)| Ids { cluster, member }),
+        ids: ids.map(|(cluster_id, member_id)| ClusterAndMemberId { cluster_id, member_id }),
         server: server.filter(|before| {
-            member
+            member_id
                 .server()
                 .is_some_and(|now| before.ssh_address() != now.ssh_address() || before.ssh != now.ssh)
         }),

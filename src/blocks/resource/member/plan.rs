@@ -132,7 +132,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
     planned.set(MEMBER.client_url(), topology.client_url(&name).ok());
     planned.set(
         MEMBER.initial_cluster(),
-        topology.view(&name).ok().map(|view| view.initial_cluster),
+        topology.peer_address_view(&name).ok().map(|view| view.initial_cluster),
     );
     // Timing is unknown until new servers are measured. The user's values may be unknown too.
     let measured = [
@@ -165,7 +165,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         planned.set(MEMBER.configuration(), Value::Unknown);
         return;
     }
-    let layout = layout(planned, topology.cluster());
+    let layout = layout(planned, topology.cluster_name());
     let layout = match layout {
         Ok(layout) => layout,
         Err(diagnostic) => {

@@ -18,10 +18,10 @@ use crate::backend::etcd::member::{binary, copied};
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
-use crate::core::membership::damage::copied;
-use crate::core::membership::incarnation::is_superseded;
-use crate::core::membership::member::{Data, Service};
+use crate::core::membership::damage::detect_copied_data;
+use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::membership::member_list::MemberList;
+use crate::core::membership::object_id::is_superseded_by_newer_object;
 use crate::etcd::certificates::{self, parse};
 use crate::fleet::members::ahead::{self, InitialResponses, PreconnectedQuery};
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -111,8 +111,8 @@ impl MemberResource {
             let warning = to_revoke.map(|listed| Diagnostic::from(Warning::CertificatesLeftBehind { server, listed }));
             return (Value::Null, warning.into_iter().collect());
         }
-        let other = is_superseded(private.object.as_ref(), seen.object.as_ref());
-        let without_wal = (seen.data == Data::Deleted).then(|| Finding::MemberWalDeleted { server }.into());
+        let other = is_superseded_by_newer_object(private.object.as_ref(), seen.object.as_ref());
+        let without_wal = (seen.data == DataDirState::WalDeleted).then(|| Finding::MemberWalDeleted { server }.into());
         let locked_out = seen
             .closed
             .iter()
@@ -162,9 +162,9 @@ impl MemberResource {
         state.set(MEMBER.tcp_retries2(), seen.tcp_retries2);
         let service = match seen.service {
             _ if seen.token.is_none() && seen.foreign_runs() => ServiceState::Running,
-            Service::Running => ServiceState::Running,
-            Service::Stopped => ServiceState::Stopped,
-            Service::Failed => ServiceState::Failed,
+            MemberServiceState::Running => ServiceState::Running,
+            MemberServiceState::Stopped => ServiceState::Stopped,
+            MemberServiceState::Failed => ServiceState::Failed,
         };
         service.set(&mut state);
         if decoded.member.cluster.tls_enabled() {
@@ -216,14 +216,15 @@ impl MemberResource {
             return (state, diagnostics);
         }
         diagnostics.extend(looked.expired_certificates_warning(&ended));
-        if seen.service != Service::Running {
-            if seen.data == Data::Member && !awaits_adoption {
+        if seen.service != MemberServiceState::Running {
+            if seen.data == DataDirState::MemberData && !awaits_adoption {
                 let survey = looked
                     .cluster_health_checks()
                     .survey_after_election(&decoded.member.server, decoded.member.id())
                     .await;
                 // A member that was taken out of the cluster ends by itself, and can't come back with its data.
-                let removed = |list: &MemberList| list.own.is_none() || seen.data_id.is_some_and(|id| !list.has(id));
+                let removed =
+                    |list: &MemberList| list.own_id.is_none() || seen.data_id.is_some_and(|id| !list.contains_id(id));
                 if survey.as_ref().is_some_and(|survey| removed(&survey.list)) {
                     drift::note_removed(&mut state);
                 }
@@ -337,7 +338,7 @@ impl MemberResource {
             false => answer.members,
         };
         let names = looked.etcd_client.servers_by_member_id(&members);
-        if let Some(damage) = copied(&decoded.member.server, status.member_id, &names) {
+        if let Some(damage) = detect_copied_data(&decoded.member.server, status.member_id, &names) {
             drift::note_damage(state, &damage);
             diagnostics.push(looked.damaged_data_warning(&damage).await);
             return diagnostics;
@@ -356,7 +357,7 @@ impl MemberResource {
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
         let wanted = decoded
             .topology
-            .find(&decoded.member.server)
+            .find_server(&decoded.member.server)
             .ok()
             .and_then(|(name, _)| decoded.topology.peer_url(name).ok());
         let own = members.iter().find(|one| one.id == status.member_id);

@@ -62,7 +62,7 @@ impl Effect {
         else {
             return Vec::new();
         };
-        let is_certain = |reason: &&RestartReason| **reason != RestartReason::Binary;
+        let is_certain = |reason: &&RestartReason| **reason != RestartReason::BinaryReinstalled;
         let reasons_from_drift = reasons_from_drift.iter().find(is_certain).map(|_| "drift");
         let mut labels: Vec<&str> = reasons_from_changes
             .iter()

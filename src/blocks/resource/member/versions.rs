@@ -5,7 +5,7 @@ use super::warnings::Warning;
 use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::backend::etcd::member::versions::{Examined, OldApi};
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::member::WayBack;
+use crate::core::membership::member::DowngradePath;
 use crate::etcd::version::{Minor, Version, VersionChange, VersionRefusal};
 use crate::fleet::members::borrowing::borrow;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -83,11 +83,13 @@ impl MemberResource {
         let cluster = member.cluster.name.as_str();
         let said: Option<Diagnostic> = if to < from {
             let versions = examined.versions(topology, Some(from.number().1)).await.ok()?;
-            let way = |allowed| versions.way_back(to.number().1, allowed);
+            let way = |allowed| versions.downgrade_path(to.number().1, allowed);
             let (from, to) = (from.clone(), to.clone());
             match (way(allowed), way(false)) {
-                (WayBack::Closed, _) => Some(version_change_error(&VersionRefusal::Downgrade { from, to })),
-                (_, WayBack::Closed) => is_first("downgrade").then(|| Warning::Downgrade { cluster, to }.into()),
+                (DowngradePath::NotPossible, _) => Some(version_change_error(&VersionRefusal::Downgrade { from, to })),
+                (_, DowngradePath::NotPossible) => {
+                    is_first("downgrade").then(|| Warning::Downgrade { cluster, to }.into())
+                }
                 _ => None,
             }
         } else if to.minor() == Minor::V3_6 {

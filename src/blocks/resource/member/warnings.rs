@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::backend::etcd::member::parts::leader_timer::MissingTools;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::health::Remark;
+use crate::core::membership::health::HealthWarning;
 use crate::etcd::release::Arch;
 use crate::etcd::version::{Minor, Version, VersionWarning};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -570,7 +570,7 @@ pub(super) fn version_warning(warning: &VersionWarning) -> Diagnostic {
 }
 
 /// One warning for a member whose disk, clock or lines have become poor since the preflight. It has the code of the first remark.
-pub(super) fn degraded_health_warning(server: &str, remarks: &[Remark]) -> Diagnostics {
+pub(super) fn degraded_health_warning(server: &str, remarks: &[HealthWarning]) -> Diagnostics {
     let Some(first) = remarks.first() else {
         return Diagnostics::new();
     };

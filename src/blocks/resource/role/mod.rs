@@ -68,12 +68,14 @@ impl RoleResource {
         let observed = observe(api, name).await?;
         let wanted = permissions::parse(planned.get(ROLE.permissions()), &mut Diagnostics::new());
         let ours = !prior.is_null() || claim.is_inherited();
-        let mut calls = access::role(name, &wanted, observed.as_ref(), ours)?;
+        let mut calls = access::calls_to_reconcile_role(name, &wanted, observed.as_ref(), ours)?;
         let is_all_shown = !permissions::has_withheld(prior.get(ROLE.permissions()));
         if !prior.is_null() && is_all_shown && !updating::has_other_data(prior, planned) {
             // The plan did not show a permission that was granted after it.
             let shown = permissions::parse(prior.get(ROLE.permissions()), &mut Diagnostics::new());
-            calls.retain(|call| !matches!(call, access::Call::Revoke(_, range) if !shown.contains_key(range)));
+            calls.retain(
+                |call| !matches!(call, access::AuthCall::RevokePermission(_, range) if !shown.contains_key(range)),
+            );
         }
         perform(api, calls, None).await
     }
@@ -102,7 +104,12 @@ impl RoleResource {
             return Ok(thing.leave_to_successor(api).await?);
         }
         let there = observe(api, name).await?.is_some();
-        perform(api, access::without_role(name, there, is_enabled(api).await?)?, None).await?;
+        perform(
+            api,
+            access::calls_to_delete_role(name, there, is_enabled(api).await?)?,
+            None,
+        )
+        .await?;
         Ok(thing.forget(api).await?)
     }
 }

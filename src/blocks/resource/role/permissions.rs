@@ -1,7 +1,7 @@
 //! The permissions of a role, as a configuration has them.
 
 use crate::config::schema::access::{PERMISSION, ROLE};
-use crate::core::access::{Access, KeyRange, Permissions};
+use crate::core::access::{AccessLevel, KeyRange, Permissions};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -19,7 +19,7 @@ pub(super) fn parse(permissions: &Value, diagnostics: &mut Diagnostics) -> Permi
             diagnostics.push(Diagnostic::error("Invalid permission", detail).at(ROLE.permissions()));
         };
         let text = one.known(PERMISSION.access()).unwrap_or_default();
-        let Some(access) = Access::parse(text) else {
+        let Some(access) = AccessLevel::parse(text) else {
             wrong(format!(
                 "The access is {text:?}. It has to be \"read\", \"write\" or \"readwrite\"."
             ));
@@ -65,7 +65,7 @@ pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
     let mut left = observed.clone();
     let mut all = Vec::new();
     for one in known {
-        let access = one.known(PERMISSION.access()).and_then(Access::parse);
+        let access = one.known(PERMISSION.access()).and_then(AccessLevel::parse);
         if let (Ok(range), Some(access)) = (range(one), access)
             && left.get(&range) == Some(&access)
         {
@@ -127,7 +127,10 @@ mod tests {
     #[test]
     fn a_range_is_exact_or_withheld() {
         let found = |key: &[u8], end: &[u8]| {
-            as_configured(&Value::Null, &[(KeyRange::from_bytes(key, end), Access::Read)].into())
+            as_configured(
+                &Value::Null,
+                &[(KeyRange::from_bytes(key, end), AccessLevel::Read)].into(),
+            )
         };
         let exact = found("a\u{a0}\r\n".as_bytes(), b"");
         assert_eq!(exact, Value::List(vec![permission("read", "key", "a\u{a0}\r\n")]));

@@ -40,8 +40,9 @@ pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
 
 /// Refuses a plan that ends the link through which Terraform reaches the server. No later apply could bring it back.
 pub(super) fn refuse_lockout(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let near_end =
-        |block| model::to_topology(block, &Path::root(), &mut Diagnostics::new()).map(|server| server.ssh_near_end());
+    let near_end = |block| {
+        model::to_topology(block, &Path::root(), &mut Diagnostics::new()).map(|server| server.ssh_port_on_relay())
+    };
     let port = near_end(prior)??;
     let mut reached = planned.clone();
     way_in::resolve(connections, &mut reached);

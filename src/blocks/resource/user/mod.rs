@@ -13,7 +13,7 @@ use crate::blocks::access::{
 use crate::config::model::private_state::PrivateState;
 use crate::config::model::reference::remember_cluster;
 use crate::config::schema::access::USER;
-use crate::core::access::{self, User};
+use crate::core::access::{self, DesiredUser};
 use crate::etcd::api::Api;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Secret;
@@ -72,12 +72,12 @@ impl UserResource {
         let password = request.config.known(USER.password_wo()).map(Secret::from);
         let version = |block: &Value| block.get(USER.password_wo_version()).clone();
         let updates = !prior.is_null();
-        let wanted = &User {
+        let wanted = &DesiredUser {
             name: name(planned),
             roles: roles(planned),
-            password: password.is_some(),
-            new_password: version(prior) != version(planned),
-            old_data: if updates {
+            has_password: password.is_some(),
+            password_changed: version(prior) != version(planned),
+            password_may_be_stale: if updates {
                 has_other_data(prior, planned)
             } else {
                 claim.is_from_snapshot()
@@ -89,13 +89,13 @@ impl UserResource {
             PrivateState::read(&request.private).object.is_some() || !planned.get(USER.cluster().restored()).is_null();
         match observed {
             None => claim.keep_note(),
-            Some(_) if claim.is_first() && !may_lack_note => access::may_take_over(wanted)?,
+            Some(_) if claim.is_first() && !may_lack_note => access::check_user_takeover(wanted)?,
             Some(_) => {}
         }
-        let mut calls = access::user(wanted, observed.as_ref(), ours, is_enabled(api).await?)?;
-        if updates && !wanted.old_data {
+        let mut calls = access::calls_to_reconcile_user(wanted, observed.as_ref(), ours, is_enabled(api).await?)?;
+        if updates && !wanted.password_may_be_stale {
             // The plan did not show a role that was granted after it.
-            calls.retain(|call| !matches!(call, access::Call::RevokeRole(_, role) if !shows_role(prior, role)));
+            calls.retain(|call| !matches!(call, access::AuthCall::RevokeRole(_, role) if !shows_role(prior, role)));
         }
         cluster.check_passwords(api, &calls).await?;
         perform(api, calls, password.as_ref()).await
@@ -120,7 +120,12 @@ impl UserResource {
             return Ok(thing.leave_to_successor(api).await?);
         }
         let there = api.user(name, READ).await?.is_some();
-        perform(api, access::without_user(name, there, is_enabled(api).await?)?, None).await?;
+        perform(
+            api,
+            access::calls_to_delete_user(name, there, is_enabled(api).await?)?,
+            None,
+        )
+        .await?;
         Ok(thing.forget(api).await?)
     }
 }

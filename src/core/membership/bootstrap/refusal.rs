@@ -3,33 +3,33 @@
 use std::fmt;
 
 use crate::core::membership::k3s::K3sRefusal;
-use crate::core::membership::{quorum, unmounted};
+use crate::core::membership::{quorum, unmounted_disk};
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "founding-")]
 pub enum BootstrapRefusal {
     K3s(K3sRefusal),
     #[strum(serialize = "unreached")]
-    Unreached(String),
+    Unreachable(String),
     /// It holds data of this cluster, and this run has not founded anything yet.
     #[strum(serialize = "holds-data")]
-    HoldsData(String),
+    HasMemberData(String),
     /// It holds data, and nothing on it says of which cluster.
     #[strum(serialize = "holds-unknown-data")]
-    HoldsUnknownData(String),
+    HasUnknownClusterData(String),
     /// Nothing is mounted at this mount point, which is for its data.
     #[strum(serialize = "disk-not-mounted")]
-    Unmounted(String),
+    DataDiskUnmounted(String),
     /// It belongs to a cluster of this name with another token.
     OtherCluster(String),
     /// Another process has a port of the member.
     #[strum(serialize = "port-taken")]
-    PortTaken(u16, String),
+    PortInUse(u16, String),
     /// Some founders have started and are no quorum. Other servers are wanted than those that found the cluster, or other peer ports.
     #[strum(serialize = "incomplete")]
     PartlyBootstrapped {
         /// How many were seen to have started.
-        started: usize,
+        started_count: usize,
         /// How many found it.
         initial_member_count: usize,
     },
@@ -39,7 +39,7 @@ pub enum BootstrapRefusal {
 }
 
 /// Says that a port is taken: by a process, or by the unit that listens for the preflight of a cluster.
-pub(crate) fn port_taken(port: u16, process: &str) -> String {
+pub(crate) fn port_in_use_message(port: u16, process: &str) -> String {
     let cluster = process.strip_prefix("preflight-etcd-");
     match cluster.and_then(|name| name.strip_suffix(".service")) {
         Some(cluster) => format!(
@@ -57,30 +57,30 @@ impl fmt::Display for BootstrapRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BootstrapRefusal::K3s(why) => why.fmt(f),
-            BootstrapRefusal::Unreached(why) => write!(f, "could not be inspected: {why}"),
-            BootstrapRefusal::HoldsData(directory) => write!(
+            BootstrapRefusal::Unreachable(why) => write!(f, "could not be inspected: {why}"),
+            BootstrapRefusal::HasMemberData(directory) => write!(
                 f,
                 "holds the data of a member of this cluster in {directory}. A cluster is bootstrapped only on servers without data. Import the existing \
                  cluster instead"
             ),
-            BootstrapRefusal::HoldsUnknownData(directory) => write!(
+            BootstrapRefusal::HasUnknownClusterData(directory) => write!(
                 f,
                 "holds the data of an etcd member in {directory}, and nothing on the server says which cluster the data belongs to. A cluster is \
                  bootstrapped only on servers without data. To move the data aside, run on the server as root:\n  mv -T {directory} \
                  {directory}.removed-$(date -u +%Y%m%dT%H%M%SZ) || mv -T {directory}/member {directory}/member.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf \
                  you need the data, see \"Recover data that was moved aside\" in the guide \"Disaster recovery\". If you don't need it, apply again"
             ),
-            BootstrapRefusal::Unmounted(point) => write!(f, "can't bootstrap the cluster: {}", unmounted::advice(point)),
+            BootstrapRefusal::DataDiskUnmounted(point) => write!(f, "can't bootstrap the cluster: {}", unmounted_disk::advice(point)),
             BootstrapRefusal::OtherCluster(token) => write!(
                 f,
                 "belongs to a cluster of the same name with the token {token:?}. That cluster may be in production. First check that Terraform \
                  uses the right backend and workspace. If it does, and no state has that cluster, import it. For a second cluster, choose a different \
                  name"
             ),
-            BootstrapRefusal::PortTaken(port, process) => f.write_str(&port_taken(*port, process)),
-            BootstrapRefusal::PartlyBootstrapped { started, initial_member_count } => write!(
+            BootstrapRefusal::PortInUse(port, process) => f.write_str(&port_in_use_message(*port, process)),
+            BootstrapRefusal::PartlyBootstrapped { started_count, initial_member_count } => write!(
                 f,
-                "holds the data of a member of this cluster, whose bootstrap is not finished. {started} of {initial_member_count} initial members have started, and \
+                "holds the data of a member of this cluster, whose bootstrap is not finished. {started_count} of {initial_member_count} initial members have started, and \
                  a quorum is {}. Changing the servers or their peer ports now would bootstrap a second cluster next to the first. Put `servers` back as \
                  they were, and apply. Make the change after that apply",
                 quorum(*initial_member_count)

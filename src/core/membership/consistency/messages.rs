@@ -2,76 +2,80 @@
 
 use std::fmt;
 
-use super::{Disagreement, Group};
+use super::{AgreeingVoters, DataDivergence};
 
 /// The environment variable with `<cluster>/<server>`. A delete has no configuration, and the choice is for one apply.
-pub const TRUSTED_MEMBER: &str = "ETCD_TRUSTED_MEMBER";
+pub const TRUSTED_MEMBER_VARIABLE: &str = "ETCD_TRUSTED_MEMBER";
 
-fn names(group: &Group) -> String {
-    let mut names: Vec<&str> = group.members.values().map(String::as_str).collect();
+fn server_names(group: &AgreeingVoters) -> String {
+    let mut names: Vec<&str> = group.servers_by_member_id.values().map(String::as_str).collect();
     names.sort_unstable();
     names.join(", ")
 }
 
-impl Disagreement {
+impl DataDivergence {
     /// Which members differ, as a sentence without its full stop.
-    pub fn finding(&self) -> String {
-        let side = |group: &Group| match group.behind {
-            Some(revision) => format!("{} (only at revision {revision})", names(group)),
-            None => names(group),
+    pub fn summary(&self) -> String {
+        let side = |group: &AgreeingVoters| match group.stale_revision {
+            Some(revision) => format!("{} (only at revision {revision})", server_names(group)),
+            None => server_names(group),
         };
         let sides: Vec<String> = self.groups.iter().map(side).collect();
         format!("the members hold different data: {}", sides.join(" versus "))
     }
 
-    fn replace(&self, kept: &Group) -> String {
-        let block = if self.subject.is_k3s {
+    fn replace_others_command(&self, kept: &AgreeingVoters) -> String {
+        let block = if self.cluster.is_k3s {
             "etcd_k3s_server"
         } else {
             "etcd_member"
         };
         let others = self.groups.iter().filter(|group| *group != kept);
-        let others = others.flat_map(|group| group.members.values());
+        let others = others.flat_map(|group| group.servers_by_member_id.values());
         let flags: Vec<String> = others
             .map(|server| format!("-replace='{block}.<name>[\"{server}\"]'"))
             .collect();
         format!("terraform apply {}", flags.join(" "))
     }
 
-    fn trust(&self, kept: &Group) -> String {
-        let server = kept.members.values().min().map_or("", String::as_str);
+    fn trust_group_command(&self, kept: &AgreeingVoters) -> String {
+        let server = kept.servers_by_member_id.values().min().map_or("", String::as_str);
         format!(
-            "{TRUSTED_MEMBER}={}/{server} {}",
-            self.subject.cluster,
-            self.replace(kept)
+            "{TRUSTED_MEMBER_VARIABLE}={}/{server} {}",
+            self.cluster.name,
+            self.replace_others_command(kept)
         )
     }
 }
 
 /// As the rest of a sentence.
-impl fmt::Display for Disagreement {
+impl fmt::Display for DataDivergence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let save = match self.subject.is_k3s {
+        let save = match self.cluster.is_k3s {
             true => "k3s etcd-snapshot save".to_owned(),
-            false => format!("etcdctl-{} snapshot save /root/suspect.db", self.subject.cluster),
+            false => format!("etcdctl-{} snapshot save /root/suspect.db", self.cluster.name),
         };
         write!(
             f,
             "{}. A restart could make a member with good data exit, and a join could copy the damaged data. ",
-            self.finding()
+            self.summary()
         )?;
-        match self.right() {
+        match self.trusted_or_majority_group() {
             Some(right) => {
-                let suspects = self.suspects().join(", ");
-                let by_user = self.subject.trusted.as_deref().is_some_and(|server| right.has(server));
+                let suspects = self.suspect_servers().join(", ");
+                let by_user = self
+                    .cluster
+                    .trusted_server
+                    .as_deref()
+                    .is_some_and(|server| right.contains_server(server));
                 let (reason, command) = match by_user {
                     true => (
-                        format!("{TRUSTED_MEMBER} says to trust {}", names(right)),
-                        self.trust(right),
+                        format!("{TRUSTED_MEMBER_VARIABLE} says to trust {}", server_names(right)),
+                        self.trust_group_command(right),
                     ),
                     false => (
                         "The majority probably has the right data, but that is not certain".to_owned(),
-                        self.replace(right),
+                        self.replace_others_command(right),
                     ),
                 };
                 write!(
@@ -86,11 +90,15 @@ impl fmt::Display for Disagreement {
                 "No group of members with the same data is a majority of the {} voters. First save the data of each member, by running this as root on \
                  each:\n\n  {save}\n\nThen compare the keys, and remove servers that are permanently down from the configuration. Then run the command \
                  that keeps the group with the right data:\n",
-                self.subject.voters
+                self.cluster.voter_count
             )?,
         }
-        for group in self.groups.iter().filter(|group| Some(*group) != self.right()) {
-            write!(f, "\n  {}", self.trust(group))?;
+        for group in self
+            .groups
+            .iter()
+            .filter(|group| Some(*group) != self.trusted_or_majority_group())
+        {
+            write!(f, "\n  {}", self.trust_group_command(group))?;
         }
         f.write_str("\n\nSee \"Members that hold different data\" in the guide \"Disaster recovery\"")
     }

@@ -1,28 +1,28 @@
 use super::*;
 
 /// Each voter as `hash`, `hash@compaction`, `<revision` if it is behind, `?` without a hash, or `-` if it does not answer.
-fn compared(voters: &str, trusted: Option<&str>) -> Option<Disagreement> {
-    let reading = |(id, text): (u64, &str)| {
+fn divergence_from_spec(voters: &str, trusted: Option<&str>) -> Option<DataDivergence> {
+    let reading = |(member_id, text): (u64, &str)| {
         let (value, compaction) = text.split_once('@').unwrap_or((text, "0"));
-        let hash = value.parse().ok().map(|value| Hash {
-            version: "3.6.16".to_owned(),
-            compaction: compaction.parse().unwrap(),
+        let hash = value.parse().ok().map(|value| KeyValueHash {
+            etcd_version: "3.6.16".to_owned(),
+            compact_revision: compaction.parse().unwrap(),
             value,
         });
-        (text != "-").then(|| Reading {
-            id,
-            server: format!("s{id}"),
-            behind: text.strip_prefix('<').map(|revision| revision.parse().unwrap()),
+        (text != "-").then(|| VoterDataSample {
+            member_id,
+            server: format!("s{member_id}"),
+            stale_revision: text.strip_prefix('<').map(|revision| revision.parse().unwrap()),
             hash,
         })
     };
-    let subject = Subject {
-        cluster: "main".to_owned(),
-        voters: voters.split(' ').count(),
-        trusted: trusted.map(str::to_owned),
-        ..Subject::default()
+    let subject = ComparedCluster {
+        name: "main".to_owned(),
+        voter_count: voters.split(' ').count(),
+        trusted_server: trusted.map(str::to_owned),
+        ..ComparedCluster::default()
     };
-    compare(
+    find_divergence(
         subject,
         &(0..).zip(voters.split(' ')).filter_map(reading).collect::<Vec<_>>(),
     )
@@ -41,16 +41,16 @@ fn only_comparable_hashes_count_as_different() {
         ("7 8 7@5", Some("")),
         ("7 7 7 8 <3", Some("s3 s4")),
     ] {
-        let found = compared(voters, None).map(|one| one.suspects().join(" "));
+        let found = divergence_from_spec(voters, None).map(|one| one.suspect_servers().join(" "));
         assert_eq!(found.as_deref(), suspects, "{voters}");
     }
 }
 
 #[test]
 fn only_suspects_leave_and_join_again() {
-    let two = compared("7 7 7 8 9", None).unwrap();
+    let two = divergence_from_spec("7 7 7 8 9", None).unwrap();
     assert!(two.allows_removal(3) && !two.allows_removal(0));
-    assert!(two.persists(|id| id != 3) && !two.persists(|id| id < 3));
+    assert!(two.persists_in_member_list(|id| id != 3) && !two.persists_in_member_list(|id| id < 3));
     assert!(two.allows_join("s3", Some(0)));
     assert!(!two.allows_join("s3", Some(4)), "a suspect leads");
     assert!(!two.allows_join("s5", Some(0)), "it is no repair");
@@ -58,21 +58,24 @@ fn only_suspects_leave_and_join_again() {
 
 #[test]
 fn without_a_majority_the_user_chooses() {
-    let even = compared("7 8 -", None).unwrap();
+    let even = divergence_from_spec("7 8 -", None).unwrap();
     assert!(!even.allows_removal(0) && !even.allows_removal(1) && even.allows_removal(2));
     let command = r#"ETCD_TRUSTED_MEMBER=main/s1 terraform apply -replace='etcd_member.<name>["s0"]'"#;
     assert!(even.to_string().contains(command), "{even}");
     for voters in ["7 8 -", "7 8 7"] {
-        let chosen = compared(voters, Some("s1")).unwrap();
+        let chosen = divergence_from_spec(voters, Some("s1")).unwrap();
         assert!(chosen.allows_removal(0) && !chosen.allows_removal(1), "{voters}");
     }
 }
 
 #[test]
 fn a_member_that_lags_in_its_log_is_no_suspect() {
-    let at = |applied, revision| Position { applied, revision };
-    assert!(!suggest_difference(&[at(20, 13), at(10, 3), at(21, 13)]));
-    assert!(suggest_difference(&[at(20, 13), at(20, 3)]));
-    assert!(suggest_difference(&[at(20, 13), at(22, 4)]));
-    assert!(suggest_difference(&[at(21, 13), at(20, 3)]));
+    let at = |applied_index, revision| MemberProgress {
+        applied_index,
+        revision,
+    };
+    assert!(!progress_suggests_divergence(&[at(20, 13), at(10, 3), at(21, 13)]));
+    assert!(progress_suggests_divergence(&[at(20, 13), at(20, 3)]));
+    assert!(progress_suggests_divergence(&[at(20, 13), at(22, 4)]));
+    assert!(progress_suggests_divergence(&[at(21, 13), at(20, 3)]));
 }

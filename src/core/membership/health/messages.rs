@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use super::{Problem, Remark};
+use super::{HealthProblem, HealthWarning};
 
 /// As the rest of a sentence that begins with the member's server.
-impl fmt::Display for Remark {
+impl fmt::Display for HealthWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SlowDisk(ms) => write!(
@@ -14,7 +14,7 @@ impl fmt::Display for Remark {
                  disk write, and a leader with such a disk loses its leadership. A synchronous write should take 10 ms or less. Reduce other load on that \
                  disk, or give the member a faster disk"
             ),
-            Self::Clock(ms) => {
+            Self::ClockSkew(ms) => {
                 let direction = if *ms < 0 { "behind" } else { "ahead of" };
                 let tenths = ms.unsigned_abs() / 100;
                 write!(
@@ -25,7 +25,7 @@ impl fmt::Display for Remark {
                     tenths % 10
                 )
             }
-            Self::Far(peer, ms, election) => write!(
+            Self::PeerTooFar(peer, ms, election) => write!(
                 f,
                 "has a round trip of {ms:.0} ms to {peer}. That is too long for an election timeout of {election} ms: one late packet starts an \
                  election. Set election_timeout of the cluster to ten times the round trip, and heartbeat_interval to one round trip"
@@ -34,7 +34,7 @@ impl fmt::Display for Remark {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for HealthProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DataDiffers(finding) => write!(f, "{finding}; `terraform plan` says how to repair that"),
@@ -48,26 +48,26 @@ impl fmt::Display for Problem {
             ),
             Self::QuorumUnknown {
                 healthy,
-                unreached,
+                unreachable,
                 quorum,
                 voters,
             } => write!(
                 f,
                 "it is unknown whether there is a quorum. {healthy} of {voters} voting members are known to be healthy, and {quorum} are needed. The \
-                 servers of {unreached} members could not be reached. Restore SSH access to those servers, and check again"
+                 servers of {unreachable} members could not be reached. Restore SSH access to those servers, and check again"
             ),
             Self::WritesStalled(stall) => write!(f, "{stall}"),
-            Self::Leaders => write!(
+            Self::DifferentLeaders => write!(
                 f,
                 "the members follow different leaders: an election is under way, or the network is partitioned. Check again in a minute. If the leaders \
                  still differ, check the connections between the members in `links`"
             ),
-            Self::Unreached(name, why) => write!(f, "{name}: its server can't be reached: {why}"),
-            Self::Stopped(name, state, log) => write!(
+            Self::ServerUnreachable(name, why) => write!(f, "{name}: its server can't be reached: {why}"),
+            Self::ServiceNotRunning(name, state, log) => write!(
                 f,
                 "{name}: etcd is not running (the service is {state}); `{log}` on the server shows why"
             ),
-            Self::PortTaken(name, port, process) => write!(
+            Self::PortInUse(name, port, process) => write!(
                 f,
                 "{name}: etcd's port {port} is in use by {process}: stop that process, or move it to a different port"
             ),
@@ -76,7 +76,7 @@ impl fmt::Display for Problem {
                 "{name}: its disk takes {ms:.0} ms for a synchronous write. Heartbeats and every write to the cluster wait for the disk. A synchronous \
                  write should take 10 ms or less. Reduce other load on that disk, or give the member a faster disk"
             ),
-            Self::Timing(pair, ms, election) => write!(
+            Self::ElectionTimeoutTooShort(pair, ms, election) => write!(
                 f,
                 "a round trip between {} and {} takes {ms:.0} ms. That is too long for an election timeout of {election} ms: one late packet starts an \
                  election. Set heartbeat_interval to one round trip and election_timeout to ten round trips ({:.0} and {:.0}, for example). The change \
@@ -86,7 +86,7 @@ impl fmt::Display for Problem {
                 (ms / 10.0).ceil() * 10.0,
                 (ms / 10.0).ceil() * 100.0
             ),
-            Self::Lossy(pair, percent) => write!(
+            Self::PacketLoss(pair, percent) => write!(
                 f,
                 "{percent:.1}% of the packets from {} to {} are lost, so writes wait for retransmissions. `links` shows the loss in each direction",
                 pair.from, pair.to
@@ -97,7 +97,7 @@ impl fmt::Display for Problem {
                 "{name}: the member is not in the cluster's member list. Before you apply, rule out a split brain: see \
                 \"Split brain\" in the guide \"Troubleshooting\""
             ),
-            Self::Foreign(name) => write!(
+            Self::MemberWithoutServer(name) => write!(
                 f,
                 "the member list has the member {name}, which is on none of the configured servers. Add that member's server to `servers`, or remove the \
                  member with `etcdctl member remove` if it is permanently lost"
@@ -107,43 +107,43 @@ impl fmt::Display for Problem {
                 "{name}: the alarm {alarm} is raised; the guide \"When the database is full\" has the repair for NOSPACE \
                 and for CORRUPT"
             ),
-            Self::AlarmElsewhere(who, alarm) => write!(
+            Self::AlarmOfMemberWithoutServer(who, alarm) => write!(
                 f,
                 "the alarm {alarm} of {who} is still raised, and blocks writes to the cluster; the action `etcd_disarm_alarms` disarms the alarm"
             ),
-            Self::NearlyFull(name, percent) => write!(
+            Self::DatabaseNearlyFull(name, percent) => write!(
                 f,
                 "{name}: its database has reached {percent}% of the quota; at 100% etcd refuses writes. Compact and defragment the database: see the guide \
                  \"When the database is full\""
             ),
-            Self::Certificate(name, kind, days) if *days < 0 => {
+            Self::CertificateExpiry(name, kind, days) if *days < 0 => {
                 write!(
                     f,
                     "{name}: its certificate for {kind} has expired; `terraform apply` issues a new one"
                 )
             }
-            Self::Certificate(name, kind, days) => write!(
+            Self::CertificateExpiry(name, kind, days) => write!(
                 f,
                 "{name}: its certificate for {kind} expires in {days} days; `terraform apply` issues a new one"
             ),
-            Self::Snapshots(name, why) => write!(f, "{name}: its scheduled snapshots fail: {why}"),
-            Self::Clocks(one, other, apart) => write!(
+            Self::ScheduledSnapshotsFail(name, why) => write!(f, "{name}: its scheduled snapshots fail: {why}"),
+            Self::ClockSkew(one, other, apart) => write!(
                 f,
                 "the clocks of {one} and {other} differ by {}.{:01} s or more; run a time service (chrony, systemd-timesyncd) on both",
                 apart / 1000,
                 apart % 1000 / 100
             ),
-            Self::Address(pair) => write!(
+            Self::WrongPeerAddress(pair) => write!(
                 f,
                 "{} has {} at {} in its /etc/hosts, and should have {}; `terraform apply` corrects the entry",
                 pair.from,
                 pair.to,
-                pair.address.as_deref().unwrap_or_default(),
+                pair.hosts_file_address.as_deref().unwrap_or_default(),
                 pair.expected_address.as_deref().unwrap_or_default()
             ),
             Self::Disconnected(pair) => {
                 let address = pair
-                    .address
+                    .hosts_file_address
                     .as_deref()
                     .or(pair.expected_address.as_deref())
                     .unwrap_or("?");
@@ -152,7 +152,7 @@ impl fmt::Display for Problem {
                     "{} does not reach {}, which it dials at {address} port {}",
                     pair.from, pair.to, pair.port
                 )?;
-                match (&pair.rejected, &pair.unreachable) {
+                match (&pair.rejected_connections, &pair.dial_error) {
                     (Some((count, from, why)), _) => write!(
                         f,
                         "; {} rejected {count} connections from {from} in the last few minutes: {why}",

@@ -5,9 +5,9 @@ use std::fmt;
 use crate::core::membership::quorum;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stall {
+pub struct WriteStall {
     /// The leader's server, if it is one of the cluster's.
-    pub leader: Option<String>,
+    pub leader_server: Option<String>,
     /// The command that stops the leader's service.
     pub stop_command: String,
     pub voters: usize,
@@ -15,15 +15,15 @@ pub struct Stall {
     pub healthy_followers: usize,
 }
 
-impl fmt::Display for Stall {
+impl fmt::Display for WriteStall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let leader = self.leader.as_deref().unwrap_or("the leader");
+        let leader = self.leader_server.as_deref().unwrap_or("the leader");
         write!(
             f,
             "reads pass, but the leader commits no write. Either large packets from {leader} don't reach the other members (the path has a smaller MTU, \
              and a firewall drops ICMP), or the leader's disk stalls"
         )?;
-        if self.leader.is_none() || self.healthy_followers < quorum(self.voters) {
+        if self.leader_server.is_none() || self.healthy_followers < quorum(self.voters) {
             return write!(f, ". Repair the path or the disk, and writes resume");
         }
         // A restart would not do: the old leader has the longest log, and may win the election.

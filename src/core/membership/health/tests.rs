@@ -4,7 +4,7 @@ fn healthy_members(layout: &[(&str, &str)]) -> BTreeMap<String, ObservedMemberHe
     let look = |network: &str| ObservedMemberHealth {
         network: network.to_owned(),
         role: Some(MemberRole::Voter),
-        leader: Some(1),
+        leader_id: Some(1),
         ..ObservedMemberHealth::default()
     };
     layout
@@ -13,16 +13,16 @@ fn healthy_members(layout: &[(&str, &str)]) -> BTreeMap<String, ObservedMemberHe
         .collect()
 }
 
-fn problem_messages(health: &Health) -> Vec<String> {
+fn problem_messages(health: &ClusterHealth) -> Vec<String> {
     health.problems.iter().map(ToString::to_string).collect()
 }
 
 #[test]
 fn a_healthy_cluster_has_no_problems() {
-    let health = judge(
+    let health = evaluate_health(
         &healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]),
         &[],
-        &Elsewhere::default(),
+        &MembersWithoutServer::default(),
     );
     assert_eq!(problem_messages(&health), Vec::<String>::new());
     assert_eq!((health.voters, health.quorum, health.failures_tolerated), (3, 2, 1));
@@ -32,8 +32,8 @@ fn a_healthy_cluster_has_no_problems() {
 #[test]
 fn one_dead_server_leaves_a_quorum_that_tolerates_no_failure() {
     let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
-    looks.get_mut("c1").unwrap().unreached = Some("no answer".to_owned());
-    let health = judge(&looks, &[], &Elsewhere::default());
+    looks.get_mut("c1").unwrap().unreachable_reason = Some("no answer".to_owned());
+    let health = evaluate_health(&looks, &[], &MembersWithoutServer::default());
     assert_eq!(health.has_quorum(), Some(true));
     assert_eq!(health.failures_tolerated, 0);
     assert_eq!(health.expendable_networks, ["c"], "it is lost already");
@@ -41,21 +41,21 @@ fn one_dead_server_leaves_a_quorum_that_tolerates_no_failure() {
         problem_messages(&health),
         ["c1: its server can't be reached: no answer"]
     );
-    looks.get_mut("b1").unwrap().service = Some("failed".to_owned());
-    let health = judge(&looks, &[], &Elsewhere::default());
+    looks.get_mut("b1").unwrap().inactive_service_state = Some("failed".to_owned());
+    let health = evaluate_health(&looks, &[], &MembersWithoutServer::default());
     assert_eq!(health.has_quorum(), None, "c1 may be well");
     assert!(problem_messages(&health)[0].starts_with("it is unknown whether there is a quorum. 1 of 3"));
-    looks.get_mut("a1").unwrap().unhealthy = Some("no quorum confirms a read through it".to_owned());
-    let health = judge(&looks, &[], &Elsewhere::default());
+    looks.get_mut("a1").unwrap().unhealthy_reason = Some("no quorum confirms a read through it".to_owned());
+    let health = evaluate_health(&looks, &[], &MembersWithoutServer::default());
     assert_eq!(health.has_quorum(), Some(false));
     assert!(problem_messages(&health)[0].starts_with("no quorum: 0 of 3 voting members healthy, 2 needed"));
 }
 
 /// Three members, of which a1 leads, and through b1 no write passes.
-fn stalled() -> BTreeMap<String, ObservedMemberHealth> {
+fn members_with_stalled_writes() -> BTreeMap<String, ObservedMemberHealth> {
     let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
     for (id, (name, look)) in (1..).zip(&mut looks) {
-        (look.id, look.writes_stall) = (Some(id), name == "b1");
+        (look.member_id, look.writes_are_stalled) = (Some(id), name == "b1");
         look.stop_command = format!("stop {name}");
     }
     looks
@@ -63,9 +63,9 @@ fn stalled() -> BTreeMap<String, ObservedMemberHealth> {
 
 #[test]
 fn stalled_writes_are_a_problem_although_there_is_a_quorum() {
-    let health = judge(&stalled(), &[], &Elsewhere::default());
+    let health = evaluate_health(&members_with_stalled_writes(), &[], &MembersWithoutServer::default());
     assert_eq!(health.has_quorum(), Some(true));
-    assert!(matches!(health.problems[..], [Problem::WritesStalled(_)]));
+    assert!(matches!(health.problems[..], [HealthProblem::WritesStalled(_)]));
     for named in ["MTU", "disk", "`stop a1` as root on a1"] {
         assert!(problem_messages(&health)[0].contains(named), "{named}");
     }
@@ -73,78 +73,87 @@ fn stalled_writes_are_a_problem_although_there_is_a_quorum() {
 
 #[test]
 fn a_stalled_leader_is_to_be_stopped_only_if_the_others_are_a_quorum() {
-    let advises_stop = |looks| problem_messages(&judge(&looks, &[], &Elsewhere::default()))[0].contains("`stop a1`");
-    let mut looks = stalled();
-    looks.get_mut("a1").unwrap().unreached = Some("no answer".to_owned());
+    let advises_stop = |looks| {
+        problem_messages(&evaluate_health(&looks, &[], &MembersWithoutServer::default()))[0].contains("`stop a1`")
+    };
+    let mut looks = members_with_stalled_writes();
+    looks.get_mut("a1").unwrap().unreachable_reason = Some("no answer".to_owned());
     assert!(advises_stop(looks));
-    let mut looks = stalled();
-    looks.get_mut("c1").unwrap().service = Some("failed".to_owned());
+    let mut looks = members_with_stalled_writes();
+    looks.get_mut("c1").unwrap().inactive_service_state = Some("failed".to_owned());
     assert!(!advises_stop(looks));
 }
 
 #[test]
 fn the_stalled_writes_of_an_unhealthy_member_are_not_the_clusters() {
-    let mut looks = stalled();
-    looks.get_mut("b1").unwrap().unhealthy = Some("it has a separate quorum".to_owned());
-    let health = judge(&looks, &[], &Elsewhere::default());
-    assert!(matches!(health.problems[..], [Problem::Unhealthy(..)]));
+    let mut looks = members_with_stalled_writes();
+    looks.get_mut("b1").unwrap().unhealthy_reason = Some("it has a separate quorum".to_owned());
+    let health = evaluate_health(&looks, &[], &MembersWithoutServer::default());
+    assert!(matches!(health.problems[..], [HealthProblem::Unhealthy(..)]));
 }
 
 #[test]
-fn learners_and_strangers_do_not_vote_and_foreign_members_do() {
+fn learners_and_unlisted_members_do_not_vote_but_foreign_ones_do() {
     let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
     looks.get_mut("b1").unwrap().role = Some(MemberRole::Learner);
-    looks.get_mut("c1").unwrap().role = Some(MemberRole::Stranger);
-    let elsewhere = Elsewhere {
+    looks.get_mut("c1").unwrap().role = Some(MemberRole::NotListed);
+    let elsewhere = MembersWithoutServer {
         members: vec!["old".to_owned()],
-        ..Elsewhere::default()
+        ..MembersWithoutServer::default()
     };
-    let health = judge(&looks, &[], &elsewhere);
+    let health = evaluate_health(&looks, &[], &elsewhere);
     assert_eq!((health.voters, health.quorum, health.healthy_voters), (2, 2, 1));
     assert_eq!(health.problems.len(), 3);
 }
 
 #[test]
-fn a_dead_direction_names_both_ends_and_the_rejection() {
-    let mut pair = Pair {
+fn a_disconnected_pair_is_reported_with_both_ends_and_the_rejection() {
+    let mut pair = ObservedPair {
         from: "b1".to_owned(),
         to: "a1".to_owned(),
-        address: Some("203.0.113.11".to_owned()),
+        hosts_file_address: Some("203.0.113.11".to_owned()),
         expected_address: Some("203.0.113.11".to_owned()),
         port: 2380,
-        connected: Some(true),
-        unreachable: Some("no answer within 3 s".to_owned()),
-        ..Pair::default()
+        is_connected: Some(true),
+        dial_error: Some("no answer within 3 s".to_owned()),
+        ..ObservedPair::default()
     };
     let looks = healthy_members(&[("a1", "a"), ("b1", "b")]);
-    let health = judge(&looks, std::slice::from_ref(&pair), &Elsewhere::default());
+    let health = evaluate_health(&looks, std::slice::from_ref(&pair), &MembersWithoutServer::default());
     assert_eq!(
         problem_messages(&health),
         [
             "b1 does not reach a1, which it dials at 203.0.113.11 port 2380: no answer within 3 s. Allow TCP from b1 to that address and port"
         ]
     );
-    pair.rejected = Some((14, "203.0.113.29".to_owned(), "tls: bad".to_owned()));
-    let health = judge(&looks, std::slice::from_ref(&pair), &Elsewhere::default());
+    pair.rejected_connections = Some((14, "203.0.113.29".to_owned(), "tls: bad".to_owned()));
+    let health = evaluate_health(&looks, std::slice::from_ref(&pair), &MembersWithoutServer::default());
     assert!(
         problem_messages(&health)[0]
             .ends_with("a1 rejected 14 connections from 203.0.113.29 in the last few minutes: tls: bad")
     );
     let mut looks = looks;
-    looks.get_mut("a1").unwrap().service = Some("failed".to_owned());
-    let health = judge(&looks, &[pair], &Elsewhere::default());
+    looks.get_mut("a1").unwrap().inactive_service_state = Some("failed".to_owned());
+    let health = evaluate_health(&looks, &[pair], &MembersWithoutServer::default());
     assert_eq!(health.problems.len(), 2, "that it is down is said once");
 }
 
 #[test]
-fn clocks_count_only_as_far_as_they_are_known() {
+fn clock_skew_within_the_uncertainty_is_not_reported() {
     let mut looks = healthy_members(&[("a1", "a"), ("b1", "b")]);
-    looks.get_mut("a1").unwrap().clock = Some((-200, 50));
-    looks.get_mut("b1").unwrap().clock = Some((1000, 150));
-    assert_eq!(judge(&looks, &[], &Elsewhere::default()).clock_difference_ms, 1000);
-    assert!(judge(&looks, &[], &Elsewhere::default()).problems.is_empty());
-    looks.get_mut("b1").unwrap().clock = Some((20_000, 150));
-    let health = judge(&looks, &[], &Elsewhere::default());
+    looks.get_mut("a1").unwrap().clock_offset_ms = Some((-200, 50));
+    looks.get_mut("b1").unwrap().clock_offset_ms = Some((1000, 150));
+    assert_eq!(
+        evaluate_health(&looks, &[], &MembersWithoutServer::default()).clock_difference_ms,
+        1000
+    );
+    assert!(
+        evaluate_health(&looks, &[], &MembersWithoutServer::default())
+            .problems
+            .is_empty()
+    );
+    looks.get_mut("b1").unwrap().clock_offset_ms = Some((20_000, 150));
+    let health = evaluate_health(&looks, &[], &MembersWithoutServer::default());
     assert!(problem_messages(&health)[0].starts_with("the clocks of a1 and b1 differ by 20.0 s or more"));
 }
 
@@ -154,18 +163,18 @@ fn a_slow_or_lossy_path_is_reported_once() {
     for look in looks.values_mut() {
         look.election_timeout_ms = Some(1000);
     }
-    let pair = |from: &str, to: &str, ms: f64, lost: u64| Pair {
+    let pair = |from: &str, to: &str, ms: f64, lost: u64| ObservedPair {
         from: from.to_owned(),
         to: to.to_owned(),
-        connected: Some(true),
+        is_connected: Some(true),
         round_trip_ms: Some(ms),
-        packets: Some((1000, lost)),
-        ..Pair::default()
+        packets_sent_and_lost: Some((1000, lost)),
+        ..ObservedPair::default()
     };
     // One direction alone may be a moment's delay.
     let pairs = [pair("a1", "b1", 400.0, 3), pair("b1", "a1", 30.0, 0)];
     assert_eq!(
-        problem_messages(&judge(&looks, &pairs, &Elsewhere::default())),
+        problem_messages(&evaluate_health(&looks, &pairs, &MembersWithoutServer::default())),
         Vec::<String>::new()
     );
     let pairs = [
@@ -174,7 +183,7 @@ fn a_slow_or_lossy_path_is_reported_once() {
         pair("b1", "c1", 199.0, 22),
         pair("c1", "b1", 199.0, 0),
     ];
-    let said = problem_messages(&judge(&looks, &pairs, &Elsewhere::default()));
+    let said = problem_messages(&evaluate_health(&looks, &pairs, &MembersWithoutServer::default()));
     assert_eq!(said.len(), 2, "{said:?}");
     assert!(
         said[0].contains("takes 200 ms. That is too long for an election timeout of 1000 ms"),
@@ -185,12 +194,14 @@ fn a_slow_or_lossy_path_is_reported_once() {
         said[1].starts_with("3.1% of the packets from c1 to a1 are lost"),
         "{said:?}"
     );
-    let few = [Pair {
-        packets: Some((100, 40)),
+    let few = [ObservedPair {
+        packets_sent_and_lost: Some((100, 40)),
         ..pair("a1", "b1", 1.0, 0)
     }];
     assert!(
-        judge(&looks, &few, &Elsewhere::default()).problems.is_empty(),
+        evaluate_health(&looks, &few, &MembersWithoutServer::default())
+            .problems
+            .is_empty(),
         "an outage that has just ended"
     );
 }
@@ -198,17 +209,17 @@ fn a_slow_or_lossy_path_is_reported_once() {
 #[test]
 fn a_slow_disk_and_a_port_in_use_are_reported() {
     let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
-    looks.get_mut("a1").unwrap().fsyncs = Some(Fsyncs::from((3, 150.0, 2)));
+    looks.get_mut("a1").unwrap().fsyncs = Some(FsyncStats::from((3, 150.0, 2)));
     assert_eq!(
-        slow_disk(Some(Fsyncs::from((10, 150.0, 1)))),
+        slow_fsync_ms(Some(FsyncStats::from((10, 150.0, 1)))),
         None,
         "it stood still once"
     );
-    looks.get_mut("b1").unwrap().fsyncs = Some(Fsyncs::from((2, 150.0, 2)));
+    looks.get_mut("b1").unwrap().fsyncs = Some(FsyncStats::from((2, 150.0, 2)));
     let c1 = looks.get_mut("c1").unwrap();
-    c1.service = Some("failed".to_owned());
-    c1.ports_taken = vec![(2380, "nc (process 7)".to_owned())];
-    let said = problem_messages(&judge(&looks, &[], &Elsewhere::default()));
+    c1.inactive_service_state = Some("failed".to_owned());
+    c1.ports_in_use = vec![(2380, "nc (process 7)".to_owned())];
+    let said = problem_messages(&evaluate_health(&looks, &[], &MembersWithoutServer::default()));
     assert!(
         said[0].starts_with("a1: its disk takes 150 ms for a synchronous write"),
         "{said:?}"
@@ -222,20 +233,24 @@ fn a_slow_disk_and_a_port_in_use_are_reported() {
 }
 
 #[test]
-fn a_verified_member_may_be_remarkable() {
+fn a_verified_member_can_still_get_health_warnings() {
     let near = BTreeMap::from([("b1".to_owned(), 30.0), ("c1".to_owned(), 150.0)]);
     assert_eq!(
-        remarks(Some(Fsyncs::from((5, 9.0, 0))), Some((-900, 10)), &near, 1000),
+        health_warnings(Some(FsyncStats::from((5, 9.0, 0))), Some((-900, 10)), &near, 1000),
         []
     );
-    assert_eq!(remarks(None, Some((1500, 600)), &near, 1000), [], "it may be less");
-    let all = remarks(Some(Fsyncs::from((5, 150.0, 5))), Some((-20_040, 30)), &near, 800);
+    assert_eq!(
+        health_warnings(None, Some((1500, 600)), &near, 1000),
+        [],
+        "it may be less"
+    );
+    let all = health_warnings(Some(FsyncStats::from((5, 150.0, 5))), Some((-20_040, 30)), &near, 800);
     assert_eq!(
         all,
         [
-            Remark::SlowDisk(150.0),
-            Remark::Clock(-20_040),
-            Remark::Far("c1".to_owned(), 150.0, 800)
+            HealthWarning::SlowDisk(150.0),
+            HealthWarning::ClockSkew(-20_040),
+            HealthWarning::PeerTooFar("c1".to_owned(), 150.0, 800)
         ]
     );
     let said: Vec<String> = all.iter().map(ToString::to_string).collect();
@@ -248,11 +263,11 @@ fn a_verified_member_may_be_remarkable() {
 
 #[test]
 fn an_alarm_outlives_its_member() {
-    let elsewhere = Elsewhere {
+    let elsewhere = MembersWithoutServer {
         alarms: vec![("a member that has left (ID 1)".to_owned(), "NOSPACE".to_owned())],
-        ..Elsewhere::default()
+        ..MembersWithoutServer::default()
     };
-    let health = judge(&healthy_members(&[("a1", "a")]), &[], &elsewhere);
+    let health = evaluate_health(&healthy_members(&[("a1", "a")]), &[], &elsewhere);
     assert_eq!(health.voters, 1, "it has left");
     assert!(problem_messages(&health)[0].contains("a member that has left (ID 1)"));
 }
@@ -262,17 +277,17 @@ fn alarms_full_databases_and_expiring_certificates_are_reported() {
     let mut looks = healthy_members(&[("a1", "a")]);
     let look = looks.get_mut("a1").unwrap();
     look.alarms.insert("NOSPACE".to_owned());
-    look.size = Some((90, 100));
-    look.certificate_days = BTreeMap::from([("peers".to_owned(), -1), ("clients".to_owned(), 300)]);
-    look.snapshots = Some("its timer does not run".to_owned());
-    let said = problem_messages(&judge(&looks, &[], &Elsewhere::default()));
+    look.db_size_and_quota = Some((90, 100));
+    look.days_to_certificate_expiry = BTreeMap::from([("peers".to_owned(), -1), ("clients".to_owned(), 300)]);
+    look.scheduled_snapshot_error = Some("its timer does not run".to_owned());
+    let said = problem_messages(&evaluate_health(&looks, &[], &MembersWithoutServer::default()));
     assert_eq!(said.len(), 4, "{said:?}");
     assert!(said[3].ends_with("its timer does not run"));
     assert!(said[2].contains("peers has expired"));
 }
 
 #[test]
-fn two_homes_can_not_lose_their_only_relay() {
+fn two_outbound_only_networks_cannot_lose_their_only_relay() {
     let look = |network: &str| {
         (
             network.to_owned(),
@@ -283,10 +298,10 @@ fn two_homes_can_not_lose_their_only_relay() {
             },
         )
     };
-    let health = judge(
+    let health = evaluate_health(
         &["cloud", "home", "office"].map(look).into(),
         &[],
-        &Elsewhere::default(),
+        &MembersWithoutServer::default(),
     );
     assert_eq!(health.failures_tolerated, 0);
     assert_eq!(health.expendable_networks, ["home", "office"]);

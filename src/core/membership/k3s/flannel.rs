@@ -1,6 +1,6 @@
 //! The interfaces that carry the traffic of pods.
 
-use super::shared::Shared;
+use super::shared_options::SharedOptions;
 
 /// The interfaces of each backend. flannel never deletes those of another backend, and their routes win over the new ones.
 const INTERFACES_BY_BACKEND: [(&str, [&str; 2]); 2] = [
@@ -10,36 +10,40 @@ const INTERFACES_BY_BACKEND: [(&str, [&str; 2]); 2] = [
 
 /// A server's interfaces, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Interfaces {
+pub struct NetworkInterfaces {
     /// The interface with the private address.
-    pub private: Option<String>,
+    pub private_interface: Option<String>,
     /// The interface of the default route, which flannel takes unless `flannel-iface` names another one.
-    pub default: Option<String>,
+    pub default_route_interface: Option<String>,
     /// The value of `flannel-iface` that the provider has written.
-    pub written: Option<String>,
+    pub written_flannel_iface: Option<String>,
     /// Whether one of the user's own files of options has `flannel-iface`.
-    pub is_chosen: bool,
+    pub user_sets_flannel_iface: bool,
 }
 
 /// The value of `flannel-iface` that keeps pods on the private network. `None` if they need none. `is_chosen` says that `config` has the option.
 #[must_use]
-pub fn private_interface<'a>(options: &Shared, is_chosen: bool, seen: &'a Interfaces) -> Option<&'a str> {
-    let is_off = options.is("flannel-external-ip", "true") || options.is("flannel-backend", "none");
-    if is_off || is_chosen || seen.is_chosen {
+pub fn desired_flannel_iface<'a>(
+    options: &SharedOptions,
+    is_chosen: bool,
+    seen: &'a NetworkInterfaces,
+) -> Option<&'a str> {
+    let is_off = options.has_value("flannel-external-ip", "true") || options.has_value("flannel-backend", "none");
+    if is_off || is_chosen || seen.user_sets_flannel_iface {
         return None;
     }
-    match (&seen.private, &seen.default) {
+    match (&seen.private_interface, &seen.default_route_interface) {
         // An interface that is down for a moment is no reason for a restart.
-        (None, _) => seen.written.as_deref(),
-        (private, default) if private == default => seen.written.as_deref().and(private.as_deref()),
+        (None, _) => seen.written_flannel_iface.as_deref(),
+        (private, default) if private == default => seen.written_flannel_iface.as_deref().and(private.as_deref()),
         (Some(private), _) => Some(private.as_str()).filter(|name| *name != "lo"),
     }
 }
 
 /// The interfaces to delete while k3s is stopped. Those of a backend that the provider has never configured may be another program's.
 #[must_use]
-pub fn outdated_interfaces(wanted: &Shared, before: Option<&Shared>) -> Vec<&'static str> {
-    let uses = |options: &Shared, backend: &str| options.is("flannel-backend", backend);
+pub fn outdated_interfaces(wanted: &SharedOptions, before: Option<&SharedOptions>) -> Vec<&'static str> {
+    let uses = |options: &SharedOptions, backend: &str| options.has_value("flannel-backend", backend);
     // An earlier release may have changed to WireGuard, and left the interfaces of VXLAN.
     let is_left = |backend| before.is_some_and(|before| uses(before, backend) || uses(before, "wireguard-native"));
     INTERFACES_BY_BACKEND
@@ -53,22 +57,22 @@ pub fn outdated_interfaces(wanted: &Shared, before: Option<&Shared>) -> Vec<&'st
 mod tests {
     use super::*;
 
-    fn options(name: &str, value: &str) -> Shared {
-        Shared::from_config(&[(name.to_owned(), vec![value.to_owned()])].into())
+    fn single_option(name: &str, value: &str) -> SharedOptions {
+        SharedOptions::from_config(&[(name.to_owned(), vec![value.to_owned()])].into())
     }
 
     #[test]
     fn the_private_interface_is_named_only_where_flannel_would_take_another_one() {
         let seen = |private: &str, default: &str, written: &str| {
             let name = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
-            Interfaces {
-                private: name(private),
-                default: name(default),
-                written: name(written),
-                is_chosen: false,
+            NetworkInterfaces {
+                private_interface: name(private),
+                default_route_interface: name(default),
+                written_flannel_iface: name(written),
+                user_sets_flannel_iface: false,
             }
         };
-        let (plain, two) = (options("debug", "true"), seen("eth0", "eth1", ""));
+        let (plain, two) = (single_option("debug", "true"), seen("eth0", "eth1", ""));
         for (seen, wanted) in [
             (two.clone(), Some("eth0")),
             (seen("eth0", "", ""), Some("eth0")),
@@ -78,23 +82,26 @@ mod tests {
             (seen("", "eth1", "eth0"), Some("eth0")),
             (seen("lo", "eth1", ""), None),
         ] {
-            assert_eq!(private_interface(&plain, false, &seen), wanted, "{seen:?}");
+            assert_eq!(desired_flannel_iface(&plain, false, &seen), wanted, "{seen:?}");
         }
-        assert_eq!(private_interface(&plain, true, &two), None);
+        assert_eq!(desired_flannel_iface(&plain, true, &two), None);
         for off in [
-            options("flannel-external-ip", "true"),
-            options("flannel-backend", "none"),
+            single_option("flannel-external-ip", "true"),
+            single_option("flannel-backend", "none"),
         ] {
-            assert_eq!(private_interface(&off, false, &two), None);
+            assert_eq!(desired_flannel_iface(&off, false, &two), None);
         }
-        let chosen = Interfaces { is_chosen: true, ..two };
-        assert_eq!(private_interface(&plain, false, &chosen), None);
+        let chosen = NetworkInterfaces {
+            user_sets_flannel_iface: true,
+            ..two
+        };
+        assert_eq!(desired_flannel_iface(&plain, false, &chosen), None);
     }
 
     #[test]
-    fn only_interfaces_of_a_backend_that_has_ended_are_deleted() {
+    fn only_interfaces_of_a_replaced_backend_are_deleted() {
         let outdated = |before: &str, wanted: &str| {
-            let [before, wanted] = [before, wanted].map(|backend| options("flannel-backend", backend));
+            let [before, wanted] = [before, wanted].map(|backend| single_option("flannel-backend", backend));
             outdated_interfaces(&wanted, Some(&before)).first().copied()
         };
         assert_eq!(outdated("vxlan", "wireguard-native"), Some("flannel.1"));

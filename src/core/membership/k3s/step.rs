@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use super::shared::Entry;
-use super::{K3sRefusal, NotNow, ObservedServer, Other, makes_quorum, start};
+use super::shared_options::JoinOptionsCheck;
+use super::{K3sChangeRefusal, K3sRefusal, ObservedServer, OtherServerState, decide_start, start_completes_quorum};
 use crate::core::membership::member::{
-    self, Cluster, Desired, Listed, MemberRefusal, Memory, Observed, ReportedRole, Service, Start, before_restart, join,
+    self, DesiredMember, MemberListStatus, MemberRefusal, MemberServiceState, ObservedCluster, ObservedMember,
+    ReportedRole, RunMemory, StartMode, next_join_step, step_before_restart,
 };
 
 /// How often to look again if no server has the permit. Another process may have taken it a moment ago, and start k3s with it.
@@ -18,271 +19,328 @@ pub type Step = member::Step<Operation>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Take the turn in this process. Then observe the server, and ask the members.
-    TakeTurn,
+    TakeClusterTurn,
     /// See the data and permits of all servers.
     ObserveAllServers,
     /// See whether the other servers run, with valid certificates.
     CheckOthersAreRunning,
     /// Take the cluster's lock, and ask the members once more.
-    Lock,
+    TakeClusterLock,
     /// Take the permit from this server, and start k3s with it. Only one process can take it.
     Bootstrap(String),
     /// Bring the files into place and start k3s.
-    Start(Start, Progress),
+    InstallAndStart(StartMode, StartProgress),
     /// Wait until k3s says that it is ready.
     AwaitReady,
     /// Note on the server that k3s was started with its present files.
-    NoteStarted,
+    RecordStart,
     /// Give the turn to others for a moment. If the time is up, this is the reason.
-    Yield(NotNow),
+    YieldTurn(K3sChangeRefusal),
 }
 
 /// How far a run has brought a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Progress {
+pub enum StartProgress {
     /// The run has not started k3s.
     #[default]
-    Untouched,
+    NotStarted,
     /// It gets ready by itself.
     Started,
     /// It gets ready once it is a voter.
     Joining,
     /// It gets ready once enough others run.
-    WithoutQuorum,
+    StartedWithoutQuorum,
     /// A server that is started later waits for the quorum.
-    Left,
+    LeftRunning,
     /// k3s said that it is ready.
     Ready,
 }
 
 /// The reason why a confirmed member list lacks a server that has data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Unlisted {
+pub enum UnlistedReason {
     #[default]
     Removed,
     /// A member has the server's name at another address.
-    OtherAddress,
+    ListedAtOtherAddress,
     /// Its etcd answers as a member of another cluster.
-    Apart,
+    SplitBrain,
 }
 
 /// The facts about a k3s server, beside those that every member has.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct K3sServerFacts {
     pub server: String,
     /// The number of servers with etcd in them. 0 with a `datastore`.
-    pub members: usize,
+    pub etcd_server_count: usize,
     /// How far the run has come.
-    pub progress: Progress,
+    pub progress: StartProgress,
     /// All servers, if they were observed since the last look at the cluster.
-    pub servers: Option<BTreeMap<String, ObservedServer>>,
+    pub observed_servers: Option<BTreeMap<String, ObservedServer>>,
     /// The other servers with k3s, under the same condition.
-    pub others: Option<Vec<Other>>,
+    pub other_server_states: Option<Vec<OtherServerState>>,
     /// Whether the options of the running servers let it join, under the same condition.
-    pub entry: Option<Entry>,
+    pub join_options_check: Option<JoinOptionsCheck>,
     /// Only of use if the member list lacks the server.
-    pub unlisted: Unlisted,
+    pub unlisted_reason: UnlistedReason,
     /// Whether the member list is from under the cluster's lock, and from after the servers were observed.
-    pub locked: bool,
+    pub surveyed_under_lock: bool,
     /// Whether another member is a learner, also at an address that no server has.
-    pub other_learner: bool,
+    pub has_other_learner: bool,
     /// Whether there is a quorum, and no member list that most members confirm.
-    pub in_doubt: bool,
+    pub member_list_is_unconfirmed: bool,
     /// How often the run gave its turn to others.
-    pub yields: u8,
+    pub yield_count: u8,
 }
 
-pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
-    match (facts.progress, &facts.others) {
-        (Progress::Untouched, _) => match (before_start(observed, memory, desired, facts), memory.cluster) {
-            (step, Some(Cluster::HasLeader(_))) if needs_lock(&step) && !facts.locked => Step::Perform(Operation::Lock),
-            (step, _) => step,
-        },
-        (Progress::Started, _) => Step::Perform(Operation::AwaitReady),
-        (Progress::Joining, _) => once_it_votes(memory, Step::Perform(Operation::AwaitReady)),
-        (Progress::WithoutQuorum, None) => Step::Perform(Operation::CheckOthersAreRunning),
-        (Progress::WithoutQuorum, Some(others)) if makes_quorum(facts.members, others) => {
+pub fn next_step(
+    observed: &ObservedMember,
+    memory: &RunMemory,
+    desired: &DesiredMember,
+    facts: &K3sServerFacts,
+) -> Step {
+    match (facts.progress, &facts.other_server_states) {
+        (StartProgress::NotStarted, _) => {
+            match (next_step_before_start(observed, memory, desired, facts), memory.cluster) {
+                (step, Some(ObservedCluster::HasLeader(_)))
+                    if needs_cluster_lock(&step) && !facts.surveyed_under_lock =>
+                {
+                    Step::Perform(Operation::TakeClusterLock)
+                }
+                (step, _) => step,
+            }
+        }
+        (StartProgress::Started, _) => Step::Perform(Operation::AwaitReady),
+        (StartProgress::Joining, _) => promote_to_voter_then(memory, Step::Perform(Operation::AwaitReady)),
+        (StartProgress::StartedWithoutQuorum, None) => Step::Perform(Operation::CheckOthersAreRunning),
+        (StartProgress::StartedWithoutQuorum, Some(others))
+            if start_completes_quorum(facts.etcd_server_count, others) =>
+        {
             Step::Perform(Operation::AwaitReady)
         }
-        (Progress::WithoutQuorum, Some(_)) => Step::Perform(Operation::NoteStarted),
-        (Progress::Left, _) => Step::Leave,
-        (Progress::Ready, _) if facts.members == 0 => Step::Done,
-        (Progress::Ready, _) => once_it_votes(memory, Step::Verify),
+        (StartProgress::StartedWithoutQuorum, Some(_)) => Step::Perform(Operation::RecordStart),
+        (StartProgress::LeftRunning, _) => Step::LeaveRunning,
+        (StartProgress::Ready, _) if facts.etcd_server_count == 0 => Step::Done,
+        (StartProgress::Ready, _) => promote_to_voter_then(memory, Step::VerifyPeerConnections),
     }
 }
 
 /// The start of a stopped server needs none. An alarm may keep etcd from granting it.
-fn needs_lock(step: &Step) -> bool {
+fn needs_cluster_lock(step: &Step) -> bool {
     matches!(
         step,
-        Step::SetAside
-            | Step::RemoveOld
-            | Step::PromoteOther
+        Step::MoveDataAside
+            | Step::RemoveOldMember
+            | Step::PromoteOtherLearner
             | Step::MoveLeader
-            | Step::Perform(Operation::Start(Start::Restart | Start::Join, _))
+            | Step::Perform(Operation::InstallAndStart(StartMode::Restart | StartMode::Join, _))
     )
 }
 
-fn once_it_votes(memory: &Memory, then: Step) -> Step {
+fn promote_to_voter_then(memory: &RunMemory, then: Step) -> Step {
     match memory.reported_role {
         None => Step::AwaitHealth,
-        Some(ReportedRole::Learner) => Step::Promote,
+        Some(ReportedRole::Learner) => Step::PromoteToVoter,
         Some(ReportedRole::Voter) => then,
     }
 }
 
-fn begin(start: Start, then: Progress) -> Step {
-    Step::Perform(Operation::Start(start, then))
+fn start_step(start: StartMode, then: StartProgress) -> Step {
+    Step::Perform(Operation::InstallAndStart(start, then))
 }
 
-fn refuse(why: NotNow) -> Step {
+fn refusal_step(why: K3sChangeRefusal) -> Step {
     Step::Refuse(MemberRefusal::K3s(why))
 }
 
-fn before_start(observed: &Observed, memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
+fn next_step_before_start(
+    observed: &ObservedMember,
+    memory: &RunMemory,
+    desired: &DesiredMember,
+    facts: &K3sServerFacts,
+) -> Step {
     let Some(cluster) = memory.cluster else {
-        return Step::Perform(Operation::TakeTurn);
+        return Step::Perform(Operation::TakeClusterTurn);
     };
-    if observed.data == member::Data::Deleted {
+    if observed.data == member::DataDirState::WalDeleted {
         return Step::Refuse(MemberRefusal::WalDeleted);
     }
-    let runs = observed.service == Service::Running;
-    if facts.members == 0 {
+    let runs = observed.service == MemberServiceState::Running;
+    if facts.etcd_server_count == 0 {
         return match (runs, observed.restart_needed) {
-            (false, _) => begin(Start::Bootstrap, Progress::Started),
-            (true, true) => begin(Start::Restart, Progress::Started),
+            (false, _) => start_step(StartMode::Bootstrap, StartProgress::Started),
+            (true, true) => start_step(StartMode::Restart, StartProgress::Started),
             (true, false) => Step::Perform(Operation::AwaitReady),
         };
     }
-    if facts.in_doubt {
-        return refuse(NotNow::InDoubt);
+    if facts.member_list_is_unconfirmed {
+        return refusal_step(K3sChangeRefusal::MemberListUnconfirmed);
     }
-    if runs && observed.restart_needed && observed.data == member::Data::Member {
-        return unusable_data(cluster, memory, facts).unwrap_or_else(|| restart(observed, memory, desired, facts));
+    if runs && observed.restart_needed && observed.data == member::DataDirState::MemberData {
+        return step_for_unusable_data(cluster, memory, facts)
+            .unwrap_or_else(|| next_restart_step(observed, memory, desired, facts));
     }
-    let Some(servers) = &facts.servers else {
+    let Some(servers) = &facts.observed_servers else {
         return Step::Perform(Operation::ObserveAllServers);
     };
-    match start(&desired.token, &facts.server, servers) {
-        super::Start::Refuse(server, why @ K3sRefusal::NoPermit) if facts.yields < MAX_PERMIT_RETRIES => {
-            Step::Perform(Operation::Yield(NotNow::InTheWay(server, why)))
+    match decide_start(&desired.cluster_token, &facts.server, servers) {
+        super::StartDecision::Refuse(server, why @ K3sRefusal::NoBootstrapPermit)
+            if facts.yield_count < MAX_PERMIT_RETRIES =>
+        {
+            Step::Perform(Operation::YieldTurn(K3sChangeRefusal::BlockedByServer(server, why)))
         }
-        super::Start::Refuse(server, why) => refuse(NotNow::InTheWay(server, why)),
-        super::Start::Await(founder) => Step::Perform(Operation::Yield(NotNow::BootstrapInProgress(founder))),
-        super::Start::Bootstrap(holder) => Step::Perform(Operation::Bootstrap(holder)),
-        super::Start::SetAside => Step::SetAside,
-        super::Start::Join(_) => enter(memory, desired, facts),
-        super::Start::Resume => unusable_data(cluster, memory, facts).unwrap_or_else(|| match (runs, cluster) {
-            (true, Cluster::HasLeader(_)) => once_it_votes(memory, Step::Verify),
-            // It must not keep the turn from the servers that would make the quorum.
-            (true, Cluster::NoQuorum) => Step::Refuse(MemberRefusal::NoQuorum),
-            (false, Cluster::HasLeader(_)) => begin(Start::Resume, Progress::Started),
-            (false, Cluster::NoQuorum) => begin(Start::Resume, Progress::WithoutQuorum),
-        }),
+        super::StartDecision::Refuse(server, why) => refusal_step(K3sChangeRefusal::BlockedByServer(server, why)),
+        super::StartDecision::WaitForBootstrap(founder) => {
+            Step::Perform(Operation::YieldTurn(K3sChangeRefusal::BootstrapInProgress(founder)))
+        }
+        super::StartDecision::Bootstrap(holder) => Step::Perform(Operation::Bootstrap(holder)),
+        super::StartDecision::MoveDataAside => Step::MoveDataAside,
+        super::StartDecision::JoinThrough(_) => next_step_to_join_k3s(memory, desired, facts),
+        super::StartDecision::ResumeWithData => {
+            step_for_unusable_data(cluster, memory, facts).unwrap_or_else(|| match (runs, cluster) {
+                (true, ObservedCluster::HasLeader(_)) => promote_to_voter_then(memory, Step::VerifyPeerConnections),
+                // It must not keep the turn from the servers that would make the quorum.
+                (true, ObservedCluster::NoQuorum) => Step::Refuse(MemberRefusal::NoQuorum),
+                (false, ObservedCluster::HasLeader(_)) => start_step(StartMode::ResumeWithData, StartProgress::Started),
+                (false, ObservedCluster::NoQuorum) => {
+                    start_step(StartMode::ResumeWithData, StartProgress::StartedWithoutQuorum)
+                }
+            })
+        }
     }
 }
 
 /// The step for a server that can't continue with its data. Without a quorum, nothing proves that its member was removed.
-fn unusable_data(cluster: Cluster, memory: &Memory, facts: &Facts) -> Option<Step> {
+fn step_for_unusable_data(cluster: ObservedCluster, memory: &RunMemory, facts: &K3sServerFacts) -> Option<Step> {
     // Two processes would have one ID, and vote twice.
-    if memory.copied.is_some() {
-        return Some(Step::Refuse(MemberRefusal::Copied));
+    if memory.copied_data_damage.is_some() {
+        return Some(Step::Refuse(MemberRefusal::CopiedData));
     }
-    if !matches!(cluster, Cluster::HasLeader(lives) if lives.own == Listed::Not) {
+    if !matches!(cluster, ObservedCluster::HasLeader(lives) if lives.own_status == MemberListStatus::NotListed) {
         return None;
     }
-    match facts.unlisted {
-        Unlisted::OtherAddress => None,
-        Unlisted::Apart => Some(refuse(NotNow::Apart)),
-        Unlisted::Removed => Some(Step::SetAside),
+    match facts.unlisted_reason {
+        UnlistedReason::ListedAtOtherAddress => None,
+        UnlistedReason::SplitBrain => Some(refusal_step(K3sChangeRefusal::SplitBrain)),
+        UnlistedReason::Removed => Some(Step::MoveDataAside),
     }
 }
 
 /// Only a restart renews k3s' certificates. If they have expired on several servers, no quorum can answer before that.
-fn restart(observed: &Observed, memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
-    let renew = begin(Start::Restart, Progress::WithoutQuorum);
-    match before_restart(memory, desired) {
-        None => begin(Start::Restart, Progress::Started),
-        Some(Step::Refuse(MemberRefusal::NoQuorum)) if observed.expired => renew,
-        Some(refusal @ Step::Refuse(MemberRefusal::Restart { .. })) if observed.expired => match &facts.others {
-            None => Step::Perform(Operation::CheckOthersAreRunning),
-            Some(others) if others.contains(&Other::Expired) => renew,
-            Some(_) => refusal,
-        },
-        Some(Step::Refuse(MemberRefusal::Unlisted)) => refuse(NotNow::OtherAddress),
+fn next_restart_step(
+    observed: &ObservedMember,
+    memory: &RunMemory,
+    desired: &DesiredMember,
+    facts: &K3sServerFacts,
+) -> Step {
+    let renew = start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum);
+    match step_before_restart(memory, desired) {
+        None => start_step(StartMode::Restart, StartProgress::Started),
+        Some(Step::Refuse(MemberRefusal::NoQuorum)) if observed.certificate_has_expired => renew,
+        Some(refusal @ Step::Refuse(MemberRefusal::RestartWouldLoseQuorum { .. }))
+            if observed.certificate_has_expired =>
+        {
+            match &facts.other_server_states {
+                None => Step::Perform(Operation::CheckOthersAreRunning),
+                Some(others) if others.contains(&OtherServerState::CertificatesExpired) => renew,
+                Some(_) => refusal,
+            }
+        }
+        Some(Step::Refuse(MemberRefusal::RunningButNotListed)) => refusal_step(K3sChangeRefusal::ListedAtOtherAddress),
         Some(step) => step,
     }
 }
 
-fn enter(memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
-    let starts = Step::Install(Start::Join);
-    match (join(memory, desired, starts.clone()), facts.entry.clone()) {
+fn next_step_to_join_k3s(memory: &RunMemory, desired: &DesiredMember, facts: &K3sServerFacts) -> Step {
+    let starts = Step::InstallAndStart(StartMode::Join);
+    match (
+        next_join_step(memory, desired, starts.clone()),
+        facts.join_options_check.clone(),
+    ) {
         // k3s promotes learners by itself, so one that does not answer may vote by now.
-        (Step::RemoveOther, _) => refuse(NotNow::UnresponsiveLearner),
+        (Step::RemoveLeftoverMember, _) => refusal_step(K3sChangeRefusal::UnresponsiveLearner),
         (step, _) if step != starts => step,
-        _ if facts.other_learner => refuse(NotNow::UnresponsiveLearner),
-        (_, Some(Entry::Await(other, options))) => Step::Perform(Operation::Yield(NotNow::Differs(other, options))),
-        (_, Some(Entry::Differs(other, options))) => refuse(NotNow::Differs(other, options)),
-        (_, Some(Entry::Open) | None) => begin(Start::Join, Progress::Joining),
+        _ if facts.has_other_learner => refusal_step(K3sChangeRefusal::UnresponsiveLearner),
+        (_, Some(JoinOptionsCheck::WaitForRestart(other, options))) => Step::Perform(Operation::YieldTurn(
+            K3sChangeRefusal::SharedOptionsDiffer(other, options),
+        )),
+        (_, Some(JoinOptionsCheck::OptionsDiffer(other, options))) => {
+            refusal_step(K3sChangeRefusal::SharedOptionsDiffer(other, options))
+        }
+        (_, Some(JoinOptionsCheck::OptionsMatch) | None) => start_step(StartMode::Join, StartProgress::Joining),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::membership::member::{ClusterWithLeader, PeerUrl};
+    use crate::core::membership::member::{ClusterWithLeader, ListedPeerUrls};
 
     /// A cluster with two other voters.
-    fn cluster_with_leader(own: Listed, healthy: usize) -> Cluster {
-        Cluster::HasLeader(ClusterWithLeader {
-            own,
-            others: 2,
-            healthy,
-            leads: false,
-            minors: None,
-            learner: None,
-            given_up: false,
-            unnamed: false,
-            unstarted_voter: None,
-            peer_url: PeerUrl::OnlyDesired,
+    fn cluster_with_leader(own_status: MemberListStatus, healthy_other_voters: usize) -> ObservedCluster {
+        ObservedCluster::HasLeader(ClusterWithLeader {
+            own_status,
+            other_voters: 2,
+            healthy_other_voters,
+            this_member_leads: false,
+            minor_version_range: None,
+            other_learner: None,
+            has_abandoned_voter: false,
+            no_peer_url_names_a_server: false,
+            unstarted_voter_id: None,
+            listed_peer_urls: ListedPeerUrls::OnlyDesired,
         })
     }
 
     /// The step of a server that is to be restarted.
-    fn step(cluster: Cluster, expired: bool, facts: Facts) -> Step {
-        let observed = Observed {
-            expired,
-            ..Observed::to_be_restarted("")
+    fn restart_step(cluster: ObservedCluster, certificate_has_expired: bool, facts: K3sServerFacts) -> Step {
+        let observed = ObservedMember {
+            certificate_has_expired,
+            ..ObservedMember::needing_restart("")
         };
-        let memory = Memory {
+        let memory = RunMemory {
             cluster: Some(cluster),
-            ..Memory::default()
+            ..RunMemory::default()
         };
-        next_step(&observed, &memory, &Desired::default(), &Facts { members: 3, ..facts })
+        next_step(
+            &observed,
+            &memory,
+            &DesiredMember::default(),
+            &K3sServerFacts {
+                etcd_server_count: 3,
+                ..facts
+            },
+        )
     }
 
     #[test]
     fn only_expired_certificates_allow_a_restart_without_a_quorum() {
-        let beside = |other| Facts {
-            others: Some(vec![Other::Well, other]),
-            locked: true,
-            ..Facts::default()
+        let beside = |other| K3sServerFacts {
+            other_server_states: Some(vec![OtherServerState::Running, other]),
+            surveyed_under_lock: true,
+            ..K3sServerFacts::default()
         };
         let (renews, weak) = (
-            begin(Start::Restart, Progress::WithoutQuorum),
-            cluster_with_leader(Listed::Voter, 1),
+            start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum),
+            cluster_with_leader(MemberListStatus::Voter, 1),
         );
-        assert_eq!(step(Cluster::NoQuorum, true, Facts::default()), renews);
-        assert_eq!(step(weak, true, beside(Other::Expired)), renews);
-        let doubt = Facts {
-            in_doubt: true,
-            ..Facts::default()
+        assert_eq!(
+            restart_step(ObservedCluster::NoQuorum, true, K3sServerFacts::default()),
+            renews
+        );
+        assert_eq!(
+            restart_step(weak, true, beside(OtherServerState::CertificatesExpired)),
+            renews
+        );
+        let doubt = K3sServerFacts {
+            member_list_is_unconfirmed: true,
+            ..K3sServerFacts::default()
         };
         for refused in [
-            step(Cluster::NoQuorum, false, Facts::default()),
-            step(Cluster::NoQuorum, true, doubt),
-            step(weak, true, beside(Other::Stopped)),
-            step(weak, false, beside(Other::Expired)),
+            restart_step(ObservedCluster::NoQuorum, false, K3sServerFacts::default()),
+            restart_step(ObservedCluster::NoQuorum, true, doubt),
+            restart_step(weak, true, beside(OtherServerState::Stopped)),
+            restart_step(weak, false, beside(OtherServerState::CertificatesExpired)),
         ] {
             assert!(matches!(refused, Step::Refuse(_)), "{refused:?}");
         }
@@ -290,20 +348,29 @@ mod tests {
 
     #[test]
     fn data_is_moved_aside_only_if_a_quorum_confirms_the_removal_twice() {
-        let step = |unlisted, locked| {
-            step(
-                cluster_with_leader(Listed::Not, 2),
+        let step = |unlisted_reason, surveyed_under_lock| {
+            restart_step(
+                cluster_with_leader(MemberListStatus::NotListed, 2),
                 false,
-                Facts {
-                    unlisted,
-                    locked,
-                    ..Facts::default()
+                K3sServerFacts {
+                    unlisted_reason,
+                    surveyed_under_lock,
+                    ..K3sServerFacts::default()
                 },
             )
         };
-        assert_eq!(step(Unlisted::Removed, false), Step::Perform(Operation::Lock));
-        assert_eq!(step(Unlisted::Removed, true), Step::SetAside);
-        assert_eq!(step(Unlisted::Apart, true), refuse(NotNow::Apart));
-        assert_eq!(step(Unlisted::OtherAddress, true), refuse(NotNow::OtherAddress));
+        assert_eq!(
+            step(UnlistedReason::Removed, false),
+            Step::Perform(Operation::TakeClusterLock)
+        );
+        assert_eq!(step(UnlistedReason::Removed, true), Step::MoveDataAside);
+        assert_eq!(
+            step(UnlistedReason::SplitBrain, true),
+            refusal_step(K3sChangeRefusal::SplitBrain)
+        );
+        assert_eq!(
+            step(UnlistedReason::ListedAtOtherAddress, true),
+            refusal_step(K3sChangeRefusal::ListedAtOtherAddress)
+        );
     }
 }

@@ -4,17 +4,17 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn holding(data: Data, permit: bool, runs: bool) -> ObservedServer {
-    ObservedServer::Reached(Holding {
-        id: Some("id".to_owned()),
-        permit,
+fn reachable_server(data: DatastoreState, has_bootstrap_permit: bool, is_running: bool) -> ObservedServer {
+    ObservedServer::Reachable(ServerContents {
+        cluster_id: Some("id".to_owned()),
+        has_bootstrap_permit,
         data,
-        runs,
-        ..Holding::default()
+        is_running,
+        ..ServerContents::default()
     })
 }
 
-fn servers(all: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
+fn server_map(all: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
     all.iter()
         .map(|(name, seen)| ((*name).to_owned(), seen.clone()))
         .collect()
@@ -22,51 +22,54 @@ fn servers(all: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
 
 #[test]
 fn the_first_server_gets_the_permit() {
-    let all = servers(&[
-        ("a", holding(Data::Empty, true, false)),
-        ("b", holding(Data::Empty, false, false)),
+    let all = server_map(&[
+        ("a", reachable_server(DatastoreState::Empty, true, false)),
+        ("b", reachable_server(DatastoreState::Empty, false, false)),
     ]);
-    assert_eq!(start("id", "a", &all), Start::Bootstrap("a".to_owned()));
-    assert_eq!(start("id", "b", &all), Start::Bootstrap("a".to_owned()));
-    let started = servers(&[
-        ("a", holding(Data::Empty, false, true)),
-        ("b", holding(Data::Empty, false, false)),
-    ]);
-    assert_eq!(start("id", "b", &started), Start::Await("a".to_owned()));
-    assert!(!is_stranded(&started));
-    let founded = servers(&[
-        ("a", holding(Data::Etcd, false, true)),
-        ("b", holding(Data::Empty, true, false)),
-        ("c", ObservedServer::Unreached("off".to_owned())),
+    assert_eq!(decide_start("id", "a", &all), StartDecision::Bootstrap("a".to_owned()));
+    assert_eq!(decide_start("id", "b", &all), StartDecision::Bootstrap("a".to_owned()));
+    let started = server_map(&[
+        ("a", reachable_server(DatastoreState::Empty, false, true)),
+        ("b", reachable_server(DatastoreState::Empty, false, false)),
     ]);
     assert_eq!(
-        start("id", "b", &founded),
-        Start::Join(vec!["a".to_owned()]),
+        decide_start("id", "b", &started),
+        StartDecision::WaitForBootstrap("a".to_owned())
+    );
+    assert!(!bootstrap_permit_is_lost(&started));
+    let founded = server_map(&[
+        ("a", reachable_server(DatastoreState::EtcdData, false, true)),
+        ("b", reachable_server(DatastoreState::Empty, true, false)),
+        ("c", ObservedServer::Unreachable("off".to_owned())),
+    ]);
+    assert_eq!(
+        decide_start("id", "b", &founded),
+        StartDecision::JoinThrough(vec!["a".to_owned()]),
         "a permit is void then"
     );
-    assert_eq!(start("id", "a", &founded), Start::Resume);
+    assert_eq!(decide_start("id", "a", &founded), StartDecision::ResumeWithData);
 }
 
 #[test]
 fn a_foreign_installation_is_refused() {
-    let mut other = Holding {
-        id: Some("x".to_owned()),
-        ..Holding::default()
+    let mut other = ServerContents {
+        cluster_id: Some("x".to_owned()),
+        ..ServerContents::default()
     };
-    assert!(matches!(misfit("id", &other), Some(K3sRefusal::OtherCluster { id, .. }) if id == "x"));
-    other.id = None;
-    other.data = Data::Etcd;
-    assert_eq!(misfit("id", &other), Some(K3sRefusal::Data));
-    other.data = Data::Other("/x/state.db".to_owned());
+    assert!(matches!(refusal_for_server("id", &other), Some(K3sRefusal::OtherCluster { id, .. }) if id == "x"));
+    other.cluster_id = None;
+    other.data = DatastoreState::EtcdData;
+    assert_eq!(refusal_for_server("id", &other), Some(K3sRefusal::HasUnknownEtcdData));
+    other.data = DatastoreState::OtherDatastore("/x/state.db".to_owned());
     assert_eq!(
-        misfit("id", &other),
-        Some(K3sRefusal::OtherData("/x/state.db".to_owned()))
+        refusal_for_server("id", &other),
+        Some(K3sRefusal::HasOtherDatastore("/x/state.db".to_owned()))
     );
     let refused = choose_bootstrap_server(
         "id",
-        &servers(&[
-            ("a", ObservedServer::Reached(other)),
-            ("b", ObservedServer::Unreached("off".to_owned())),
+        &server_map(&[
+            ("a", ObservedServer::Reachable(other)),
+            ("b", ObservedServer::Unreachable("off".to_owned())),
         ]),
     );
     assert_eq!(refused.unwrap_err().len(), 2);
@@ -74,44 +77,51 @@ fn a_foreign_installation_is_refused() {
 
 #[test]
 fn a_removed_member_rejoins_and_never_bootstraps() {
-    let removed = || holding(Data::Removed, false, false);
+    let removed = || reachable_server(DatastoreState::RemovedMemberData, false, false);
     let with = |others: &[(&str, ObservedServer)]| {
-        let mut all = servers(others);
+        let mut all = server_map(others);
         all.insert("a".to_owned(), removed());
         all
     };
-    let live = holding(Data::Etcd, false, true);
-    assert_eq!(start("id", "a", &with(&[("b", live.clone())])), Start::SetAside);
+    let live = reachable_server(DatastoreState::EtcdData, false, true);
+    assert_eq!(
+        decide_start("id", "a", &with(&[("b", live.clone())])),
+        StartDecision::MoveDataAside
+    );
     // No server joins through it, and it is no reason to found.
-    let empty = with(&[("b", holding(Data::Empty, true, false))]);
+    let empty = with(&[("b", reachable_server(DatastoreState::Empty, true, false))]);
     for name in ["a", "b"] {
         assert_eq!(
-            start("id", name, &empty),
-            Start::Refuse("a".to_owned(), K3sRefusal::Removed)
+            decide_start("id", name, &empty),
+            StartDecision::Refuse("a".to_owned(), K3sRefusal::MemberRemoved)
         );
     }
-    assert!(choose_bootstrap_server("id", &empty).is_err() && !is_stranded(&empty) && any_server_has_data(&empty));
-    let off = with(&[("b", ObservedServer::Unreached("off".to_owned()))]);
+    assert!(
+        choose_bootstrap_server("id", &empty).is_err()
+            && !bootstrap_permit_is_lost(&empty)
+            && any_server_has_data(&empty)
+    );
+    let off = with(&[("b", ObservedServer::Unreachable("off".to_owned()))]);
     assert!(matches!(
-        start("id", "a", &off),
-        Start::Refuse(_, K3sRefusal::Unreached(_))
+        decide_start("id", "a", &off),
+        StartDecision::Refuse(_, K3sRefusal::Unreachable(_))
     ));
 }
 
 fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
     prop_oneof![
-        1 => Just(ObservedServer::Unreached("off".to_owned())),
-        6 => (any::<bool>(), 0u8..4, any::<bool>(), any::<bool>()).prop_map(|(ours, data, permit, runs)| {
-            ObservedServer::Reached(Holding {
-                id: ours.then(|| "id".to_owned()),
-                permit: permit && ours,
+        1 => Just(ObservedServer::Unreachable("off".to_owned())),
+        6 => (any::<bool>(), 0u8..4, any::<bool>(), any::<bool>()).prop_map(|(ours, data, permit, is_running)| {
+            ObservedServer::Reachable(ServerContents {
+                cluster_id: ours.then(|| "id".to_owned()),
+                has_bootstrap_permit: permit && ours,
                 data: match data {
-                    0 | 1 => Data::Empty,
-                    2 => Data::Removed,
-                    _ => Data::Etcd,
+                    0 | 1 => DatastoreState::Empty,
+                    2 => DatastoreState::RemovedMemberData,
+                    _ => DatastoreState::EtcdData,
                 },
-                runs,
-                ..Holding::default()
+                is_running,
+                ..ServerContents::default()
             })
         }),
     ]
@@ -123,18 +133,18 @@ proptest! {
     fn a_cluster_is_never_bootstrapped_twice(seen in prop::collection::vec(any_observed_server(), 1..5), who in 0usize..5) {
         let all: BTreeMap<String, ObservedServer> =
             seen.iter().enumerate().map(|(number, seen)| (format!("s{number}"), seen.clone())).collect();
-        let empty = |seen: &ObservedServer| matches!(seen, ObservedServer::Reached(holding) if holding.data == Data::Empty);
+        let empty = |seen: &ObservedServer| matches!(seen, ObservedServer::Reachable(holding) if holding.data == DatastoreState::Empty);
         if choose_bootstrap_server("id", &all).is_ok() {
             prop_assert!(seen.iter().all(empty));
         }
-        match start("id", &format!("s{who}"), &all) {
-            Start::Bootstrap(_) => {
+        match decide_start("id", &format!("s{who}"), &all) {
+            StartDecision::Bootstrap(_) => {
                 prop_assert!(seen.iter().all(empty));
             }
-            Start::Join(through) => prop_assert!(through.iter().all(|other| !empty(&all[other]))),
+            StartDecision::JoinThrough(through) => prop_assert!(through.iter().all(|other| !empty(&all[other]))),
             _ => {}
         }
-        if is_stranded(&all) {
+        if bootstrap_permit_is_lost(&all) {
             prop_assert!(seen.iter().all(empty) && !any_server_has_data(&all));
         }
     }
@@ -142,23 +152,23 @@ proptest! {
 
 #[test]
 fn the_last_server_that_makes_a_quorum_waits_for_it() {
-    use Other::{Expired, Stopped, Well};
-    assert!(!makes_quorum(3, &[Stopped, Stopped]));
-    assert!(!makes_quorum(3, &[Well, Expired]));
-    assert!(makes_quorum(3, &[Well, Well]));
-    assert!(makes_quorum(3, &[Well]), "one is not reached");
-    assert!(!makes_quorum(3, &[]), "two are not reached");
-    assert!(makes_quorum(1, &[]));
+    use OtherServerState::{CertificatesExpired, Running, Stopped};
+    assert!(!start_completes_quorum(3, &[Stopped, Stopped]));
+    assert!(!start_completes_quorum(3, &[Running, CertificatesExpired]));
+    assert!(start_completes_quorum(3, &[Running, Running]));
+    assert!(start_completes_quorum(3, &[Running]), "one is not reached");
+    assert!(!start_completes_quorum(3, &[]), "two are not reached");
+    assert!(start_completes_quorum(1, &[]));
 }
 
 #[test]
 fn a_server_that_the_cluster_did_not_reach_does_not_join() {
-    let all = servers(&[
-        ("a", holding(Data::Etcd, false, true)),
-        ("b", ObservedServer::Reached(Holding::default())),
+    let all = server_map(&[
+        ("a", reachable_server(DatastoreState::EtcdData, false, true)),
+        ("b", ObservedServer::Reachable(ServerContents::default())),
     ]);
     assert_eq!(
-        start("id", "b", &all),
-        Start::Refuse("b".to_owned(), K3sRefusal::Unprepared)
+        decide_start("id", "b", &all),
+        StartDecision::Refuse("b".to_owned(), K3sRefusal::ServerNotPrepared)
     );
 }

@@ -9,9 +9,9 @@ use sha2::{Digest as _, Sha256};
 
 /// Compares tokens, and does not show them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fingerprint([u8; 32]);
+pub struct TokenFingerprint([u8; 32]);
 
-impl Fingerprint {
+impl TokenFingerprint {
     /// The same for the short form and for `K10<sum>::server:<secret>`.
     pub fn from_token(token: &str) -> Self {
         let token = token.trim();
@@ -23,16 +23,16 @@ impl Fingerprint {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Peer {
+pub struct ServerTokenState {
     /// The version of its program, if that runs.
-    pub version: Option<String>,
+    pub running_k3s_version: Option<String>,
     /// The token that the provider gave it.
-    pub given: Option<Fingerprint>,
+    pub configured_token: Option<TokenFingerprint>,
     /// The token that the provider gave it before that one.
-    pub previous: Option<Fingerprint>,
-    pub stored: Option<Fingerprint>,
+    pub previous_configured_token: Option<TokenFingerprint>,
+    pub token_stored_by_k3s: Option<TokenFingerprint>,
     /// Whether k3s stored its token after the provider gave one.
-    pub stored_later: bool,
+    pub stored_after_configured: bool,
     /// Whether it has the file for `secrets-encryption`, which k3s also keeps in its datastore.
     pub has_encryption_file: bool,
 }
@@ -40,7 +40,7 @@ pub struct Peer {
 /// Why the configuration's token is not the cluster's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-token-")]
-pub enum Mismatch {
+pub enum TokenMismatch {
     /// The cluster has a newer one.
     #[error(
         "The token was rotated on server {0}, and k3s would not start with the previous token. This step changed nothing. Write the new token into `token` or \
@@ -48,14 +48,14 @@ pub enum Mismatch {
          into that file"
     )]
     #[strum(serialize = "rotated")]
-    Rotated(String),
+    RotatedOnServer(String),
     /// An earlier apply has replaced it.
     #[error(
         "An earlier apply replaced this token on server {0}. This step changed nothing. Put the new token back into the configuration. If the rotation had \
          failed, delete /etc/etcd-k3s/*/former-token on all servers"
     )]
     #[strum(serialize = "replaced")]
-    Replaced(String),
+    ReplacedByEarlierApply(String),
     /// The cluster does not know it.
     #[error(
         "No server that was reached has this token, and k3s would not start with it. This step changed nothing. Put the cluster's token back into the \
@@ -63,45 +63,55 @@ pub enum Mismatch {
          `terraform destroy`, and apply again"
     )]
     #[strum(serialize = "not-rotated")]
-    NotRotated,
+    UnknownToCluster,
 }
 
 /// Whether k3s has stored this token on some server.
-pub fn is_stored(token: &str, peers: &BTreeMap<String, Peer>) -> bool {
+pub fn is_stored_on_any_server(token: &str, peers: &BTreeMap<String, ServerTokenState>) -> bool {
     peers
         .values()
-        .any(|peer| peer.stored == Some(Fingerprint::from_token(token)))
+        .any(|peer| peer.token_stored_by_k3s == Some(TokenFingerprint::from_token(token)))
 }
 
 /// Whether a server was given another token than k3s has stored somewhere.
-pub fn differs(server: &str, peers: &BTreeMap<String, Peer>) -> bool {
-    let given = peers.get(server).and_then(|own| own.given);
-    given.is_some() && peers.values().any(|peer| peer.stored.is_some() && peer.stored != given)
+pub fn configured_token_differs(server: &str, peers: &BTreeMap<String, ServerTokenState>) -> bool {
+    let given = peers.get(server).and_then(|own| own.configured_token);
+    given.is_some()
+        && peers
+            .values()
+            .any(|peer| peer.token_stored_by_k3s.is_some() && peer.token_stored_by_k3s != given)
 }
 
 /// Whether a server has to get the configuration's token.
 ///
 /// # Errors
 /// If k3s would not start with that token.
-pub fn is_new(token: Option<&str>, server: &str, peers: &BTreeMap<String, Peer>) -> Result<bool, Mismatch> {
-    let wanted = token.map(Fingerprint::from_token);
-    let mut rotated = peers
-        .iter()
-        .filter(|(_, peer)| peer.stored_later && peer.stored != peer.given && peer.stored != wanted);
+pub fn needs_token_update(
+    token: Option<&str>,
+    server: &str,
+    peers: &BTreeMap<String, ServerTokenState>,
+) -> Result<bool, TokenMismatch> {
+    let wanted = token.map(TokenFingerprint::from_token);
+    let mut rotated = peers.iter().filter(|(_, peer)| {
+        peer.stored_after_configured
+            && peer.token_stored_by_k3s != peer.configured_token
+            && peer.token_stored_by_k3s != wanted
+    });
     if let Some((name, _)) = rotated.next() {
-        return Err(Mismatch::Rotated(name.clone()));
+        return Err(TokenMismatch::RotatedOnServer(name.clone()));
     }
     // A server that has not restarted yet still stores the previous token.
     if let Some((name, _)) = peers
         .iter()
-        .find(|(_, peer)| wanted.is_some() && peer.previous == wanted)
+        .find(|(_, peer)| wanted.is_some() && peer.previous_configured_token == wanted)
     {
-        return Err(Mismatch::Replaced(name.clone()));
+        return Err(TokenMismatch::ReplacedByEarlierApply(name.clone()));
     }
-    match (token, peers.get(server).and_then(|own| own.given)) {
+    match (token, peers.get(server).and_then(|own| own.configured_token)) {
         (Some(token), given @ Some(_)) if given != wanted => {
-            let fits = is_stored(token, peers) || peers.values().all(|peer| peer.stored.is_none());
-            fits.then_some(true).ok_or(Mismatch::NotRotated)
+            let fits =
+                is_stored_on_any_server(token, peers) || peers.values().all(|peer| peer.token_stored_by_k3s.is_none());
+            fits.then_some(true).ok_or(TokenMismatch::UnknownToCluster)
         }
         _ => Ok(false),
     }
@@ -111,13 +121,13 @@ pub fn is_new(token: Option<&str>, server: &str, peers: &BTreeMap<String, Peer>)
 mod tests {
     use super::*;
 
-    fn peers(all: [(&str, &str, bool); 2]) -> BTreeMap<String, Peer> {
-        let peer = |(given, stored, stored_later)| Peer {
-            version: None,
-            previous: None,
-            given: Some(Fingerprint::from_token(given)),
-            stored: Some(Fingerprint::from_token(&format!("K10abc::server:{stored}\n"))),
-            stored_later,
+    fn token_states(all: [(&str, &str, bool); 2]) -> BTreeMap<String, ServerTokenState> {
+        let peer = |(given, stored, stored_after_configured)| ServerTokenState {
+            running_k3s_version: None,
+            previous_configured_token: None,
+            configured_token: Some(TokenFingerprint::from_token(given)),
+            token_stored_by_k3s: Some(TokenFingerprint::from_token(&format!("K10abc::server:{stored}\n"))),
+            stored_after_configured,
             has_encryption_file: false,
         };
         ["a1", "b1"].map(String::from).into_iter().zip(all.map(peer)).collect()
@@ -125,23 +135,26 @@ mod tests {
 
     #[test]
     fn a_server_starts_only_with_the_clusters_token() {
-        let steady = peers([("old", "old", true); 2]);
-        assert_eq!(is_new(Some("old"), "b1", &steady), Ok(false));
-        assert_eq!(is_new(Some("new"), "b1", &steady), Err(Mismatch::NotRotated));
-        let rotated = peers([("old", "new", true), ("old", "old", true)]);
-        assert!(differs("b1", &rotated) && !differs("b1", &steady));
+        let steady = token_states([("old", "old", true); 2]);
+        assert_eq!(needs_token_update(Some("old"), "b1", &steady), Ok(false));
         assert_eq!(
-            is_new(Some("old"), "b1", &rotated),
-            Err(Mismatch::Rotated("a1".to_owned()))
+            needs_token_update(Some("new"), "b1", &steady),
+            Err(TokenMismatch::UnknownToCluster)
         );
-        assert_eq!(is_new(Some("new"), "b1", &rotated), Ok(true));
-        let interrupted = peers([("old", "new", true), ("new", "old", false)]);
-        assert_eq!(is_new(Some("new"), "a1", &interrupted), Ok(true));
-        let mut reverted = peers([("new", "new", true), ("new", "old", false)]);
-        reverted.get_mut("a1").unwrap().previous = Some(Fingerprint::from_token("old"));
+        let rotated = token_states([("old", "new", true), ("old", "old", true)]);
+        assert!(configured_token_differs("b1", &rotated) && !configured_token_differs("b1", &steady));
         assert_eq!(
-            is_new(Some("old"), "b1", &reverted),
-            Err(Mismatch::Replaced("a1".to_owned()))
+            needs_token_update(Some("old"), "b1", &rotated),
+            Err(TokenMismatch::RotatedOnServer("a1".to_owned()))
+        );
+        assert_eq!(needs_token_update(Some("new"), "b1", &rotated), Ok(true));
+        let interrupted = token_states([("old", "new", true), ("new", "old", false)]);
+        assert_eq!(needs_token_update(Some("new"), "a1", &interrupted), Ok(true));
+        let mut reverted = token_states([("new", "new", true), ("new", "old", false)]);
+        reverted.get_mut("a1").unwrap().previous_configured_token = Some(TokenFingerprint::from_token("old"));
+        assert_eq!(
+            needs_token_update(Some("old"), "b1", &reverted),
+            Err(TokenMismatch::ReplacedByEarlierApply("a1".to_owned()))
         );
     }
 }

@@ -9,21 +9,21 @@ pub enum VersionRefusal {
         "k3s can't be downgraded to an earlier minor version: the older version could not read what the newer version wrote"
     )]
     #[strum(serialize = "downgrade")]
-    Back,
+    Downgrade,
     /// <https://github.com/k3s-io/k3s/issues/13485>, <https://etcd.io/blog/2025/zombie_members_upgrade/>.
     #[error(
         "k3s v1.34 has etcd 3.6, and removed members reappear unless the cluster has run etcd 3.5.26 first. Install v1.33.8 or a later v1.33 on all \
          servers first"
     )]
     #[strum(serialize = "source-too-old")]
-    OldEtcd,
+    EmbeddedEtcdTooOld,
     /// Minor versions would be left out.
-    #[error("k3s must be upgraded one minor version at a time. Install {next} on all servers first")]
+    #[error("k3s must be upgraded one minor version at a time. Install {next_minor} on all servers first")]
     #[strum(serialize = "skips-minor")]
-    TooFar { next: String },
+    SkipsMinorVersion { next_minor: String },
 }
 
-fn minor(version: &str) -> Option<(u32, u32)> {
+fn parse_major_minor(version: &str) -> Option<(u32, u32)> {
     let mut parts = version.trim_start_matches('v').split('.');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
@@ -32,16 +32,16 @@ fn minor(version: &str) -> Option<(u32, u32)> {
 ///
 /// # Errors
 /// [`VersionRefusal`] if not.
-pub fn follows(from: &str, to: &str) -> Result<(), VersionRefusal> {
-    let (Some((major, before)), Some((wanted_major, after))) = (minor(from), minor(to)) else {
+pub fn check_minor_version_step(from: &str, to: &str) -> Result<(), VersionRefusal> {
+    let (Some((major, before)), Some((wanted_major, after))) = (parse_major_minor(from), parse_major_minor(to)) else {
         return Ok(());
     };
     if (wanted_major, after) < (major, before) {
-        return Err(VersionRefusal::Back);
+        return Err(VersionRefusal::Downgrade);
     }
     if wanted_major == major && after > before + 1 {
-        let next = format!("v{major}.{}", before + 1);
-        return Err(VersionRefusal::TooFar { next });
+        let next_minor = format!("v{major}.{}", before + 1);
+        return Err(VersionRefusal::SkipsMinorVersion { next_minor });
     }
     Ok(())
 }
@@ -50,36 +50,41 @@ pub fn follows(from: &str, to: &str) -> Result<(), VersionRefusal> {
 ///
 /// # Errors
 /// [`VersionRefusal`] if not.
-pub fn upgrades(from: &str, to: &str, has_etcd: bool) -> Result<(), VersionRefusal> {
-    follows(from, to)?;
+pub fn check_upgrade(from: &str, to: &str, has_etcd: bool) -> Result<(), VersionRefusal> {
+    check_minor_version_step(from, to)?;
     let patch = from
         .split(['.', '+', '-'])
         .nth(2)
         .and_then(|patch| patch.parse::<u32>().ok());
-    let crosses = has_etcd && (minor(from), minor(to)) == (Some((1, 33)), Some((1, 34)));
+    let crosses = has_etcd && (parse_major_minor(from), parse_major_minor(to)) == (Some((1, 33)), Some((1, 34)));
     if crosses && patch.is_some_and(|patch| patch < 8) {
-        Err(VersionRefusal::OldEtcd)
+        Err(VersionRefusal::EmbeddedEtcdTooOld)
     } else {
         Ok(())
     }
 }
 
 /// The first running server beside which a server can't begin to run this minor version. In an upgrade, some are one ahead.
-pub fn misfit<'a>(
+pub fn first_incompatible_server<'a>(
     to: &str,
     others: &[(&'a str, &'a str)],
     has_etcd: bool,
 ) -> Option<(&'a str, &'a str, VersionRefusal)> {
-    let oldest = others.iter().filter_map(|(_, version)| minor(version)).min()?;
-    let mut behind = others.iter().filter(|(_, version)| minor(version) == Some(oldest));
-    behind.find_map(|(name, version)| Some((*name, *version, upgrades(version, to, has_etcd).err()?)))
+    let oldest = others
+        .iter()
+        .filter_map(|(_, version)| parse_major_minor(version))
+        .min()?;
+    let mut behind = others
+        .iter()
+        .filter(|(_, version)| parse_major_minor(version) == Some(oldest));
+    behind.find_map(|(name, version)| Some((*name, *version, check_upgrade(version, to, has_etcd).err()?)))
 }
 
 /// The minor versions on both sides of a step that can't be undone, if this change is one. `v1.33` and `v1.34`, for example.
-pub fn no_way_back(from: &str, to: &str) -> Option<(String, String)> {
-    let (before, after) = (minor(from)?, minor(to)?);
+pub fn irreversible_upgrade(from: &str, to: &str) -> Option<(String, String)> {
+    let (before, after) = (parse_major_minor(from)?, parse_major_minor(to)?);
     let text = |(major, minor): (u32, u32)| format!("v{major}.{minor}");
-    (before < after && follows(from, to).is_ok()).then(|| (text(before), text(after)))
+    (before < after && check_minor_version_step(from, to).is_ok()).then(|| (text(before), text(after)))
 }
 
 #[cfg(test)]
@@ -89,41 +94,51 @@ mod tests {
     #[test]
     fn servers_are_at_most_one_minor_version_apart() {
         let why = |to, b1, has_etcd| {
-            misfit(to, &[("a1", "v1.34.1+k3s1"), ("b1", b1)], has_etcd).map(|(name, _, why)| (name, why))
+            first_incompatible_server(to, &[("a1", "v1.34.1+k3s1"), ("b1", b1)], has_etcd)
+                .map(|(name, _, why)| (name, why))
         };
         for to in ["v1.33.9+k3s1", "v1.34.2+k3s1"] {
             assert_eq!(why(to, "v1.33.8+k3s1", true), None);
         }
-        assert_eq!(why("v1.32.0", "v1.33.8+k3s1", true), Some(("b1", VersionRefusal::Back)));
+        assert_eq!(
+            why("v1.32.0", "v1.33.8+k3s1", true),
+            Some(("b1", VersionRefusal::Downgrade))
+        );
         assert!(matches!(
             why("v1.35.0", "v1.33.8+k3s1", true),
-            Some(("b1", VersionRefusal::TooFar { .. }))
+            Some(("b1", VersionRefusal::SkipsMinorVersion { .. }))
         ));
         assert_eq!(
             why("v1.34.2", "v1.33.7+k3s1", true),
-            Some(("b1", VersionRefusal::OldEtcd))
+            Some(("b1", VersionRefusal::EmbeddedEtcdTooOld))
         );
         assert_eq!(why("v1.34.2", "v1.33.7+k3s1", false), None);
     }
 
     #[test]
-    fn one_minor_version_at_a_time_and_never_back() {
+    fn upgrades_go_one_minor_version_at_a_time_and_never_back() {
         let from = "v1.33.4+k3s1";
         for to in ["v1.33.1+k3s1", "1.33.9+k3s1", "v1.34.0+k3s2", "unknown"] {
-            assert_eq!(follows(from, to), Ok(()), "{to}");
+            assert_eq!(check_minor_version_step(from, to), Ok(()), "{to}");
         }
-        assert_eq!(follows(from, "v1.32.9+k3s1"), Err(VersionRefusal::Back));
-        let next = "v1.34".to_owned();
-        assert_eq!(follows(from, "v1.36.3+k3s1"), Err(VersionRefusal::TooFar { next }));
+        assert_eq!(
+            check_minor_version_step(from, "v1.32.9+k3s1"),
+            Err(VersionRefusal::Downgrade)
+        );
+        let next_minor = "v1.34".to_owned();
+        assert_eq!(
+            check_minor_version_step(from, "v1.36.3+k3s1"),
+            Err(VersionRefusal::SkipsMinorVersion { next_minor })
+        );
     }
 
     #[test]
-    fn only_the_next_minor_version_has_no_way_back() {
+    fn only_an_upgrade_to_the_next_minor_version_is_irreversible() {
         let from = "v1.33.4+k3s1";
         let step = ("v1.33".to_owned(), "v1.34".to_owned());
-        assert_eq!(no_way_back(from, "1.34.0+k3s2"), Some(step));
+        assert_eq!(irreversible_upgrade(from, "1.34.0+k3s2"), Some(step));
         for to in ["v1.33.9+k3s1", "v1.32.9+k3s1", "v1.36.3+k3s1", "unknown"] {
-            assert_eq!(no_way_back(from, to), None, "{to}");
+            assert_eq!(irreversible_upgrade(from, to), None, "{to}");
         }
     }
 }

@@ -1,50 +1,54 @@
 //! A member whose port for peers changes has two peer URLs in the member list for a while. The others dial whichever answers
 //! (`urlPicker` in etcd's `rafthttp`), so they reach it before its restart and after.
 
-use super::{Cluster, ClusterWithLeader, MemberRefusal, Memory, Operation, Step};
+use super::{ClusterWithLeader, MemberRefusal, ObservedCluster, Operation, RunMemory, Step};
 
 /// Which peer URLs the member list has of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerUrl {
+pub enum ListedPeerUrls {
     /// The wanted one alone, or the member is not listed.
     OnlyDesired,
     /// The wanted one and others.
-    Both,
+    DesiredAndOld,
     /// Others only.
-    Other,
+    OnlyOld,
 }
 
-impl PeerUrl {
+impl ListedPeerUrls {
     /// Compares the listed peer URLs with the desired one.
     pub fn compare(listed: &[String], wanted: &str) -> Self {
         match listed.iter().any(|url| url == wanted) {
             true if listed.len() == 1 => Self::OnlyDesired,
-            true => Self::Both,
-            false => Self::Other,
+            true => Self::DesiredAndOld,
+            false => Self::OnlyOld,
         }
     }
 }
 
 /// The step before the restart that moves the member to its desired peer URL. The cluster must have been observed first.
-pub(super) fn before_restart(memory: &Memory) -> Option<Step> {
+pub(super) fn url_step_before_restart(memory: &RunMemory) -> Option<Step> {
     match memory.cluster {
-        Some(Cluster::HasLeader(lives)) if lives.peer_url == PeerUrl::Other => Some(Step::Perform(Operation::AddUrl)),
+        Some(ObservedCluster::HasLeader(lives)) if lives.listed_peer_urls == ListedPeerUrls::OnlyOld => {
+            Some(Step::Perform(Operation::AddPeerUrl))
+        }
         _ => None,
     }
 }
 
 /// The remaining step for the member list, if any, once the member listens at its desired peer URL.
-pub(super) fn settle(memory: &Memory) -> Option<Step> {
+pub(super) fn url_step_after_restart(memory: &RunMemory) -> Option<Step> {
     let step = match (memory.reported_role, memory.cluster) {
         (None, _) => Step::AwaitHealth,
-        (Some(_), _) if memory.copied.is_some() => Step::Refuse(MemberRefusal::Copied),
+        (Some(_), _) if memory.copied_data_damage.is_some() => Step::Refuse(MemberRefusal::CopiedData),
         (Some(_), None) => Step::ObserveCluster,
-        (Some(_), Some(Cluster::NoQuorum)) => Step::Refuse(MemberRefusal::Unsettled),
-        (Some(_), Some(Cluster::HasLeader(ClusterWithLeader { peer_url, .. }))) => match peer_url {
-            PeerUrl::OnlyDesired => return None,
-            PeerUrl::Both => Step::Perform(Operation::SettleUrl),
-            PeerUrl::Other => Step::Perform(Operation::AddUrl),
-        },
+        (Some(_), Some(ObservedCluster::NoQuorum)) => Step::Refuse(MemberRefusal::OldPeerUrlStillListed),
+        (Some(_), Some(ObservedCluster::HasLeader(ClusterWithLeader { listed_peer_urls, .. }))) => {
+            match listed_peer_urls {
+                ListedPeerUrls::OnlyDesired => return None,
+                ListedPeerUrls::DesiredAndOld => Step::Perform(Operation::RemoveOldPeerUrls),
+                ListedPeerUrls::OnlyOld => Step::Perform(Operation::AddPeerUrl),
+            }
+        }
     };
     Some(step)
 }

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use crate::core::membership::consistency::Disagreement;
-use crate::core::membership::k3s::NotNow;
-use crate::core::membership::lost::ETCD_IS_LOST;
+use crate::core::membership::consistency::DataDivergence;
+use crate::core::membership::k3s::K3sChangeRefusal;
+use crate::core::membership::lost_cluster::ETCD_DATA_LOST_ADVICE;
 use crate::core::membership::quorum;
 use crate::core::membership::remedy::Remedy;
 
@@ -12,44 +12,44 @@ use crate::core::membership::remedy::Remedy;
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
 pub enum MemberRefusal {
     #[strum(serialize = "k3s-rule")]
-    K3s(NotNow),
+    K3s(K3sChangeRefusal),
     /// The data directory holds files that are not this member's.
     ForeignData,
     /// It runs, and would not start again.
     WalDeleted,
     /// Nothing is mounted at this mount point, which is for its data.
     #[strum(serialize = "disk-not-mounted")]
-    Unmounted(String),
+    DataDiskUnmounted(String),
     /// A disk is mounted at this place inside data that would be renamed.
     #[strum(serialize = "disk-in-data")]
-    DiskInData(String),
+    MountPointInsideData(String),
     /// There is data without a token. Its IDs are not the expected ones, and no quorum can say whose they are.
     #[strum(serialize = "data-unrecognised")]
-    Unrecognised,
+    UnrecognizedData,
     /// The server has the member's data, and another machine runs the member.
     #[strum(serialize = "runs-elsewhere")]
-    RunsElsewhere,
+    RunsOnOtherMachine,
     /// There is a member's data whose IDs can't be read, and the file with its cluster's token is gone or damaged.
     #[strum(serialize = "token-missing")]
-    TokenGone,
+    TokenAndIdsUnreadable,
     /// Its data is in another directory. With an empty one, or older data, it would not go on from that.
     #[strum(serialize = "data-elsewhere")]
-    DataElsewhere(String),
+    DataInOtherDirectory(String),
     /// The server belongs to a cluster of this name with another token.
     OtherCluster(String),
     /// Another process has the port.
     #[strum(serialize = "port-taken")]
-    PortTaken(u16, String),
+    PortInUse(u16, String),
     /// It has no permit and no data, and there is no cluster that it could join.
     #[strum(serialize = "no-cluster")]
-    NoCluster,
+    NoClusterToJoin,
     /// The same, and no other server has data either.
     #[strum(serialize = "cluster-lost")]
-    ClusterLost,
+    AllDataLost,
     /// Its data is lost, and without it too few of the others are healthy to take it out of the cluster.
     #[strum(serialize = "replacement-unsafe")]
-    Quorum {
-        others: usize,
+    NoQuorumToRemoveOldMember {
+        other_voters: usize,
         healthy: usize,
     },
     /// Too few of the voters are healthy for another member.
@@ -60,14 +60,14 @@ pub enum MemberRefusal {
     },
     /// It is to join, and no other member is listed at the peer URL of its server.
     #[strum(serialize = "join-unreachable")]
-    JoinUnreachable,
+    NoPeerToJoinThrough,
     UnstartedVoter(u64),
     /// It is to join, and the members of these servers don't listen yet where it dials them.
     #[strum(serialize = "join-before-restart")]
-    RestartFirst(Vec<String>),
+    PeersMustRestartFirst(Vec<String>),
     /// A restart would leave too few healthy members.
     #[strum(serialize = "restart-unsafe")]
-    Restart {
+    RestartWouldLoseQuorum {
         /// All voters, this one included.
         voters: usize,
         /// How many of the others are healthy.
@@ -75,44 +75,44 @@ pub enum MemberRefusal {
     },
     /// A restart would interrupt the quorum of a cluster that is to have enough voters.
     #[strum(serialize = "restart-before-join")]
-    JoinFirst {
+    OthersMustJoinFirst {
         voters: usize,
-        servers: usize,
+        planned_servers: usize,
         /// Whether the missing members can't join with the change that this restart brings.
-        blocks_join: bool,
+        change_blocks_join: bool,
     },
     /// The voters hold different data.
     #[strum(serialize = "data-differs")]
-    Disagree(Box<Disagreement>),
+    DataDiffers(Box<DataDivergence>),
     /// The member must restart, but no member reports a leader.
     NoQuorum,
     /// The cluster had a quorum when this run began, and has none since the members dial each other at new addresses.
     #[strum(serialize = "new-addresses-lost-quorum")]
-    Rerouted,
+    QuorumLostAtNewAddresses,
     /// No member reports a leader, and this run has started this one as it was.
     #[strum(serialize = "started-unchanged")]
-    StartedOnly,
+    StartedWithOldSettings,
     /// An authority that it trusts has ended, and it gets more than another one.
     #[strum(serialize = "authority-expired")]
     CaExpired,
     /// It runs at its wanted peer URL, the list has others too, and no member answers as one of a cluster with a leader.
     #[strum(serialize = "peer-url-change-unfinished")]
-    Unsettled,
+    OldPeerUrlStillListed,
     /// It runs, and the member list does not have it.
     #[strum(serialize = "not-listed")]
-    Unlisted,
+    RunningButNotListed,
     /// Its data is another server's member's, or another server runs as this one.
     #[strum(serialize = "data-copied")]
-    Copied,
+    CopiedData,
     /// The cluster can't begin its downgrade, or its members have not converted their data yet.
     DowngradeNotReady,
     /// Its data has the format of a minor version that the wanted one can't go on from.
     #[strum(serialize = "version-incompatible")]
-    Version {
+    DataVersionIncompatible {
         /// The minor version that is wanted.
-        minor: u64,
+        desired_minor: u64,
         /// The minor version that it ran last.
-        last: u64,
+        last_minor: u64,
     },
     /// It is to be adopted from a service that does not run it.
     ForeignServiceStopped,
@@ -120,49 +120,54 @@ pub enum MemberRefusal {
     NotImported,
     /// It would be too far from the minor version of another member.
     #[strum(serialize = "version-skew")]
-    Skew {
+    VersionSkew {
         /// The minor version that is wanted.
-        minor: u64,
+        desired_minor: u64,
         /// The minor version of another member.
-        other: u64,
+        other_minor: u64,
     },
     /// It is to join with a minor version that none of the others runs.
     #[strum(serialize = "join-version-mismatch")]
-    JoinsApart {
+    JoinVersionMismatch {
         /// The minor version that is wanted.
-        minor: u64,
+        desired_minor: u64,
         /// The minor version of another member.
-        other: u64,
+        other_minor: u64,
     },
 }
 
 impl MemberRefusal {
     /// Whether it may well pass by itself: a member that restarts is healthy again soon, and others of the same run may be on
     /// their way.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::Restart { .. }
+            Self::RestartWouldLoseQuorum { .. }
                 | Self::NoQuorum
-                | Self::Disagree(_)
-                | Self::NoCluster
-                | Self::Unrecognised
-                | Self::RunsElsewhere
-                | Self::ClusterLost
-                | Self::StartedOnly
-                | Self::Unsettled
+                | Self::DataDiffers(_)
+                | Self::NoClusterToJoin
+                | Self::UnrecognizedData
+                | Self::RunsOnOtherMachine
+                | Self::AllDataLost
+                | Self::StartedWithOldSettings
+                | Self::OldPeerUrlStillListed
                 | Self::DowngradeNotReady
                 | Self::TooFewHealthyToAddMember { .. }
-                | Self::JoinUnreachable
-                | Self::Quorum { .. }
-                | Self::K3s(NotNow::Apart | NotNow::InDoubt | NotNow::UnresponsiveLearner | NotNow::Differs(..))
+                | Self::NoPeerToJoinThrough
+                | Self::NoQuorumToRemoveOldMember { .. }
+                | Self::K3s(
+                    K3sChangeRefusal::SplitBrain
+                        | K3sChangeRefusal::MemberListUnconfirmed
+                        | K3sChangeRefusal::UnresponsiveLearner
+                        | K3sChangeRefusal::SharedOptionsDiffer(..)
+                )
         )
     }
 }
 
 impl fmt::Display for MemberRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let declare = Remedy::DeclareMembers;
+        let declare = Remedy::AddMemberResources;
         match self {
             MemberRefusal::WalDeleted => f.write_str(
                 "the member runs, but its write-ahead log (WAL) was deleted, so it can't start again. Take a snapshot now, and don't restart or reboot \
@@ -170,7 +175,7 @@ impl fmt::Display for MemberRefusal {
                  until all members are healthy, and repeat that with the next one. With fewer, restore that snapshot. See \"A running member has lost \
                  its WAL\" in the guide \"Disaster recovery\"",
             ),
-            MemberRefusal::Rerouted => f.write_str(
+            MemberRefusal::QuorumLostAtNewAddresses => f.write_str(
                 "the cluster had a quorum when this apply began, and has none now that its members dial each other at the new addresses. It accepts no \
                  writes. The servers' hosts files have those addresses. Open the peer ports there, or put the previous addresses and networks back. \
                  Then apply again",
@@ -179,34 +184,34 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::ForeignData => f.write_str(
                 "the data directory is not empty, and its files are not this member's. Move the files out of the data directory, and apply again",
             ),
-            MemberRefusal::DiskInData(point) => write!(
+            MemberRefusal::MountPointInsideData(point) => write!(
                 f,
                 "{}. This step changed nothing on this server or in the member list",
-                crate::core::membership::disk_inside::advice(point)
+                crate::core::membership::nested_mount::advice(point)
             ),
-            MemberRefusal::Unmounted(point) => write!(
+            MemberRefusal::DataDiskUnmounted(point) => write!(
                 f,
                 "{}. This step changed nothing on this server or in the member list",
-                crate::core::membership::unmounted::advice(point)
+                crate::core::membership::unmounted_disk::advice(point)
             ),
-            MemberRefusal::Unrecognised => f.write_str(
+            MemberRefusal::UnrecognizedData => f.write_str(
                 "the data directory holds the data of a member, and the file `token` is gone or damaged. The IDs in the data differ from this member's \
                  IDs in the Terraform state, and no quorum responds that could confirm whose data it is. This step changed nothing on this server. Check that \
                  the server has the right volume, bring the other members back, and apply again.\n\nIf you know that the data is this member's, write the \
                  cluster's `token` into that file, and apply. `terraform state show` of the etcd_cluster prints the token",
             ),
-            MemberRefusal::RunsElsewhere => f.write_str(
+            MemberRefusal::RunsOnOtherMachine => f.write_str(
                 "this server has the member's data, but a different machine still runs that member. Two processes with one ID can vote twice. This \
                  step changed nothing on this server. Shut the previous machine down permanently, and apply again. If this server has a copy of that machine's \
                  volume, attach the original volume instead, which is newer",
             ),
-            MemberRefusal::TokenGone => f.write_str(
+            MemberRefusal::TokenAndIdsUnreadable => f.write_str(
                 "the data directory holds the data of a member, but nothing on the server says which cluster the data belongs to: the file `token` is \
                  gone or damaged, and the IDs in the data can't be read. If the data is this member's, write the cluster's `token` into that file \
                  again, and apply. `terraform state show` of the etcd_cluster prints the token. If the data is not this member's, move it out of the \
                  data directory, and apply",
             ),
-            MemberRefusal::DataElsewhere(path) => write!(
+            MemberRefusal::DataInOtherDirectory(path) => write!(
                 f,
                 "the member's data is in {path}, but `data_dir` names a different directory. This step changed nothing on this server. Set `data_dir` to \
                  {path:?}, and apply"
@@ -217,24 +222,24 @@ impl fmt::Display for MemberRefusal {
                  its `recovery` back. If that cluster's member is still in use, give \
                  this server the addresses of a different machine. Otherwise move that member's data aside, and apply again"
             ),
-            MemberRefusal::PortTaken(port, process) => f.write_str(&crate::core::membership::bootstrap::port_taken(*port, process)),
-            MemberRefusal::NoCluster => write!(f,
+            MemberRefusal::PortInUse(port, process) => f.write_str(&crate::core::membership::bootstrap::port_in_use_message(*port, process)),
+            MemberRefusal::NoClusterToJoin => write!(f,
                 "this server has neither member data nor a one-time bootstrap permit. No other member that responds has a leader, so there is no cluster to \
                  join. Bootstrapping the cluster again could lose data. If the old machines still exist, put their addresses back. Bring the other members back, and apply again. {declare} If most members have \
                  permanently lost their data, recover from a member that still has its data. See \"Recover from quorum loss\" in the guide \"Disaster \
                  recovery\"",
             ),
-            MemberRefusal::ClusterLost => write!(
+            MemberRefusal::AllDataLost => write!(
                 f,
                 "no server of the cluster has member data. The provider never automatically bootstraps a cluster again that may have had a quorum, so \
-                 etcd was not started. {ETCD_IS_LOST}"
+                 etcd was not started. {ETCD_DATA_LOST_ADVICE}"
             ),
-            MemberRefusal::Quorum { others, healthy } => write!(
+            MemberRefusal::NoQuorumToRemoveOldMember { other_voters, healthy } => write!(
                 f,
                 "the member's data is gone, so the old member has to be removed from the cluster before this server can join again. Without the old \
-                 member, {healthy} of {others} voting members would be healthy, and {} are needed for a quorum. Bring the other members back, and apply \
+                 member, {healthy} of {other_voters} voting members would be healthy, and {} are needed for a quorum. Bring the other members back, and apply \
                  again. {declare} If their data is permanently lost too, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
-                quorum(*others)
+                quorum(*other_voters)
             ),
             MemberRefusal::TooFewHealthyToAddMember { voters, healthy } => write!(
                 f,
@@ -248,43 +253,43 @@ impl fmt::Display for MemberRefusal {
                 "the voting member {id:x} was added by hand and has never started. It counts as a member that is down, and no member can join while it is listed. \
                  Remove it with etcdctl's `member remove {id:x}`, and apply again"
             ),
-            MemberRefusal::JoinUnreachable => f.write_str(
+            MemberRefusal::NoPeerToJoinThrough => f.write_str(
                 "no running member is listed at the peer URL of its server, so this member can't reach the cluster to join it. The update of a running \
                  member corrects its peer URL. Apply again, without `-target`",
             ),
-            MemberRefusal::RestartFirst(servers) => write!(
+            MemberRefusal::PeersMustRestartFirst(planned_servers) => write!(
                 f,
                 "connections from this server to the peer port of {} are refused, so this member was not added. A running member listens on a new \
                  `public_address` only after its restart. Apply again, without `-target`. If that restart is refused too, remove the new servers from \
                  the configuration and apply, and add them in the next apply. If no restart is planned, check the firewall and the port forwarding",
-                servers.join(", ")
+                planned_servers.join(", ")
             ),
-            MemberRefusal::Restart { voters, healthy } => write!(
+            MemberRefusal::RestartWouldLoseQuorum { voters, healthy } => write!(
                 f,
                 "restarting this member would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. This step changed nothing on \
                  this server. Bring the other members back. If their servers are permanently lost, remove those servers from the configuration. {declare} \
                  Then apply again",
                 quorum(*voters)
             ),
-            MemberRefusal::JoinFirst { voters, servers, blocks_join } => {
+            MemberRefusal::OthersMustJoinFirst { voters, planned_servers, change_blocks_join } => {
                 write!(
                     f,
-                    "the cluster has {voters} voting members for its {servers} servers, so a restart would cause a temporary quorum loss. The missing \
+                    "the cluster has {voters} voting members for its {planned_servers} servers, so a restart would cause a temporary quorum loss. The missing \
                      members have to join first. This step changed nothing on this server. "
                 )?;
-                f.write_str(match blocks_join {
+                f.write_str(match change_blocks_join {
                     true => "They can't join while this apply changes `version` or an option that all servers share. First revert that change and \
                              apply, so that they join. Then make the change in a second apply",
                     false => "Apply again, without `-target`, once they have joined",
                 })?;
                 f.write_str(". If a server should have no member, remove it from `servers`")
             }
-            MemberRefusal::Disagree(disagreement) => write!(f, "the member was not changed, because {disagreement}"),
-            MemberRefusal::Unsettled => f.write_str(
+            MemberRefusal::DataDiffers(disagreement) => write!(f, "the member was not changed, because {disagreement}"),
+            MemberRefusal::OldPeerUrlStillListed => f.write_str(
                 "the member runs with its new peer port, but the member list still has its previous peer URL. The list can't be updated, because no \
                  member that responds has a leader. Bring a quorum back, and apply again",
             ),
-            MemberRefusal::StartedOnly => f.write_str(
+            MemberRefusal::StartedWithOldSettings => f.write_str(
                 "the member was started with its previous settings, because no member that responds has a leader. Start the other members, and apply \
                  again. If this member fails with its previous settings, put its `peer_port` and `version` back as they were. Apply, and change these \
                  settings afterwards",
@@ -300,16 +305,16 @@ impl fmt::Display for MemberRefusal {
                  while the members can connect to each other. With an expired CA they cannot. Put both attributes back as they were, and apply. Change \
                  them after the CA is rotated",
             ),
-            MemberRefusal::Unlisted => f.write_str(
+            MemberRefusal::RunningButNotListed => f.write_str(
                 "the member is running, but is not in the cluster's member list: it was removed, and its process has not exited yet. Stop the member's \
                  service, and apply again. The member then joins again, and gets its data from the other members",
             ),
-            MemberRefusal::Copied => f.write_str("this server has the data of a different member, or a different server is running with this member's \
+            MemberRefusal::CopiedData => f.write_str("this server has the data of a different member, or a different server is running with this member's \
                 data. See \"A member with copied or outdated data\" in the guide \"Troubleshooting\""),
-            MemberRefusal::Version { minor, last } if minor < last => write!(
+            MemberRefusal::DataVersionIncompatible { desired_minor, last_minor } if desired_minor < last_minor => write!(
                 f,
-                "`version` is etcd 3.{minor}, but the cluster has converted its data for 3.{last}, and an older etcd does not start on that data. Set \
-                 `version` to a release of 3.{last} again, and apply. To downgrade by one minor version from 3.6 or later, set `allow_downgrade = true` \
+                "`version` is etcd 3.{desired_minor}, but the cluster has converted its data for 3.{last_minor}, and an older etcd does not start on that data. Set \
+                 `version` to a release of 3.{last_minor} again, and apply. To downgrade by one minor version from 3.6 or later, set `allow_downgrade = true` \
                  on all members"
             ),
             MemberRefusal::DowngradeNotReady => f.write_str(
@@ -317,11 +322,11 @@ impl fmt::Display for MemberRefusal {
                  This member was not changed. Bring back the members that are down. If a server should have no member, remove it from \
                  `servers`. Then apply again",
             ),
-            MemberRefusal::Version { minor, last } => write!(
+            MemberRefusal::DataVersionIncompatible { desired_minor, last_minor } => write!(
                 f,
-                "`version` is etcd 3.{minor}, but the member's data was last written by 3.{last}. etcd must be upgraded one minor version at a time. Set \
+                "`version` is etcd 3.{desired_minor}, but the member's data was last written by 3.{last_minor}. etcd must be upgraded one minor version at a time. Set \
                  `version` to 3.{}, and apply. Then upgrade to the next minor version",
-                last + 1
+                last_minor + 1
             ),
             MemberRefusal::ForeignServiceStopped => f.write_str(
                 "the provider has not adopted this member yet, and the service that runs it is stopped. This step changed nothing on this server. Start that \
@@ -333,26 +338,26 @@ impl fmt::Display for MemberRefusal {
                 "this member was not imported. The service from which the other members are adopted also runs on this server, and uses one of the \
                  member's ports. This step changed nothing on this server. Import this member with adopted_from, like the other members",
             ),
-            MemberRefusal::Skew { minor, other } => write!(
+            MemberRefusal::VersionSkew { desired_minor, other_minor } => write!(
                 f,
-                "`version` of this member is etcd 3.{minor}, but another member of the cluster still runs 3.{other}. Members may be at most one minor \
-                 version apart. Set `version` of every member to 3.{}, and apply. Then set `version` to 3.{minor}",
-                minor.saturating_sub(1).max(*other)
+                "`version` of this member is etcd 3.{desired_minor}, but another member of the cluster still runs 3.{other_minor}. Members may be at most one minor \
+                 version apart. Set `version` of every member to 3.{}, and apply. Then set `version` to 3.{desired_minor}",
+                desired_minor.saturating_sub(1).max(*other_minor)
             ),
-            MemberRefusal::JoinsApart { minor, other } => {
+            MemberRefusal::JoinVersionMismatch { desired_minor, other_minor } => {
                 write!(
                     f,
-                    "`version` of this member is etcd 3.{minor}, but another member of the cluster runs 3.{other}. A new member must join with the minor \
+                    "`version` of this member is etcd 3.{desired_minor}, but another member of the cluster runs 3.{other_minor}. A new member must join with the minor \
                      version that the other members run. "
                 )?;
-                if minor > other {
+                if desired_minor > other_minor {
                     write!(
                         f,
-                        "If the other members have restarted with 3.{minor} by now, apply again. If not, set `version` of every member to 3.{other}, \
+                        "If the other members have restarted with 3.{desired_minor} by now, apply again. If not, set `version` of every member to 3.{other_minor}, \
                          and apply, so that this member joins. Then upgrade in a second apply"
                     )
                 } else {
-                    write!(f, "Set `version` of this member to 3.{other}, and apply")
+                    write!(f, "Set `version` of this member to 3.{other_minor}, and apply")
                 }
             }
         }

@@ -2,292 +2,332 @@ mod bootstrap;
 mod properties;
 
 use super::*;
-use crate::core::membership::damage::Damage;
+use crate::core::membership::damage::DataDamage;
 
 /// A member at one moment: its observed state, and the run's memory.
 #[derive(Clone, Debug)]
-struct Case {
-    permit: Option<String>,
-    permit_fits: bool,
-    token: Option<String>,
-    bare: bool,
-    data: Data,
-    restored: bool,
-    service: Service,
-    installed: bool,
+struct MemberFixture {
+    bootstrap_permit_token: Option<String>,
+    permit_matches_peer_urls: bool,
+    cluster_token: Option<String>,
+    was_never_installed: bool,
+    data: DataDirState,
+    data_is_from_snapshot: bool,
+    service: MemberServiceState,
+    files_are_up_to_date: bool,
     restart_needed: bool,
-    expired: bool,
+    certificate_has_expired: bool,
     ca_has_expired: bool,
-    peers_moved: bool,
-    port_taken: Option<(u16, String)>,
+    peer_addresses_changed: bool,
+    port_in_use: Option<(u16, String)>,
     initial_members_started: Option<usize>,
     reported_role: Option<ReportedRole>,
-    cluster: Option<Cluster>,
-    others_wait: bool,
-    old_entries: bool,
-    last_minor: Option<u64>,
-    leader_moves: u8,
-    copied: bool,
-    adoption: Option<Adoption>,
-    other_peer_url: bool,
+    cluster: Option<ObservedCluster>,
+    others_await_restart: bool,
+    has_unreadable_log_entries: bool,
+    last_minor_version: Option<u64>,
+    leader_move_attempts: u8,
+    has_copied_data: bool,
+    adoption: Option<AdoptionStage>,
+    files_have_old_peer_url: bool,
 }
 
-impl Case {
-    fn observed(&self) -> Observed {
-        Observed {
-            permit: self.permit.clone(),
-            permit_fits: self.permit_fits,
-            token: self.token.clone(),
-            bare: self.bare,
+impl MemberFixture {
+    fn observed(&self) -> ObservedMember {
+        ObservedMember {
+            bootstrap_permit_token: self.bootstrap_permit_token.clone(),
+            permit_matches_peer_urls: self.permit_matches_peer_urls,
+            cluster_token: self.cluster_token.clone(),
+            was_never_installed: self.was_never_installed,
             data: self.data,
-            restored: self.restored,
+            data_is_from_snapshot: self.data_is_from_snapshot,
             service: self.service,
-            installed: self.installed,
+            files_are_up_to_date: self.files_are_up_to_date,
             restart_needed: self.restart_needed,
-            expired: self.expired,
+            certificate_has_expired: self.certificate_has_expired,
             ca_has_expired: self.ca_has_expired,
-            port_taken: self.port_taken.clone(),
-            last_minor: self.last_minor,
+            port_in_use: self.port_in_use.clone(),
+            last_minor_version: self.last_minor_version,
             adoption: self.adoption,
-            elsewhere: None,
-            other_peer_url: self.other_peer_url,
-            ..Observed::to_be_restarted("t")
+            other_data_dir: None,
+            files_have_old_peer_url: self.files_have_old_peer_url,
+            ..ObservedMember::needing_restart("t")
         }
     }
 
-    fn memory(&self) -> Memory {
-        let copied = Damage::Copied { from: "b1".to_owned() };
-        Memory {
+    fn memory(&self) -> RunMemory {
+        let copied = DataDamage::CopiedFromOtherServer {
+            source_server: "b1".to_owned(),
+        };
+        RunMemory {
             cluster: self.cluster,
             reported_role: self.reported_role,
             initial_members_started: self.initial_members_started,
-            copied: self.copied.then_some(copied),
-            old_entries: Some(self.old_entries),
-            others_wait: self.others_wait,
-            leader_moves: self.leader_moves,
-            ..Memory::default()
+            copied_data_damage: self.has_copied_data.then_some(copied),
+            has_unreadable_log_entries: Some(self.has_unreadable_log_entries),
+            others_await_restart: self.others_await_restart,
+            leader_move_attempts: self.leader_move_attempts,
+            ..RunMemory::default()
         }
     }
 
-    fn desired(&self, desired: &Desired) -> Desired {
-        Desired {
-            peers_moved: self.peers_moved,
+    fn desired(&self, desired: &DesiredMember) -> DesiredMember {
+        DesiredMember {
+            peer_addresses_changed: self.peer_addresses_changed,
             ..desired.clone()
         }
     }
 }
 
-fn next_step(case: &Case, desired: &Desired) -> Step {
+fn next_step(case: &MemberFixture, desired: &DesiredMember) -> Step {
     super::next_step(&case.observed(), &case.memory(), &case.desired(desired))
 }
 
-fn may_start_without_turn(case: &Case, desired: &Desired, cluster: Cluster) -> bool {
+fn may_start_without_turn(case: &MemberFixture, desired: &DesiredMember, cluster: ObservedCluster) -> bool {
     super::may_start_without_turn(&case.observed(), &case.memory(), &case.desired(desired), cluster)
 }
 
-fn permitted() -> Case {
-    Case {
-        permit: Some("t".into()),
-        permit_fits: true,
-        token: Some("t".into()),
-        bare: false,
-        data: Data::Empty,
-        restored: false,
-        service: Service::Stopped,
-        installed: false,
+fn with_bootstrap_permit() -> MemberFixture {
+    MemberFixture {
+        bootstrap_permit_token: Some("t".into()),
+        permit_matches_peer_urls: true,
+        cluster_token: Some("t".into()),
+        was_never_installed: false,
+        data: DataDirState::Empty,
+        data_is_from_snapshot: false,
+        service: MemberServiceState::Stopped,
+        files_are_up_to_date: false,
         restart_needed: false,
-        expired: false,
+        certificate_has_expired: false,
         ca_has_expired: false,
-        peers_moved: false,
-        port_taken: None,
+        peer_addresses_changed: false,
+        port_in_use: None,
         initial_members_started: None,
         reported_role: None,
         cluster: None,
-        others_wait: false,
-        old_entries: false,
-        last_minor: None,
-        leader_moves: 0,
-        copied: false,
+        others_await_restart: false,
+        has_unreadable_log_entries: false,
+        last_minor_version: None,
+        leader_move_attempts: 0,
+        has_copied_data: false,
         adoption: None,
-        other_peer_url: false,
+        files_have_old_peer_url: false,
     }
 }
 
-fn desired() -> Desired {
-    Desired {
-        token: "t".into(),
+fn desired_initial_member() -> DesiredMember {
+    DesiredMember {
+        cluster_token: "t".into(),
         initial_member_count: 3,
         is_initial_member: true,
-        verify: true,
-        minor: 6,
-        ..Desired::default()
+        verify_peer_connections: true,
+        minor_version: 6,
+        ..DesiredMember::default()
     }
 }
 
 #[test]
-fn a_wiped_member_leaves_before_it_joins_again() {
-    let lives = |own| {
-        Some(Cluster::HasLeader(ClusterWithLeader {
-            own,
-            others: 2,
-            healthy: 2,
-            leads: false,
-            minors: Some((6, 6)),
-            learner: None,
-            given_up: false,
-            unnamed: false,
-            unstarted_voter: None,
-            peer_url: PeerUrl::OnlyDesired,
+fn a_wiped_member_is_removed_before_it_joins_again() {
+    let lives = |own_status| {
+        Some(ObservedCluster::HasLeader(ClusterWithLeader {
+            own_status,
+            other_voters: 2,
+            healthy_other_voters: 2,
+            this_member_leads: false,
+            minor_version_range: Some((6, 6)),
+            other_learner: None,
+            has_abandoned_voter: false,
+            no_peer_url_names_a_server: false,
+            unstarted_voter_id: None,
+            listed_peer_urls: ListedPeerUrls::OnlyDesired,
         }))
     };
-    let wiped = Case {
-        permit: None,
-        ..permitted()
+    let wiped = MemberFixture {
+        bootstrap_permit_token: None,
+        ..with_bootstrap_permit()
     };
-    assert_eq!(next_step(&wiped, &desired()), Step::ObserveCluster);
+    assert_eq!(next_step(&wiped, &desired_initial_member()), Step::ObserveCluster);
     let looked = |cluster| {
         next_step(
-            &Case {
+            &MemberFixture {
                 cluster,
                 ..wiped.clone()
             },
-            &desired(),
+            &desired_initial_member(),
         )
     };
-    assert_eq!(looked(Some(Cluster::NoQuorum)), Step::Refuse(MemberRefusal::NoCluster));
-    assert_eq!(looked(lives(Listed::Voter)), Step::RemoveOld);
-    assert_eq!(looked(lives(Listed::Not)), Step::Perform(Operation::AddLearner));
-    assert_eq!(looked(lives(Listed::Unstarted)), Step::Install(Start::Join));
+    assert_eq!(
+        looked(Some(ObservedCluster::NoQuorum)),
+        Step::Refuse(MemberRefusal::NoClusterToJoin)
+    );
+    assert_eq!(looked(lives(MemberListStatus::Voter)), Step::RemoveOldMember);
+    assert_eq!(
+        looked(lives(MemberListStatus::NotListed)),
+        Step::Perform(Operation::AddLearner)
+    );
+    assert_eq!(
+        looked(lives(MemberListStatus::Unstarted)),
+        Step::InstallAndStart(StartMode::Join)
+    );
     // An earlier run has added it with another port, and was cut off.
-    let Some(Cluster::HasLeader(listed)) = lives(Listed::Unstarted) else {
+    let Some(ObservedCluster::HasLeader(listed)) = lives(MemberListStatus::Unstarted) else {
         panic!()
     };
-    let elsewhere = Cluster::HasLeader(ClusterWithLeader {
-        peer_url: PeerUrl::Other,
+    let elsewhere = ObservedCluster::HasLeader(ClusterWithLeader {
+        listed_peer_urls: ListedPeerUrls::OnlyOld,
         ..listed
     });
-    assert_eq!(looked(Some(elsewhere)), Step::RemoveOld);
-    let weak = Some(Cluster::HasLeader(ClusterWithLeader {
-        own: Listed::Voter,
-        others: 2,
-        healthy: 1,
-        leads: false,
-        minors: Some((6, 6)),
-        learner: None,
-        given_up: false,
-        unnamed: false,
-        unstarted_voter: None,
-        peer_url: PeerUrl::OnlyDesired,
+    assert_eq!(looked(Some(elsewhere)), Step::RemoveOldMember);
+    let weak = Some(ObservedCluster::HasLeader(ClusterWithLeader {
+        own_status: MemberListStatus::Voter,
+        other_voters: 2,
+        healthy_other_voters: 1,
+        this_member_leads: false,
+        minor_version_range: Some((6, 6)),
+        other_learner: None,
+        has_abandoned_voter: false,
+        no_peer_url_names_a_server: false,
+        unstarted_voter_id: None,
+        listed_peer_urls: ListedPeerUrls::OnlyDesired,
     }));
     assert_eq!(
         looked(weak),
-        Step::Refuse(MemberRefusal::Quorum { others: 2, healthy: 1 })
+        Step::Refuse(MemberRefusal::NoQuorumToRemoveOldMember {
+            other_voters: 2,
+            healthy: 1
+        })
     );
 }
 
 #[test]
 fn members_whose_ca_has_expired_start_without_a_quorum() {
-    let runs = Case {
-        permit: None,
-        data: Data::Member,
-        service: Service::Running,
+    let runs = MemberFixture {
+        bootstrap_permit_token: None,
+        data: DataDirState::MemberData,
+        service: MemberServiceState::Running,
         restart_needed: true,
         ca_has_expired: true,
-        ..permitted()
+        ..with_bootstrap_permit()
     };
-    assert_eq!(next_step(&runs, &desired()), Step::Perform(Operation::Stop));
-    let stopped = Case {
-        service: Service::Stopped,
-        cluster: Some(Cluster::NoQuorum),
+    assert_eq!(
+        next_step(&runs, &desired_initial_member()),
+        Step::Perform(Operation::StopForExpiredCa)
+    );
+    let stopped = MemberFixture {
+        service: MemberServiceState::Stopped,
+        cluster: Some(ObservedCluster::NoQuorum),
         ..runs.clone()
     };
-    assert_eq!(next_step(&stopped, &desired()), Step::Install(Start::Resume));
+    assert_eq!(
+        next_step(&stopped, &desired_initial_member()),
+        Step::InstallAndStart(StartMode::ResumeWithData)
+    );
     // With the files that it has it would never connect to another one.
-    let moves = Case {
-        other_peer_url: true,
+    let moves = MemberFixture {
+        files_have_old_peer_url: true,
         ..runs.clone()
     };
-    let upgrades = Case {
-        old_entries: true,
+    let upgrades = MemberFixture {
+        has_unreadable_log_entries: true,
         ..runs
     };
     for case in [moves, upgrades] {
-        assert_eq!(next_step(&case, &desired()), Step::Refuse(MemberRefusal::CaExpired));
+        assert_eq!(
+            next_step(&case, &desired_initial_member()),
+            Step::Refuse(MemberRefusal::CaExpired)
+        );
     }
 }
 
 #[test]
 fn the_leader_is_restarted_last_and_only_under_a_quorum() {
-    let runs = |cluster| Case {
-        permit: None,
-        data: Data::Member,
-        service: Service::Running,
+    let runs = |cluster| MemberFixture {
+        bootstrap_permit_token: None,
+        data: DataDirState::MemberData,
+        service: MemberServiceState::Running,
         restart_needed: true,
         cluster,
-        ..permitted()
+        ..with_bootstrap_permit()
     };
-    let lives = |others, healthy, leads| {
-        Some(Cluster::HasLeader(ClusterWithLeader {
-            own: Listed::Voter,
-            others,
-            healthy,
-            leads,
-            minors: (others > 0).then_some((6, 6)),
-            learner: None,
-            given_up: false,
-            unnamed: false,
-            unstarted_voter: None,
-            peer_url: PeerUrl::OnlyDesired,
+    let lives = |other_voters, healthy_other_voters, this_member_leads| {
+        Some(ObservedCluster::HasLeader(ClusterWithLeader {
+            own_status: MemberListStatus::Voter,
+            other_voters,
+            healthy_other_voters,
+            this_member_leads,
+            minor_version_range: (other_voters > 0).then_some((6, 6)),
+            other_learner: None,
+            has_abandoned_voter: false,
+            no_peer_url_names_a_server: false,
+            unstarted_voter_id: None,
+            listed_peer_urls: ListedPeerUrls::OnlyDesired,
         }))
     };
-    let step = |observed: &Case| next_step(observed, &desired());
+    let step = |observed: &MemberFixture| next_step(observed, &desired_initial_member());
     assert_eq!(step(&runs(None)), Step::ObserveCluster);
-    assert_eq!(step(&runs(lives(4, 3, false))), Step::Install(Start::Restart));
-    let weak = MemberRefusal::Restart { voters: 5, healthy: 2 };
-    assert!(weak.may_pass());
+    assert_eq!(
+        step(&runs(lives(4, 3, false))),
+        Step::InstallAndStart(StartMode::Restart)
+    );
+    let weak = MemberRefusal::RestartWouldLoseQuorum { voters: 5, healthy: 2 };
+    assert!(weak.is_transient());
     assert_eq!(step(&runs(lives(4, 2, false))), Step::Refuse(weak));
     let leader = runs(lives(4, 4, true));
-    let polite = Case {
-        others_wait: true,
+    let polite = MemberFixture {
+        others_await_restart: true,
         ..leader.clone()
     };
-    assert_eq!(step(&polite), Step::LetOthersFirst);
+    assert_eq!(step(&polite), Step::LetOthersRestartFirst);
     assert_eq!(step(&leader), Step::MoveLeader);
-    let in_vain = Case {
-        leader_moves: 3,
+    let in_vain = MemberFixture {
+        leader_move_attempts: 3,
         ..leader
     };
-    assert_eq!(step(&in_vain), Step::Install(Start::Restart));
-    let old = Case {
-        old_entries: true,
+    assert_eq!(step(&in_vain), Step::InstallAndStart(StartMode::Restart));
+    let old = MemberFixture {
+        has_unreadable_log_entries: true,
         ..in_vain
     };
-    assert_eq!(step(&old), Step::Install(Start::Snapshot));
+    assert_eq!(step(&old), Step::InstallAndStart(StartMode::RestartForRaftSnapshot));
     // Alone or two: there is no other way than a pause.
-    assert_eq!(step(&runs(lives(0, 0, true))), Step::Install(Start::Restart));
-    assert_eq!(step(&runs(lives(1, 1, false))), Step::Install(Start::Restart));
+    assert_eq!(
+        step(&runs(lives(0, 0, true))),
+        Step::InstallAndStart(StartMode::Restart)
+    );
+    assert_eq!(
+        step(&runs(lives(1, 1, false))),
+        Step::InstallAndStart(StartMode::Restart)
+    );
     assert!(matches!(step(&runs(lives(1, 0, false))), Step::Refuse(_)));
 }
 
 #[test]
-fn a_stopped_member_goes_on_from_the_version_that_it_ran() {
-    let stopped = |last, old_entries| Case {
-        permit: None,
-        data: Data::Member,
-        cluster: Some(Cluster::NoQuorum),
-        last_minor: Some(last),
-        old_entries,
-        ..permitted()
+fn a_stopped_member_starts_only_with_a_compatible_version() {
+    let stopped = |last, has_unreadable_log_entries| MemberFixture {
+        bootstrap_permit_token: None,
+        data: DataDirState::MemberData,
+        cluster: Some(ObservedCluster::NoQuorum),
+        last_minor_version: Some(last),
+        has_unreadable_log_entries,
+        ..with_bootstrap_permit()
     };
-    let step = |last, old_entries| next_step(&stopped(last, old_entries), &desired());
-    assert_eq!(step(5, false), Step::Install(Start::Resume));
-    assert_eq!(step(6, false), Step::Install(Start::Resume));
-    assert_eq!(step(6, true), Step::Install(Start::AsItIs));
+    let step = |last, has_unreadable_log_entries| {
+        next_step(&stopped(last, has_unreadable_log_entries), &desired_initial_member())
+    };
+    assert_eq!(step(5, false), Step::InstallAndStart(StartMode::ResumeWithData));
+    assert_eq!(step(6, false), Step::InstallAndStart(StartMode::ResumeWithData));
+    assert_eq!(step(6, true), Step::InstallAndStart(StartMode::WithOldFiles));
     assert_eq!(
         step(4, false),
-        Step::Refuse(MemberRefusal::Version { minor: 6, last: 4 })
+        Step::Refuse(MemberRefusal::DataVersionIncompatible {
+            desired_minor: 6,
+            last_minor: 4
+        })
     );
-    let newer = MemberRefusal::Version { minor: 6, last: 7 };
+    let newer = MemberRefusal::DataVersionIncompatible {
+        desired_minor: 6,
+        last_minor: 7,
+    };
     assert!(newer.to_string().contains("Set `version` to a release of 3.7 again"));
     assert_eq!(step(7, false), Step::Refuse(newer));
 }
@@ -295,216 +335,261 @@ fn a_stopped_member_goes_on_from_the_version_that_it_ran() {
 /// If all members are stopped and all ports change, no member would know the ports of its peers.
 #[test]
 fn a_stopped_member_keeps_its_port_until_a_quorum_runs() {
-    let desired = Desired {
-        peer_url_differs: true,
-        ..desired()
+    let desired = DesiredMember {
+        listed_peer_url_may_differ: true,
+        ..desired_initial_member()
     };
-    let stopped = Case {
-        permit: None,
-        data: Data::Member,
-        cluster: Some(Cluster::NoQuorum),
-        other_peer_url: true,
-        ..permitted()
+    let stopped = MemberFixture {
+        bootstrap_permit_token: None,
+        data: DataDirState::MemberData,
+        cluster: Some(ObservedCluster::NoQuorum),
+        files_have_old_peer_url: true,
+        ..with_bootstrap_permit()
     };
-    assert_eq!(next_step(&stopped, &desired), Step::Install(Start::AsItIs));
-    assert!(may_start_without_turn(&stopped, &desired, Cluster::NoQuorum));
+    assert_eq!(
+        next_step(&stopped, &desired),
+        Step::InstallAndStart(StartMode::WithOldFiles)
+    );
+    assert!(may_start_without_turn(&stopped, &desired, ObservedCluster::NoQuorum));
     // The list has the wanted one too, if the files do.
-    let tried = Case {
-        other_peer_url: false,
+    let tried = MemberFixture {
+        files_have_old_peer_url: false,
         ..stopped.clone()
     };
-    assert_eq!(next_step(&tried, &desired), Step::Install(Start::Resume));
-    let runs = Case {
-        service: Service::Running,
+    assert_eq!(
+        next_step(&tried, &desired),
+        Step::InstallAndStart(StartMode::ResumeWithData)
+    );
+    let runs = MemberFixture {
+        service: MemberServiceState::Running,
         restart_needed: true,
         ..stopped
     };
     assert_eq!(next_step(&runs, &desired), Step::Refuse(MemberRefusal::NoQuorum));
-    let memory = Memory {
-        started_as_it_was: true,
+    let memory = RunMemory {
+        started_with_old_files: true,
         ..runs.memory()
     };
     let step = super::next_step(&runs.observed(), &memory, &desired);
-    assert_eq!(step, Step::Refuse(MemberRefusal::StartedOnly));
-    assert!(MemberRefusal::StartedOnly.may_pass());
+    assert_eq!(step, Step::Refuse(MemberRefusal::StartedWithOldSettings));
+    assert!(MemberRefusal::StartedWithOldSettings.is_transient());
 }
 
 /// Seen with network B cut off while drift was mended: the member whose start would have made the quorum waited for the turn of one that was
 /// restarted, and that one for the quorum.
 #[test]
 fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
-    let observed = |service, restart_needed| Case {
-        permit: None,
-        data: Data::Member,
+    let observed = |service, restart_needed| MemberFixture {
+        bootstrap_permit_token: None,
+        data: DataDirState::MemberData,
         service,
         restart_needed,
-        ..permitted()
+        ..with_bootstrap_permit()
     };
-    let lives = |own| {
-        Cluster::HasLeader(ClusterWithLeader {
-            own,
-            others: 4,
-            healthy: 3,
-            leads: false,
-            minors: Some((6, 6)),
-            learner: None,
-            given_up: false,
-            unnamed: false,
-            unstarted_voter: None,
-            peer_url: PeerUrl::OnlyDesired,
+    let lives = |own_status| {
+        ObservedCluster::HasLeader(ClusterWithLeader {
+            own_status,
+            other_voters: 4,
+            healthy_other_voters: 3,
+            this_member_leads: false,
+            minor_version_range: Some((6, 6)),
+            other_learner: None,
+            has_abandoned_voter: false,
+            no_peer_url_names_a_server: false,
+            unstarted_voter_id: None,
+            listed_peer_urls: ListedPeerUrls::OnlyDesired,
         })
     };
-    let goes_on = |observed: &Case, cluster| may_start_without_turn(observed, &desired(), cluster);
-    let stopped = observed(Service::Stopped, false);
-    assert!(goes_on(&stopped, lives(Listed::Voter)));
-    assert!(goes_on(&observed(Service::Failed, true), Cluster::NoQuorum));
+    let goes_on =
+        |observed: &MemberFixture, cluster| may_start_without_turn(observed, &desired_initial_member(), cluster);
+    let stopped = observed(MemberServiceState::Stopped, false);
+    assert!(goes_on(&stopped, lives(MemberListStatus::Voter)));
+    assert!(goes_on(
+        &observed(MemberServiceState::Failed, true),
+        ObservedCluster::NoQuorum
+    ));
     // Data is set aside, and members are restarted and added, in a turn.
-    assert!(!goes_on(&stopped, lives(Listed::Not)));
-    assert!(!goes_on(&observed(Service::Running, true), lives(Listed::Voter)));
-    let wiped = Case {
-        data: Data::Empty,
+    assert!(!goes_on(&stopped, lives(MemberListStatus::NotListed)));
+    assert!(!goes_on(
+        &observed(MemberServiceState::Running, true),
+        lives(MemberListStatus::Voter)
+    ));
+    let wiped = MemberFixture {
+        data: DataDirState::Empty,
         ..stopped
     };
-    assert!(!goes_on(&wiped, lives(Listed::Unstarted)));
+    assert!(!goes_on(&wiped, lives(MemberListStatus::Unstarted)));
 }
 
 #[test]
 fn members_stay_within_one_minor_version() {
-    let lives = |own, minors| {
-        Some(Cluster::HasLeader(ClusterWithLeader {
-            own,
-            others: 2,
-            healthy: 2,
-            leads: false,
-            minors: Some(minors),
-            learner: None,
-            given_up: false,
-            unnamed: false,
-            unstarted_voter: None,
-            peer_url: PeerUrl::OnlyDesired,
+    let lives = |own_status, minors| {
+        Some(ObservedCluster::HasLeader(ClusterWithLeader {
+            own_status,
+            other_voters: 2,
+            healthy_other_voters: 2,
+            this_member_leads: false,
+            minor_version_range: Some(minors),
+            other_learner: None,
+            has_abandoned_voter: false,
+            no_peer_url_names_a_server: false,
+            unstarted_voter_id: None,
+            listed_peer_urls: ListedPeerUrls::OnlyDesired,
         }))
     };
-    let joins = |minors| Case {
-        permit: None,
-        cluster: lives(Listed::Not, minors),
-        ..permitted()
+    let joins = |minors| MemberFixture {
+        bootstrap_permit_token: None,
+        cluster: lives(MemberListStatus::NotListed, minors),
+        ..with_bootstrap_permit()
     };
-    let apart = |other| Step::Refuse(MemberRefusal::JoinsApart { minor: 6, other });
+    let apart = |other_minor| {
+        Step::Refuse(MemberRefusal::JoinVersionMismatch {
+            desired_minor: 6,
+            other_minor,
+        })
+    };
     let adds = Step::Perform(Operation::AddLearner);
-    assert_eq!(next_step(&joins((5, 6)), &desired()), adds);
+    assert_eq!(next_step(&joins((5, 6)), &desired_initial_member()), adds);
     assert_eq!(
-        next_step(&joins((5, 5)), &desired()),
+        next_step(&joins((5, 5)), &desired_initial_member()),
         apart(5),
         "no member joins that is newer than all"
     );
     assert_eq!(
-        next_step(&joins((7, 7)), &desired()),
+        next_step(&joins((7, 7)), &desired_initial_member()),
         apart(7),
         "etcd lets no member join that is older than all"
     );
-    assert_eq!(next_step(&joins((4, 5)), &desired()), apart(5));
-    let runs = Case {
-        data: Data::Member,
-        service: Service::Running,
+    assert_eq!(next_step(&joins((4, 5)), &desired_initial_member()), apart(5));
+    let runs = MemberFixture {
+        data: DataDirState::MemberData,
+        service: MemberServiceState::Running,
         restart_needed: true,
         ..joins((4, 5))
     };
-    let runs = Case {
-        cluster: lives(Listed::Voter, (4, 5)),
+    let runs = MemberFixture {
+        cluster: lives(MemberListStatus::Voter, (4, 5)),
         ..runs
     };
-    let skew = Step::Refuse(MemberRefusal::Skew { minor: 6, other: 4 });
-    assert_eq!(next_step(&runs, &desired()), skew);
+    let skew = Step::Refuse(MemberRefusal::VersionSkew {
+        desired_minor: 6,
+        other_minor: 4,
+    });
+    assert_eq!(next_step(&runs, &desired_initial_member()), skew);
 }
 
 #[test]
-fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
-    let at = |adoption, cluster| Case {
-        token: None,
-        permit: None,
-        data: Data::Member,
+fn a_member_is_adopted_only_if_a_quorum_stays_without_it() {
+    let at = |adoption, cluster| MemberFixture {
+        cluster_token: None,
+        bootstrap_permit_token: None,
+        data: DataDirState::MemberData,
         adoption: Some(adoption),
-        port_taken: Some((2380, "etcd".to_owned())),
+        port_in_use: Some((2380, "etcd".to_owned())),
         cluster,
-        ..permitted()
+        ..with_bootstrap_permit()
     };
-    let lives = |own, healthy, leads| {
-        Some(Cluster::HasLeader(ClusterWithLeader {
-            own,
-            others: 2,
-            healthy,
-            leads,
-            minors: Some((6, 6)),
-            learner: None,
-            given_up: false,
-            unnamed: false,
-            unstarted_voter: None,
-            peer_url: PeerUrl::OnlyDesired,
+    let lives = |own_status, healthy_other_voters, this_member_leads| {
+        Some(ObservedCluster::HasLeader(ClusterWithLeader {
+            own_status,
+            other_voters: 2,
+            healthy_other_voters,
+            this_member_leads,
+            minor_version_range: Some((6, 6)),
+            other_learner: None,
+            has_abandoned_voter: false,
+            no_peer_url_names_a_server: false,
+            unstarted_voter_id: None,
+            listed_peer_urls: ListedPeerUrls::OnlyDesired,
         }))
     };
-    let step = |observed: &Case| next_step(observed, &desired());
-    let runs = |cluster| step(&at(Adoption::Runs, cluster));
+    let step = |observed: &MemberFixture| next_step(observed, &desired_initial_member());
+    let runs = |cluster| step(&at(AdoptionStage::ForeignServiceRunning, cluster));
     assert_eq!(runs(None), Step::ObserveCluster);
-    assert_eq!(runs(lives(Listed::Voter, 2, false)), Step::Perform(Operation::Adopt));
-    assert_eq!(runs(lives(Listed::Voter, 2, true)), Step::MoveLeader);
-    assert!(matches!(runs(lives(Listed::Voter, 1, false)), Step::Refuse(_)));
     assert_eq!(
-        runs(lives(Listed::Not, 2, false)),
-        Step::Refuse(MemberRefusal::Unlisted)
+        runs(lives(MemberListStatus::Voter, 2, false)),
+        Step::Perform(Operation::AdoptFromForeignService)
+    );
+    assert_eq!(runs(lives(MemberListStatus::Voter, 2, true)), Step::MoveLeader);
+    assert!(matches!(
+        runs(lives(MemberListStatus::Voter, 1, false)),
+        Step::Refuse(_)
+    ));
+    assert_eq!(
+        runs(lives(MemberListStatus::NotListed, 2, false)),
+        Step::Refuse(MemberRefusal::RunningButNotListed)
     );
     // Its data is neither set aside nor its member removed, whatever the cluster says.
-    let stopped = at(Adoption::Stopped, lives(Listed::Not, 2, false));
+    let stopped = at(
+        AdoptionStage::ForeignServiceStopped,
+        lives(MemberListStatus::NotListed, 2, false),
+    );
     assert_eq!(step(&stopped), Step::Refuse(MemberRefusal::ForeignServiceStopped));
-    assert_eq!(step(&at(Adoption::Begun, None)), Step::Perform(Operation::Adopt));
-    let started = at(Adoption::Renaming, None);
+    assert_eq!(
+        step(&at(AdoptionStage::HandoverBegun, None)),
+        Step::Perform(Operation::AdoptFromForeignService)
+    );
+    let started = at(AdoptionStage::UpdatingPeerUrl, None);
     assert_eq!(step(&started), Step::AwaitHealth);
-    let answers = Case {
+    let answers = MemberFixture {
         reported_role: Some(ReportedRole::Voter),
         ..started
     };
-    assert_eq!(step(&answers), Step::Perform(Operation::Rename));
+    assert_eq!(step(&answers), Step::Perform(Operation::SetStablePeerUrl));
 }
 
 #[test]
-fn a_port_for_peers_changes_with_two_urls_for_a_while() {
-    let running = |peer_url, restart_needed: bool| Case {
+fn a_member_has_two_peer_urls_while_its_port_changes() {
+    let running = |listed_peer_urls, restart_needed: bool| MemberFixture {
         reported_role: (!restart_needed).then_some(ReportedRole::Voter),
-        installed: !restart_needed,
-        data: Data::Member,
-        service: Service::Running,
+        files_are_up_to_date: !restart_needed,
+        data: DataDirState::MemberData,
+        service: MemberServiceState::Running,
         restart_needed,
-        cluster: Some(Cluster::HasLeader(ClusterWithLeader {
-            own: Listed::Voter,
-            others: 2,
-            healthy: 2,
-            leads: false,
-            minors: Some((6, 6)),
-            learner: None,
-            given_up: false,
-            unnamed: false,
-            unstarted_voter: None,
-            peer_url,
+        cluster: Some(ObservedCluster::HasLeader(ClusterWithLeader {
+            own_status: MemberListStatus::Voter,
+            other_voters: 2,
+            healthy_other_voters: 2,
+            this_member_leads: false,
+            minor_version_range: Some((6, 6)),
+            other_learner: None,
+            has_abandoned_voter: false,
+            no_peer_url_names_a_server: false,
+            unstarted_voter_id: None,
+            listed_peer_urls,
         })),
-        permit: None,
-        ..permitted()
+        bootstrap_permit_token: None,
+        ..with_bootstrap_permit()
     };
-    let desired = Desired {
-        peer_url_differs: true,
-        verify: false,
-        ..desired()
+    let desired = DesiredMember {
+        listed_peer_url_may_differ: true,
+        verify_peer_connections: false,
+        ..desired_initial_member()
     };
-    let step = |peer_url, restart_needed| next_step(&running(peer_url, restart_needed), &desired);
-    assert_eq!(step(PeerUrl::Other, true), Step::Perform(Operation::AddUrl));
-    assert_eq!(step(PeerUrl::Both, true), Step::Install(Start::Restart));
-    assert_eq!(step(PeerUrl::Both, false), Step::Perform(Operation::SettleUrl));
-    assert_eq!(step(PeerUrl::OnlyDesired, false), Step::Done);
+    let step = |listed_peer_urls, restart_needed| next_step(&running(listed_peer_urls, restart_needed), &desired);
+    assert_eq!(
+        step(ListedPeerUrls::OnlyOld, true),
+        Step::Perform(Operation::AddPeerUrl)
+    );
+    assert_eq!(
+        step(ListedPeerUrls::DesiredAndOld, true),
+        Step::InstallAndStart(StartMode::Restart)
+    );
+    assert_eq!(
+        step(ListedPeerUrls::DesiredAndOld, false),
+        Step::Perform(Operation::RemoveOldPeerUrls)
+    );
+    assert_eq!(step(ListedPeerUrls::OnlyDesired, false), Step::Done);
     // An earlier provider version left this state: the member listens at the desired port, the list has the old one.
-    assert_eq!(step(PeerUrl::Other, false), Step::Perform(Operation::AddUrl));
+    assert_eq!(
+        step(ListedPeerUrls::OnlyOld, false),
+        Step::Perform(Operation::AddPeerUrl)
+    );
     // A port that another process has is no reason to stop the member.
-    let taken = Case {
-        port_taken: Some((2390, "nginx (process 7)".to_owned())),
-        ..running(PeerUrl::Both, true)
+    let taken = MemberFixture {
+        port_in_use: Some((2390, "nginx (process 7)".to_owned())),
+        ..running(ListedPeerUrls::DesiredAndOld, true)
     };
-    let refused = MemberRefusal::PortTaken(2390, "nginx (process 7)".to_owned());
+    let refused = MemberRefusal::PortInUse(2390, "nginx (process 7)".to_owned());
     assert_eq!(next_step(&taken, &desired), Step::Refuse(refused));
 }

@@ -7,77 +7,84 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberVersionReport {
     /// Whether it is the member that is to change.
-    pub own: bool,
-    pub runs: u64,
+    pub is_changing_member: bool,
+    pub running_minor: u64,
     /// The format of its data. etcd tells it from 3.6 on.
-    pub storage: Option<u64>,
+    pub storage_minor: Option<u64>,
     /// The target of a downgrade that has begun. etcd tells it from 3.6 on.
-    pub downgrade: Option<u64>,
+    pub downgrade_target: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Versions {
+pub struct ClusterVersions {
     pub reports: Vec<MemberVersionReport>,
     /// How many servers have no member that answers.
-    pub silent: usize,
+    pub unresponsive_count: usize,
     /// Whether the database of a member that does not answer shows that the cluster once had the newer version.
-    pub data_is_newer: bool,
+    pub stopped_member_has_newer_data: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WayBack {
+pub enum DowngradePath {
     /// The older version starts on its data.
-    Open,
+    ReadyForOlderVersion,
     /// The cluster has to begin a downgrade.
-    Downgrade,
+    NeedsClusterDowngrade,
     /// The members are still converting their data, or one does not answer that has to.
-    Wait,
+    WaitForDataConversion,
     /// It has to run its present version, to convert its data.
-    StartFirst,
-    Closed,
+    StartCurrentVersionFirst,
+    NotPossible,
 }
 
 /// etcd can downgrade a cluster from this minor version on.
-const FIRST_DOWNGRADE: u64 = 6;
+const MIN_DOWNGRADABLE_MINOR: u64 = 6;
 
-impl Versions {
+impl ClusterVersions {
     /// The way of the own member from the next minor version back to `target`. `allowed`: the user asks for a downgrade.
-    pub fn way_back(&self, target: u64, allowed: bool) -> WayBack {
-        let may_downgrade = allowed && target + 1 >= FIRST_DOWNGRADE;
-        let storages = || self.reports.iter().filter_map(|says| says.storage);
+    pub fn downgrade_path(&self, target: u64, allowed: bool) -> DowngradePath {
+        let may_downgrade = allowed && target + 1 >= MIN_DOWNGRADABLE_MINOR;
+        let storages = || self.reports.iter().filter_map(|says| says.storage_minor);
         let converted = storages().all(|storage| storage <= target);
-        let downgrading = self.reports.iter().any(|says| says.downgrade == Some(target));
+        let downgrading = self.reports.iter().any(|says| says.downgrade_target == Some(target));
         // A member that runs the older version keeps the cluster's version down, and so does one that is not reached.
-        let held = self.reports.iter().any(|says| !says.own && says.runs <= target)
-            || (self.silent > 0 && storages().any(|storage| storage <= target));
-        if !self.reports.iter().any(|says| says.own) {
+        let held = self
+            .reports
+            .iter()
+            .any(|says| !says.is_changing_member && says.running_minor <= target)
+            || (self.unresponsive_count > 0 && storages().any(|storage| storage <= target));
+        if !self.reports.iter().any(|says| says.is_changing_member) {
             return match downgrading {
-                true => WayBack::StartFirst,
-                false if held || (converted && !self.data_is_newer) => WayBack::Open,
-                false if may_downgrade => WayBack::StartFirst,
-                false => WayBack::Closed,
+                true => DowngradePath::StartCurrentVersionFirst,
+                false if held || (converted && !self.stopped_member_has_newer_data) => {
+                    DowngradePath::ReadyForOlderVersion
+                }
+                false if may_downgrade => DowngradePath::StartCurrentVersionFirst,
+                false => DowngradePath::NotPossible,
             };
         }
         match (downgrading || held, may_downgrade) {
-            (true, _) if converted => WayBack::Open,
-            (true, _) => WayBack::Wait,
-            (false, true) if self.silent == 0 && storages().all(|storage| storage > target) => WayBack::Downgrade,
-            (false, true) => WayBack::Wait,
-            (false, false) => WayBack::Closed,
+            (true, _) if converted => DowngradePath::ReadyForOlderVersion,
+            (true, _) => DowngradePath::WaitForDataConversion,
+            (false, true) if self.unresponsive_count == 0 && storages().all(|storage| storage > target) => {
+                DowngradePath::NeedsClusterDowngrade
+            }
+            (false, true) => DowngradePath::WaitForDataConversion,
+            (false, false) => DowngradePath::NotPossible,
         }
     }
 
     /// Whether a downgrade has begun that would keep the cluster below this minor version for good.
-    pub fn hold_below(&self, minor: u64) -> bool {
+    pub fn has_downgrade_below(&self, minor: u64) -> bool {
         self.reports
             .iter()
-            .any(|says| says.downgrade.is_some_and(|target| target < minor))
+            .any(|says| says.downgrade_target.is_some_and(|target| target < minor))
     }
 }
 
 /// Whether a member of this minor version can join before any of the `staying` members restarts, as after half an upgrade.
-pub fn joins_without_restart(minor: u64, staying: &[MemberVersionReport]) -> bool {
-    staying.iter().any(|says| says.runs == minor) && staying.iter().all(|says| says.downgrade.is_none())
+pub fn can_join_without_restart(minor: u64, staying: &[MemberVersionReport]) -> bool {
+    staying.iter().any(|says| says.running_minor == minor) && staying.iter().all(|says| says.downgrade_target.is_none())
 }
 
 #[cfg(test)]
@@ -85,53 +92,61 @@ mod tests {
     use super::*;
 
     /// Each member as `runs/storage`, with `!` during a downgrade to 5, or `-` if it does not answer. The own one is the first.
-    fn versions(members: &str) -> Versions {
+    fn versions_from_spec(members: &str) -> ClusterVersions {
         let says = |(at, member): (usize, &str)| {
             let (runs, storage) = member.trim_end_matches('!').split_once('/')?;
             Some(MemberVersionReport {
-                own: at == 0,
-                runs: runs.parse().ok()?,
-                storage: storage.parse().ok(),
-                downgrade: member.ends_with('!').then_some(5),
+                is_changing_member: at == 0,
+                running_minor: runs.parse().ok()?,
+                storage_minor: storage.parse().ok(),
+                downgrade_target: member.ends_with('!').then_some(5),
             })
         };
-        Versions {
+        ClusterVersions {
             reports: members.split(' ').enumerate().filter_map(says).collect(),
-            silent: members.matches('-').count(),
-            data_is_newer: false,
+            unresponsive_count: members.matches('-').count(),
+            stopped_member_has_newer_data: false,
         }
     }
 
     #[test]
-    fn the_clusters_version_decides_and_not_the_members() {
-        use WayBack::{Closed, Downgrade, Open, StartFirst, Wait};
+    fn the_cluster_version_and_not_the_members_decides_a_downgrade() {
+        use DowngradePath::{
+            NeedsClusterDowngrade, NotPossible, ReadyForOlderVersion, StartCurrentVersionFirst, WaitForDataConversion,
+        };
         for (members, unasked, asked) in [
-            ("6/5 5/ 5/", Open, Open),
-            ("6/5 6/5 5/", Open, Open),
-            ("6/5 6/5 -", Open, Open),
-            ("- 5/ 5/", Open, Open),
-            ("- 6/5 6/5", Open, Open),
-            ("-", Open, Open),
+            ("6/5 5/ 5/", ReadyForOlderVersion, ReadyForOlderVersion),
+            ("6/5 6/5 5/", ReadyForOlderVersion, ReadyForOlderVersion),
+            ("6/5 6/5 -", ReadyForOlderVersion, ReadyForOlderVersion),
+            ("- 5/ 5/", ReadyForOlderVersion, ReadyForOlderVersion),
+            ("- 6/5 6/5", ReadyForOlderVersion, ReadyForOlderVersion),
+            ("-", ReadyForOlderVersion, ReadyForOlderVersion),
             // etcd is about to raise the cluster's version.
-            ("6/5 6/5 6/5", Closed, Wait),
-            ("6/6 6/6 6/6", Closed, Downgrade),
-            ("6/6", Closed, Downgrade),
-            ("6/6 6/6 -", Closed, Wait),
-            ("- 6/6 6/6", Closed, StartFirst),
-            ("6/5! 6/6! 6/5!", Wait, Wait),
-            ("6/5! 6/5! 5/", Open, Open),
-            ("- 6/5! 5/", StartFirst, StartFirst),
+            ("6/5 6/5 6/5", NotPossible, WaitForDataConversion),
+            ("6/6 6/6 6/6", NotPossible, NeedsClusterDowngrade),
+            ("6/6", NotPossible, NeedsClusterDowngrade),
+            ("6/6 6/6 -", NotPossible, WaitForDataConversion),
+            ("- 6/6 6/6", NotPossible, StartCurrentVersionFirst),
+            ("6/5! 6/6! 6/5!", WaitForDataConversion, WaitForDataConversion),
+            ("6/5! 6/5! 5/", ReadyForOlderVersion, ReadyForOlderVersion),
+            ("- 6/5! 5/", StartCurrentVersionFirst, StartCurrentVersionFirst),
         ] {
-            let ways = [false, true].map(|allowed| versions(members).way_back(5, allowed));
+            let ways = [false, true].map(|allowed| versions_from_spec(members).downgrade_path(5, allowed));
             assert_eq!(ways, [unasked, asked], "{members}");
         }
-        let alone = Versions {
-            data_is_newer: true,
-            ..versions("-")
+        let alone = ClusterVersions {
+            stopped_member_has_newer_data: true,
+            ..versions_from_spec("-")
         };
-        assert_eq!(alone.way_back(5, false), Closed);
-        assert_eq!(versions("5/ 4/ 5/").way_back(4, false), Open);
-        assert_eq!(versions("5/ 5/ 5/").way_back(4, true), Closed);
-        assert!(versions("5/ 6/5!").hold_below(6) && !versions("5/ 6/5!").hold_below(5));
+        assert_eq!(alone.downgrade_path(5, false), NotPossible);
+        assert_eq!(
+            versions_from_spec("5/ 4/ 5/").downgrade_path(4, false),
+            ReadyForOlderVersion
+        );
+        assert_eq!(versions_from_spec("5/ 5/ 5/").downgrade_path(4, true), NotPossible);
+        assert!(
+            versions_from_spec("5/ 6/5!").has_downgrade_below(6)
+                && !versions_from_spec("5/ 6/5!").has_downgrade_below(5)
+        );
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Findings, Outcome, Pair, ProbeOutput};
+use super::{DialOutcome, DialedPair, PreflightMeasurements, ProbeOutput};
 
 /// A program that filters a server's incoming connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,11 +20,11 @@ pub enum Firewall {
 
 impl Firewall {
     /// Finds a server's firewall, and changes nothing.
-    pub const SCRIPT: &str = include_str!("firewall.sh");
+    pub const DETECT_SCRIPT: &str = include_str!("firewall.sh");
 
-    /// Reads the answers of [`Self::SCRIPT`].
+    /// Reads the answers of [`Self::DETECT_SCRIPT`].
     pub fn from_output(answers: &dyn ProbeOutput) -> Option<Self> {
-        Self::parse(answers.one("firewall")?)
+        Self::parse(answers.value("firewall")?)
     }
 
     /// A user may paste the chain's name into a root shell, so it has to be plain.
@@ -48,7 +48,7 @@ impl Firewall {
     }
 
     /// Without a source, it opens the port for all.
-    fn command(&self, source: Option<IpAddr>, port: u16) -> String {
+    fn open_port_command(&self, source: Option<IpAddr>, port: u16) -> String {
         let Some(source) = source else {
             return match self {
                 Self::Firewalld => format!("firewall-cmd --permanent --add-port={port}/tcp && firewall-cmd --reload"),
@@ -70,20 +70,25 @@ impl Firewall {
     }
 }
 
-impl Pair {
+impl DialedPair {
     /// The connection that a firewall may have stopped: from which server, to which server, and the port.
-    pub fn stopped(&self) -> Option<(&str, &str, u16)> {
+    pub fn possibly_blocked_flow(&self) -> Option<(&str, &str, u16)> {
         match &self.outcome {
-            Outcome::Closed(_) if !self.linked && !self.lacks_family() => Some((&self.from, &self.to, self.port)),
-            Outcome::Unlinked {
-                keeper, relay, port, ..
-            } => Some((keeper, relay, *port)),
+            DialOutcome::PortClosed(_) if !self.uses_ssh_link && !self.has_no_common_ip_family() => {
+                Some((&self.from, &self.to, self.port))
+            }
+            DialOutcome::LinkDown {
+                outbound_server,
+                relay,
+                port,
+                ..
+            } => Some((outbound_server, relay, *port)),
             _ => None,
         }
     }
 
     /// A single source is the private address of a server in another network. Its public address is unknown, or changes.
-    pub(super) fn source(&self) -> Option<IpAddr> {
+    pub(super) fn source_for_firewall_rule(&self) -> Option<IpAddr> {
         match self.expected_sources.as_slice() {
             [first, _, ..] => Some(*first),
             _ => None,
@@ -91,12 +96,12 @@ impl Pair {
     }
 
     /// Whether no address of the server that dials has the family of the address that it dials.
-    pub(super) fn lacks_family(&self) -> bool {
+    pub(super) fn has_no_common_ip_family(&self) -> bool {
         let dialled = self
             .address
             .parse::<SocketAddr>()
             .ok()
-            .filter(|_| !self.linked && !self.expected_sources.is_empty());
+            .filter(|_| !self.uses_ssh_link && !self.expected_sources.is_empty());
         dialled.is_some_and(|dialled| {
             self.expected_sources
                 .iter()
@@ -107,32 +112,32 @@ impl Pair {
 
 /// The connections that a server's firewall may have stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Filtered {
+pub struct SuspectFirewall {
     server: String,
     firewall: Firewall,
-    flows: BTreeSet<(Option<IpAddr>, u16)>,
+    blocked_sources_and_ports: BTreeSet<(Option<IpAddr>, u16)>,
 }
 
-pub(super) fn filtered(findings: &Findings) -> Vec<Filtered> {
+pub(super) fn suspect_firewalls(findings: &PreflightMeasurements) -> Vec<SuspectFirewall> {
     let source = |from: &str, to: &str| {
         let pair = findings.pairs.iter().find(|pair| pair.from == from && pair.to == to);
-        pair.and_then(Pair::source)
+        pair.and_then(DialedPair::source_for_firewall_rule)
     };
     let each = findings.firewalls.iter().map(|(server, firewall)| {
-        let stopped = findings.pairs.iter().filter_map(Pair::stopped);
-        Filtered {
+        let stopped = findings.pairs.iter().filter_map(DialedPair::possibly_blocked_flow);
+        SuspectFirewall {
             server: server.clone(),
             firewall: firewall.clone(),
-            flows: stopped
+            blocked_sources_and_ports: stopped
                 .filter(|(_, to, _)| to == server)
                 .map(|(from, to, port)| (source(from, to), port))
                 .collect(),
         }
     });
-    each.filter(|one| !one.flows.is_empty()).collect()
+    each.filter(|one| !one.blocked_sources_and_ports.is_empty()).collect()
 }
 
-impl std::fmt::Display for Filtered {
+impl std::fmt::Display for SuspectFirewall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (name, lasts) = match self.firewall {
             Firewall::Firewalld => ("firewalld", true),
@@ -145,10 +150,14 @@ impl std::fmt::Display for Filtered {
             "Server {} filters connections with {name}. To open the port there, run as root:\n",
             self.server
         )?;
-        for (source, port) in &self.flows {
-            writeln!(f, "  {}", self.firewall.command(*source, *port))?;
+        for (source, port) in &self.blocked_sources_and_ports {
+            writeln!(f, "  {}", self.firewall.open_port_command(*source, *port))?;
         }
-        if self.flows.iter().any(|(source, _)| source.is_none()) {
+        if self
+            .blocked_sources_and_ports
+            .iter()
+            .any(|(source, _)| source.is_none())
+        {
             writeln!(
                 f,
                 "\nA command without a source opens the port for all addresses, because the source address of one server is unknown. The port accepts \

@@ -1,29 +1,29 @@
 //! The member's user can enter the folder of its configuration. The member itself checks the folders of its data and its program.
 
-use super::{Check, Judge, Note, Probe, Server, Severity, Verdict};
+use super::{Evaluator, PreflightCheck, PreflightIssue, PreflightReport, Probe, ServerMeasurements, Severity};
 
-pub(super) const CHECK: Check = Check {
+pub(super) const CHECK: PreflightCheck = PreflightCheck {
     name: "folders",
     description: "Whether the preflight checks that the member's system user can enter `/etc/etcd`. Default: true.",
     probe: Some(Probe {
         script: include_str!("folders.sh"),
-        function: "try_folders",
-        parse: |answers, server| server.closed_folder = answers.one("closed_folder").map(str::to_owned),
+        shell_function: "try_folders",
+        parse: |answers, server| server.inaccessible_dir = answers.value("closed_folder").map(str::to_owned),
     }),
-    judge: Judge::EachServer(judge),
+    evaluator: Evaluator::EachServer(check_dir_access),
 };
 
-fn judge(name: &str, server: &Server, verdict: &mut Verdict) {
-    if let Some(folder) = &server.closed_folder {
-        verdict.note(Closed(name, folder));
+fn check_dir_access(name: &str, server: &ServerMeasurements, verdict: &mut PreflightReport) {
+    if let Some(folder) = &server.inaccessible_dir {
+        verdict.add_issue(InaccessibleDir(name, folder));
     }
 }
 
 /// A server, and its folder.
-struct Closed<'a>(&'a str, &'a str);
+struct InaccessibleDir<'a>(&'a str, &'a str);
 
-impl From<Closed<'_>> for Note {
-    fn from(Closed(name, folder): Closed<'_>) -> Self {
+impl From<InaccessibleDir<'_>> for PreflightIssue {
+    fn from(InaccessibleDir(name, folder): InaccessibleDir<'_>) -> Self {
         let text = format!(
             "{name}: the member's system user can't enter {folder}. Unless another program needs these restricted permissions, run on the server: chown \
              root:root /etc/etcd && chmod o+x /etc/etcd"

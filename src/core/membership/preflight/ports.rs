@@ -1,33 +1,33 @@
 //! No other process has the ports of a member.
 
-use super::{Check, Judge, Note, Server, Severity, Verdict};
-use crate::core::membership::bootstrap::port_taken;
+use super::{Evaluator, PreflightCheck, PreflightIssue, PreflightReport, ServerMeasurements, Severity};
+use crate::core::membership::bootstrap::port_in_use_message;
 
 /// Other code asks whether the user has switched it off.
-pub const CHECK: Check = Check {
+pub const CHECK: PreflightCheck = PreflightCheck {
     name: "ports",
     description: "Whether the preflight checks that the peer port and the client port are free on each server. Default: true.",
     probe: None,
-    judge: Judge::EachServer(judge),
+    evaluator: Evaluator::EachServer(check_ports_are_free),
 };
 
-fn judge(name: &str, server: &Server, verdict: &mut Verdict) {
-    for (port, process) in &server.ports_taken {
-        verdict.note(Finding::Taken(name, *port, process));
+fn check_ports_are_free(name: &str, server: &ServerMeasurements, verdict: &mut PreflightReport) {
+    for (port, process) in &server.ports_in_use {
+        verdict.add_issue(Finding::PortInUse(name, *port, process));
     }
 }
 
 enum Finding<'a> {
     /// A server, the port, and the process that has it.
-    Taken(&'a str, u16, &'a str),
+    PortInUse(&'a str, u16, &'a str),
 }
 
-impl From<Finding<'_>> for Note {
-    fn from(Finding::Taken(name, port, process): Finding<'_>) -> Self {
+impl From<Finding<'_>> for PreflightIssue {
+    fn from(Finding::PortInUse(name, port, process): Finding<'_>) -> Self {
         Self::new(
             "port-taken",
             Severity::Error,
-            format!("{name}: {}", port_taken(port, process)),
+            format!("{name}: {}", port_in_use_message(port, process)),
         )
     }
 }

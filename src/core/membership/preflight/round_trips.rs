@@ -2,51 +2,55 @@
 
 use std::collections::BTreeMap;
 
-use super::{Check, Findings, Judge, Note, Outcome, Severity, Verdict};
+use super::{DialOutcome, Evaluator, PreflightCheck, PreflightIssue, PreflightMeasurements, PreflightReport, Severity};
 
 /// Other code asks whether the user has switched it off.
-pub const CHECK: Check = Check {
+pub const CHECK: PreflightCheck = PreflightCheck {
     name: "round_trips",
     description: "Whether the preflight warns of long round trips (150 ms) and lost packets (0.5%). It also decides whether `heartbeat_interval` and \
         `election_timeout` are derived from the measured round trips. Default: true.",
     probe: None,
-    judge: Judge::Cluster(judge),
+    evaluator: Evaluator::WholeCluster(check_round_trips),
 };
 
 /// From here on every write is felt to wait for the network.
-const ROUND_TRIP_WARNS_MS: f64 = 150.0;
+const ROUND_TRIP_WARNING_MS: f64 = 150.0;
 /// Packets of a hundred that were lost, from which on streams stall noticeably.
-const LOSS_WARNS_PERCENT: f64 = 0.5;
+const PACKET_LOSS_WARNING_PERCENT: f64 = 0.5;
 /// So few may be lost by chance.
-const LOST_BY_CHANCE: u64 = 2;
+const MAX_IGNORED_LOST_PACKETS: u64 = 2;
 
 /// The slow ones among the paths between two networks. A path is the same for all servers of a network, and packets of one
 /// connection are too few to tell what part of them is lost.
-fn judge(findings: &Findings, verdict: &mut Verdict) {
+fn check_round_trips(findings: &PreflightMeasurements, verdict: &mut PreflightReport) {
     #[derive(Default)]
-    struct Path {
-        round_trip: Option<f64>,
-        sent: u64,
-        lost: u64,
+    struct NetworkPathStats {
+        longest_round_trip_ms: Option<f64>,
+        sent_packets: u64,
+        lost_packets: u64,
     }
     let network = |name: &str| findings.servers.get(name).map_or("", |server| server.network.as_str());
-    let mut paths: BTreeMap<(&str, &str), Path> = BTreeMap::new();
+    let mut paths: BTreeMap<(&str, &str), NetworkPathStats> = BTreeMap::new();
     for pair in &findings.pairs {
-        let Outcome::Open(trip) = &pair.outcome else { continue };
+        let DialOutcome::Open(trip) = &pair.outcome else {
+            continue;
+        };
         let (one, other) = (network(&pair.from), network(&pair.to));
         let path = paths.entry((one.min(other), one.max(other))).or_default();
-        let longest = [path.round_trip, trip.round_trip_ms].into_iter().flatten();
-        path.round_trip = longest.max_by(f64::total_cmp);
-        let (sent, lost) = trip.packets.unwrap_or_default();
-        path.sent = path.sent.saturating_add(sent);
-        path.lost = path.lost.saturating_add(lost);
+        let longest = [path.longest_round_trip_ms, trip.round_trip_ms].into_iter().flatten();
+        path.longest_round_trip_ms = longest.max_by(f64::total_cmp);
+        let (sent, lost) = trip.packets_sent_and_lost.unwrap_or_default();
+        path.sent_packets = path.sent_packets.saturating_add(sent);
+        path.lost_packets = path.lost_packets.saturating_add(lost);
     }
     for ((one, other), path) in paths {
-        let loss = percent(path.lost, path.sent)
-            .filter(|percent| *percent >= LOSS_WARNS_PERCENT && path.lost > LOST_BY_CHANCE);
-        match (path.round_trip, loss) {
-            (ms, Some(loss)) => verdict.note(Finding::Lossy(one, other, ms, loss)),
-            (Some(ms), None) if ms >= ROUND_TRIP_WARNS_MS => verdict.note(Finding::Long(one, other, ms)),
+        let loss = packet_loss_percent(path.lost_packets, path.sent_packets)
+            .filter(|percent| *percent >= PACKET_LOSS_WARNING_PERCENT && path.lost_packets > MAX_IGNORED_LOST_PACKETS);
+        match (path.longest_round_trip_ms, loss) {
+            (ms, Some(loss)) => verdict.add_issue(Finding::PacketLoss(one, other, ms, loss)),
+            (Some(ms), None) if ms >= ROUND_TRIP_WARNING_MS => {
+                verdict.add_issue(Finding::LongRoundTrip(one, other, ms))
+            }
             (_, None) => {}
         }
     }
@@ -54,16 +58,16 @@ fn judge(findings: &Findings, verdict: &mut Verdict) {
 
 /// Two networks, the longest round trip in ms, and the percentage of lost packets.
 enum Finding<'a> {
-    Long(&'a str, &'a str, f64),
-    Lossy(&'a str, &'a str, Option<f64>, f64),
+    LongRoundTrip(&'a str, &'a str, f64),
+    PacketLoss(&'a str, &'a str, Option<f64>, f64),
 }
 
-impl From<Finding<'_>> for Note {
+impl From<Finding<'_>> for PreflightIssue {
     fn from(finding: Finding<'_>) -> Self {
-        let (Finding::Long(one, other, _) | Finding::Lossy(one, other, ..)) = finding;
+        let (Finding::LongRoundTrip(one, other, _) | Finding::PacketLoss(one, other, ..)) = finding;
         let (code, seen) = match finding {
-            Finding::Long(.., ms) => ("round-trip-long", format!("a round trip takes up to {ms:.0} ms")),
-            Finding::Lossy(.., ms, loss) => {
+            Finding::LongRoundTrip(.., ms) => ("round-trip-long", format!("a round trip takes up to {ms:.0} ms")),
+            Finding::PacketLoss(.., ms, loss) => {
                 let trip = ms.map(|ms| format!("a round trip takes up to {ms:.0} ms, and "));
                 let trip = trip.unwrap_or_default();
                 ("packets-lost", format!("{trip}{loss:.1}% of the packets are lost"))
@@ -86,36 +90,36 @@ impl From<Finding<'_>> for Note {
 
 /// How many of a hundred packets were lost.
 #[allow(clippy::cast_precision_loss)]
-pub fn percent(lost: u64, sent: u64) -> Option<f64> {
+pub fn packet_loss_percent(lost: u64, sent: u64) -> Option<f64> {
     // More than all can't be lost.
     (sent > 0).then(|| lost.min(sent) as f64 * 100.0 / sent as f64)
 }
 
-impl Findings {
+impl PreflightMeasurements {
     /// A round trip takes equally long from both ends. If one end measured more, that was local delay.
-    pub fn settle_round_trips(&mut self) {
+    pub fn make_round_trips_symmetric(&mut self) {
         let trips: Vec<(String, String, f64)> = self
             .pairs
             .iter()
             .filter_map(|pair| match &pair.outcome {
-                Outcome::Open(trip) => Some((pair.from.clone(), pair.to.clone(), trip.round_trip_ms?)),
+                DialOutcome::Open(trip) => Some((pair.from.clone(), pair.to.clone(), trip.round_trip_ms?)),
                 _ => None,
             })
             .collect();
         for pair in &mut self.pairs {
-            let Outcome::Open(trip) = &mut pair.outcome else {
+            let DialOutcome::Open(trip) = &mut pair.outcome else {
                 continue;
             };
             let Some(own) = trip.round_trip_ms else { continue };
             let other = trips.iter().find(|(from, to, _)| *from == pair.to && *to == pair.from);
             trip.round_trip_ms = Some(other.map_or(own, |(.., other)| own.min(*other)));
         }
-        self.estimate_links(&trips);
+        self.estimate_link_round_trips(&trips);
     }
 
     /// The near end of a link answers at once, wherever the member is. So that round trip is the one of the other direction, or the sum of the ways
     /// to the nearest relay.
-    fn estimate_links(&mut self, trips: &[(String, String, f64)]) {
+    fn estimate_link_round_trips(&mut self, trips: &[(String, String, f64)]) {
         let between = |one: &str, other: &str| {
             let measured = trips
                 .iter()
@@ -123,10 +127,10 @@ impl Findings {
             measured.map(|(.., ms)| *ms)
         };
         for pair in &mut self.pairs {
-            let Outcome::Open(trip) = &mut pair.outcome else {
+            let DialOutcome::Open(trip) = &mut pair.outcome else {
                 continue;
             };
-            if trip.round_trip_ms.is_some() || !pair.linked {
+            if trip.round_trip_ms.is_some() || !pair.uses_ssh_link {
                 continue;
             }
             let by_relays = self

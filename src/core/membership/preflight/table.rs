@@ -2,32 +2,32 @@
 
 use std::fmt::Write as _;
 
-use super::{Body, Pair, Verdict};
+use super::{DialedPair, IssueBody, PreflightReport};
 
-const HEAD: [&str; 5] = ["from", "to", "at", "what happened", "what to open or fix"];
+const COLUMN_HEADERS: [&str; 5] = ["from", "to", "at", "what happened", "what to open or fix"];
 
-/// The cells below [`HEAD`].
+/// The cells below [`COLUMN_HEADERS`].
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Row(pub [String; 5]);
 
 impl Row {
-    pub(super) fn from_pair(pair: &Pair, what: String, remedy: String) -> Self {
+    pub(super) fn from_pair(pair: &DialedPair, what: String, remedy: String) -> Self {
         Self([pair.from.clone(), pair.to.clone(), pair.address.clone(), what, remedy])
     }
 }
 
 /// The table of the errors that are about pairs; empty if there are none.
-pub fn table(verdict: &Verdict) -> String {
-    let rows = verdict.notes.iter().filter_map(|note| match &note.body {
-        Body::Row(Row(cells)) => Some(cells.clone()),
-        Body::Text(_) => None,
+pub fn table(verdict: &PreflightReport) -> String {
+    let rows = verdict.issues.iter().filter_map(|note| match &note.body {
+        IssueBody::TableRow(Row(cells)) => Some(cells.clone()),
+        IssueBody::Text(_) => None,
     });
     let rows: Vec<[String; 5]> = rows.collect();
     if rows.is_empty() {
         return String::new();
     }
-    let all: Vec<[String; 5]> = std::iter::once(HEAD.map(str::to_owned)).chain(rows).collect();
-    let widths: Vec<usize> = (0..HEAD.len())
+    let all: Vec<[String; 5]> = std::iter::once(COLUMN_HEADERS.map(str::to_owned)).chain(rows).collect();
+    let widths: Vec<usize> = (0..COLUMN_HEADERS.len())
         .map(|column| all.iter().map(|row| row[column].chars().count()).max().unwrap_or(0))
         .collect();
     all.iter().fold(String::new(), |text, row| {

@@ -1,120 +1,122 @@
 use super::*;
 
-fn server(network: &str) -> Server {
-    Server {
+fn new_server(network: &str) -> ServerMeasurements {
+    ServerMeasurements {
         network: network.to_owned(),
-        new: true,
-        ..Server::default()
+        is_new: true,
+        ..ServerMeasurements::default()
     }
 }
 
-fn open(round_trip: f64) -> Outcome {
-    Outcome::Open(Trip {
+fn open_outcome(round_trip: f64) -> DialOutcome {
+    DialOutcome::Open(ConnectionStats {
         round_trip_ms: Some(round_trip),
-        ..Trip::default()
+        ..ConnectionStats::default()
     })
 }
 
-fn pair(from: &str, to: &str, outcome: Outcome) -> Pair {
-    Pair {
+fn dialed_pair(from: &str, to: &str, outcome: DialOutcome) -> DialedPair {
+    DialedPair {
         from: from.to_owned(),
         to: to.to_owned(),
         address: "203.0.113.21:2380".to_owned(),
         port: 2380,
-        linked: false,
-        may_be_apart: false,
+        uses_ssh_link: false,
+        may_be_at_different_sites: false,
         expected_sources: vec!["203.0.113.11".parse().unwrap(), "10.0.0.11".parse().unwrap()],
         outcome,
     }
 }
 
-fn findings(pairs: Vec<Pair>) -> Findings {
+fn measurements_with(pairs: Vec<DialedPair>) -> PreflightMeasurements {
     let servers = [("a1", "A"), ("b1", "B"), ("c1", "C")];
-    Findings {
-        servers: servers.map(|(name, network)| (name.to_owned(), server(network))).into(),
+    PreflightMeasurements {
+        servers: servers
+            .map(|(name, network)| (name.to_owned(), new_server(network)))
+            .into(),
         pairs,
-        ..Findings::default()
+        ..PreflightMeasurements::default()
     }
 }
 
-fn refused(findings: &Findings) -> Vec<String> {
-    judge(findings)
-        .texts(Severity::Error)
+fn error_messages(findings: &PreflightMeasurements) -> Vec<String> {
+    evaluate_checks(findings)
+        .messages(Severity::Error)
         .map(ToString::to_string)
         .collect()
 }
 
-fn warned(findings: &Findings) -> Vec<String> {
-    judge(findings)
-        .texts(Severity::Warning)
+fn warning_messages(findings: &PreflightMeasurements) -> Vec<String> {
+    evaluate_checks(findings)
+        .messages(Severity::Warning)
         .map(ToString::to_string)
         .collect()
 }
 
 #[test]
-fn open_pairs_are_no_trouble() {
-    let verdict = judge(&findings(vec![
-        pair("a1", "b1", open(25.0)),
-        pair("b1", "a1", open(26.5)),
+fn open_pairs_cause_no_issues() {
+    let verdict = evaluate_checks(&measurements_with(vec![
+        dialed_pair("a1", "b1", open_outcome(25.0)),
+        dialed_pair("b1", "a1", open_outcome(26.5)),
     ]));
-    assert!(verdict.notes.is_empty());
+    assert!(verdict.issues.is_empty());
 }
 
 #[test]
 fn a_round_trip_is_the_shorter_one_of_both_ends() {
-    let mut findings = findings(vec![
-        pair("a1", "b1", open(25.0)),
-        pair("b1", "a1", open(190.0)),
-        pair("a1", "c1", open(30.0)),
-        pair("c1", "a1", Outcome::Stranger),
+    let mut findings = measurements_with(vec![
+        dialed_pair("a1", "b1", open_outcome(25.0)),
+        dialed_pair("b1", "a1", open_outcome(190.0)),
+        dialed_pair("a1", "c1", open_outcome(30.0)),
+        dialed_pair("c1", "a1", DialOutcome::UnknownServiceResponded),
     ]);
-    findings.settle_round_trips();
+    findings.make_round_trips_symmetric();
     for (pair, ms) in findings.pairs.iter().zip([25.0, 25.0, 30.0]) {
-        assert!(matches!(&pair.outcome, Outcome::Open(trip) if trip.round_trip_ms == Some(ms)));
+        assert!(matches!(&pair.outcome, DialOutcome::Open(trip) if trip.round_trip_ms == Some(ms)));
     }
 }
 
 #[test]
 fn a_links_round_trip_is_estimated_from_the_underlying_path() {
     let linked = |from: &str, to: &str| {
-        let mut pair = pair(from, to, Outcome::Open(Trip::default()));
-        pair.linked = true;
+        let mut pair = dialed_pair(from, to, DialOutcome::Open(ConnectionStats::default()));
+        pair.uses_ssh_link = true;
         pair
     };
-    let mut findings = findings(vec![
+    let mut findings = measurements_with(vec![
         linked("a1", "b1"),
-        pair("b1", "a1", open(40.0)),
-        pair("c1", "a1", open(60.0)),
+        dialed_pair("b1", "a1", open_outcome(40.0)),
+        dialed_pair("c1", "a1", open_outcome(60.0)),
         linked("b1", "c1"),
     ]);
-    findings.settle_round_trips();
+    findings.make_round_trips_symmetric();
     let trip = |index: usize| match &findings.pairs[index].outcome {
-        Outcome::Open(trip) => trip.round_trip_ms,
+        DialOutcome::Open(trip) => trip.round_trip_ms,
         _ => None,
     };
     assert_eq!((trip(0), trip(3)), (Some(40.0), Some(100.0)));
 }
 
 #[test]
-fn pairs_that_are_closed_make_a_table() {
-    let verdict = judge(&findings(vec![
-        pair("a1", "b1", Outcome::Closed("no answer within 5 s".to_owned())),
-        pair("b1", "a1", open(1.0)),
-        pair("c1", "b1", Outcome::Other("a1".to_owned())),
-        pair("b1", "c1", Outcome::Stranger),
-        pair(
+fn closed_pairs_are_shown_as_a_table() {
+    let verdict = evaluate_checks(&measurements_with(vec![
+        dialed_pair("a1", "b1", DialOutcome::PortClosed("no answer within 5 s".to_owned())),
+        dialed_pair("b1", "a1", open_outcome(1.0)),
+        dialed_pair("c1", "b1", DialOutcome::WrongServerResponded("a1".to_owned())),
+        dialed_pair("b1", "c1", DialOutcome::UnknownServiceResponded),
+        dialed_pair(
             "a1",
             "c1",
-            Outcome::Open(Trip {
-                out: Some(Bulk {
-                    sent: 65536,
-                    arrived: 0,
+            DialOutcome::Open(ConnectionStats {
+                outbound_transfer: Some(BulkTransfer {
+                    sent_bytes: 65536,
+                    arrived_bytes: 0,
                 }),
-                back: Some(Bulk {
-                    sent: 65536,
-                    arrived: 65536,
+                return_transfer: Some(BulkTransfer {
+                    sent_bytes: 65536,
+                    arrived_bytes: 65536,
                 }),
-                ..Trip::default()
+                ..ConnectionStats::default()
             }),
         ),
     ]));
@@ -128,46 +130,49 @@ fn pairs_that_are_closed_make_a_table() {
 }
 
 #[test]
-fn a_clock_that_is_off_is_named_and_not_the_others() {
+fn only_the_clock_that_is_off_is_reported() {
     let clocks = |clocks: &[(&str, i64, i64)]| {
-        let mut findings = findings(Vec::new());
+        let mut findings = measurements_with(Vec::new());
         findings
             .servers
             .retain(|name, _| clocks.iter().any(|(other, ..)| name == other));
         for (name, ms, uncertain) in clocks {
             if let Some(server) = findings.servers.get_mut(*name) {
-                server.clock = Some((*ms, *uncertain));
+                server.clock_offset_ms = Some((*ms, *uncertain));
             }
         }
         findings
     };
     let one = clocks(&[("a1", 3, 20), ("b1", -20_050, 20), ("c1", -8, 20)]);
     assert_eq!(
-        refused(&one),
+        error_messages(&one),
         [
             "b1: its clock is 20.0 s behind the other clocks. Run a time service (chrony, systemd-timesyncd) to keep it synchronized"
         ]
     );
     // Where the servers agree, ours is the one that is off.
     let ours = clocks(&[("a1", 30_000, 20), ("b1", 30_010, 20)]);
-    assert!(refused(&ours).is_empty());
-    assert!(warned(&ours)[0].starts_with("The clock of the machine that runs Terraform is 30.0 s behind"));
+    assert!(error_messages(&ours).is_empty());
+    assert!(warning_messages(&ours)[0].starts_with("The clock of the machine that runs Terraform is 30.0 s behind"));
     // With one server, there is no other server to compare with.
-    assert!(refused(&clocks(&[("a1", 20_000, 20)]))[0].starts_with("a1: its clock is 20.0 s ahead of"));
-    assert!(warned(&clocks(&[("a1", 1500, 20), ("b1", 0, 20)]))[0].starts_with("The clock of a1 is 1.5 s ahead of"));
+    assert!(error_messages(&clocks(&[("a1", 20_000, 20)]))[0].starts_with("a1: its clock is 20.0 s ahead of"));
+    assert!(
+        warning_messages(&clocks(&[("a1", 1500, 20), ("b1", 0, 20)]))[0]
+            .starts_with("The clock of a1 is 1.5 s ahead of")
+    );
     // An uncertain measurement causes no warning.
-    assert!(warned(&clocks(&[("a1", 1500, 600), ("b1", 0, 20)])).is_empty());
+    assert!(warning_messages(&clocks(&[("a1", 1500, 600), ("b1", 0, 20)])).is_empty());
 }
 
 #[test]
 fn only_slow_or_full_disks_are_reported() {
-    let disk = |writes_ms: Vec<f64>, free_mib: u64| {
-        let mut findings = findings(Vec::new());
+    let disk = |fsync_durations_ms: Vec<f64>, free_mib: u64| {
+        let mut findings = measurements_with(Vec::new());
         if let Some(server) = findings.servers.get_mut("b1") {
-            server.disk = Some(Disk {
-                place: "/var/lib/etcd".to_owned(),
+            server.disk = Some(DiskMeasurements {
+                directory: "/var/lib/etcd".to_owned(),
                 free_mib: Some(free_mib),
-                writes_ms,
+                fsync_durations_ms,
             });
         }
         findings
@@ -175,82 +180,97 @@ fn only_slow_or_full_disks_are_reported() {
     let mut writes = vec![2.0; 20];
     writes[3] = 80.0;
     writes[4] = 30.0;
-    assert!(warned(&disk(writes.clone(), 50_000)).is_empty(), "hiccups are none");
+    assert!(
+        warning_messages(&disk(writes.clone(), 50_000)).is_empty(),
+        "hiccups are none"
+    );
     writes[..5].fill(25.0);
     assert_eq!(
-        warned(&disk(writes, 50_000)),
+        warning_messages(&disk(writes, 50_000)),
         [
             "On b1 one in four synchronous writes to /var/lib/etcd takes 25 ms or more. A write should take 10 ms or less. This does not stop the \
              apply, but etcd waits for such a write at each change. For production, put the data directory on a faster disk"
         ]
     );
     let slow = disk(vec![210.0; 5], 50_000);
-    assert!(refused(&slow)[0].starts_with("b1: half of the synchronous writes to /var/lib/etcd take 210 ms or more"));
-    assert!(warned(&slow).is_empty());
-    assert!(refused(&disk(Vec::new(), 100))[0].starts_with("b1: only 100 MiB are free in /var/lib/etcd"));
-    assert!(warned(&disk(vec![1.0], 1000))[0].starts_with("On b1 only 1000 MiB are free"));
+    assert!(
+        error_messages(&slow)[0].starts_with("b1: half of the synchronous writes to /var/lib/etcd take 210 ms or more")
+    );
+    assert!(warning_messages(&slow).is_empty());
+    assert!(error_messages(&disk(Vec::new(), 100))[0].starts_with("b1: only 100 MiB are free in /var/lib/etcd"));
+    assert!(warning_messages(&disk(vec![1.0], 1000))[0].starts_with("On b1 only 1000 MiB are free"));
 }
 
 #[test]
-fn slow_and_lossy_networks_are_named() {
+fn slow_and_lossy_networks_are_reported() {
     let lossy = |lost: u64| {
-        Outcome::Open(Trip {
+        DialOutcome::Open(ConnectionStats {
             round_trip_ms: Some(201.0),
-            packets: Some((180, lost)),
-            ..Trip::default()
+            packets_sent_and_lost: Some((180, lost)),
+            ..ConnectionStats::default()
         })
     };
-    let found = findings(vec![
-        pair("a1", "c1", lossy(4)),
-        pair("c1", "a1", lossy(3)),
-        pair("a1", "b1", open(2.0)),
-        pair("b1", "a1", open(2.0)),
+    let found = measurements_with(vec![
+        dialed_pair("a1", "c1", lossy(4)),
+        dialed_pair("c1", "a1", lossy(3)),
+        dialed_pair("a1", "b1", open_outcome(2.0)),
+        dialed_pair("b1", "a1", open_outcome(2.0)),
     ]);
     assert_eq!(
-        warned(&found),
+        warning_messages(&found),
         [
             "Between the networks A and C a round trip takes up to 201 ms, and 1.9% of the packets are lost, which slows down writes. The cluster still \
              works, so no action is needed if slower writes are acceptable. See the guide \"Latency\""
         ]
     );
-    let stray = findings(vec![pair(
+    let stray = measurements_with(vec![dialed_pair(
         "a1",
         "b1",
-        Outcome::Open(Trip {
-            packets: Some((100, 2)),
-            ..Trip::default()
+        DialOutcome::Open(ConnectionStats {
+            packets_sent_and_lost: Some((100, 2)),
+            ..ConnectionStats::default()
         }),
     )]);
-    assert!(warned(&stray).is_empty());
+    assert!(warning_messages(&stray).is_empty());
 }
 
 #[test]
-fn another_source_address_refuses_nothing() {
+fn an_unexpected_source_address_causes_no_error() {
     let source = "203.0.113.29".parse().unwrap();
-    let outcome = Outcome::Open(Trip {
-        source: Some(source),
-        ..Trip::default()
+    let outcome = DialOutcome::Open(ConnectionStats {
+        source_address: Some(source),
+        ..ConnectionStats::default()
     });
-    let verdict = judge(&findings(vec![pair("a1", "b1", outcome)]));
-    assert!(verdict.notes.is_empty());
+    let verdict = evaluate_checks(&measurements_with(vec![dialed_pair("a1", "b1", outcome)]));
+    assert!(verdict.issues.is_empty());
 }
 
 #[test]
 fn a_check_that_is_switched_off_refuses_nothing() {
-    let out = Some(Bulk { sent: 9, arrived: 0 });
-    let mut found = findings(vec![pair("a1", "b1", Outcome::Open(Trip { out, ..Trip::default() }))]);
-    found.switched_off.insert("clock");
-    assert!(judge(&found).refuses());
-    found.switched_off.insert("mtu");
-    assert!(!judge(&found).refuses());
+    let outbound_transfer = Some(BulkTransfer {
+        sent_bytes: 9,
+        arrived_bytes: 0,
+    });
+    let mut found = measurements_with(vec![dialed_pair(
+        "a1",
+        "b1",
+        DialOutcome::Open(ConnectionStats {
+            outbound_transfer,
+            ..ConnectionStats::default()
+        }),
+    )]);
+    found.disabled_checks.insert("clock");
+    assert!(evaluate_checks(&found).has_errors());
+    found.disabled_checks.insert("mtu");
+    assert!(!evaluate_checks(&found).has_errors());
 }
 
 #[test]
 fn findings_have_codes() {
-    let verdict = judge(&findings(vec![
-        pair("a1", "b1", Outcome::Closed("refused".to_owned())),
-        pair("b1", "a1", Outcome::Stranger),
-        pair("a1", "c1", open(200.0)),
+    let verdict = evaluate_checks(&measurements_with(vec![
+        dialed_pair("a1", "b1", DialOutcome::PortClosed("refused".to_owned())),
+        dialed_pair("b1", "a1", DialOutcome::UnknownServiceResponded),
+        dialed_pair("a1", "c1", open_outcome(200.0)),
     ]));
     assert_eq!(
         verdict.codes(Severity::Error),
@@ -261,12 +281,15 @@ fn findings_have_codes() {
 
 #[test]
 fn two_sites_in_one_network_get_the_advice_to_split_it() {
-    let codes = |may_be_apart| {
-        let closed = pair("a1", "b1", Outcome::Closed("no answer".to_owned()));
-        let pairs = vec![Pair { may_be_apart, ..closed }];
-        judge(&Findings {
+    let codes = |may_be_at_different_sites| {
+        let closed = dialed_pair("a1", "b1", DialOutcome::PortClosed("no answer".to_owned()));
+        let pairs = vec![DialedPair {
+            may_be_at_different_sites,
+            ..closed
+        }];
+        evaluate_checks(&PreflightMeasurements {
             pairs,
-            ..Findings::default()
+            ..PreflightMeasurements::default()
         })
         .codes(Severity::Error)
     };
@@ -274,16 +297,16 @@ fn two_sites_in_one_network_get_the_advice_to_split_it() {
 }
 
 /// The verdict on a closed pair whose first server has only this address.
-fn closed_from(source: &str) -> Verdict {
-    judge(&findings(vec![Pair {
+fn report_for_closed_pair_from(source: &str) -> PreflightReport {
+    evaluate_checks(&measurements_with(vec![DialedPair {
         expected_sources: vec![source.parse().unwrap()],
-        ..pair("a1", "b1", Outcome::Closed("no route".to_owned()))
+        ..dialed_pair("a1", "b1", DialOutcome::PortClosed("no route".to_owned()))
     }]))
 }
 
 #[test]
 fn servers_without_a_common_ip_family_get_no_firewall_advice() {
-    let verdict = closed_from("2001:db8::1");
+    let verdict = report_for_closed_pair_from("2001:db8::1");
     assert_eq!(
         verdict.codes(Severity::Error),
         BTreeSet::from(["no-common-address-family"])
@@ -293,5 +316,5 @@ fn servers_without_a_common_ip_family_get_no_firewall_advice() {
 
 #[test]
 fn a_private_address_behind_nat_is_not_suggested_as_a_source() {
-    assert!(table(&closed_from("192.168.1.5")).contains("TCP from a1 to b1 port 2380"));
+    assert!(table(&report_for_closed_pair_from("192.168.1.5")).contains("TCP from a1 to b1 port 2380"));
 }

@@ -1,166 +1,188 @@
 use super::*;
 use crate::core::membership::member_state::MemberObservation;
 
-const INSTALLED: Installed = Installed { minor: 5, quota: 9000 };
+const INSTALLED_MEMBER: InstalledMember = InstalledMember {
+    minor_version: 5,
+    quota_bytes: 9000,
+};
 
-fn rollback(lost: &[&str]) -> Rollback {
-    Rollback {
-        before: "old".into(),
-        after: "new".into(),
-        lost: lost.iter().map(|name| (*name).to_owned()).collect(),
-        snapshot: Snapshot {
+fn rollback_request(lost: &[&str]) -> RollbackRequest {
+    RollbackRequest {
+        old_token: "old".into(),
+        new_token: "new".into(),
+        lost_servers: lost.iter().map(|name| (*name).to_owned()).collect(),
+        snapshot: SnapshotInfo {
             sha256: "0a".into(),
-            size: 5000,
+            size_bytes: 5000,
             revision: 10,
-            needs_minor: None,
+            min_minor_version: None,
         },
-        known_revision: 0,
+        revision_in_state: 0,
     }
 }
 
 /// The members a, b and c at revision 70.
-fn healthy() -> Observed {
-    let mut observed = Observed::default();
+fn healthy_servers() -> ObservedServers {
+    let mut observed = ObservedServers::default();
     for name in ["a", "b", "c"] {
-        let holding = Holding {
+        let holding = ServerContents {
             member: MemberObservation {
-                token: Some("old".into()),
-                data: true,
-                runs: true,
+                cluster_token: Some("old".into()),
+                has_data: true,
+                is_running: true,
                 has_leader: true,
-                failure: None,
+                start_failure: None,
             },
             revision: Some(70),
-            ..Holding::default()
+            ..ServerContents::default()
         };
-        observed.servers.insert(name.into(), ObservedServer::Reached(holding));
-        facts(&mut observed, name).installed = Some(INSTALLED);
+        observed.servers.insert(name.into(), ObservedServer::Reachable(holding));
+        facts_mut(&mut observed, name).installed = Some(INSTALLED_MEMBER);
     }
     observed
 }
 
-fn facts<'a>(observed: &'a mut Observed, name: &str) -> &'a mut ServerFacts {
+fn facts_mut<'a>(observed: &'a mut ObservedServers, name: &str) -> &'a mut RollbackServerFacts {
     observed.facts.entry(name.into()).or_default()
 }
 
-fn holding<'a>(observed: &'a mut Observed, name: &str) -> &'a mut Holding {
+fn contents_mut<'a>(observed: &'a mut ObservedServers, name: &str) -> &'a mut ServerContents {
     match observed.servers.get_mut(name) {
-        Some(ObservedServer::Reached(holding)) => holding,
+        Some(ObservedServer::Reachable(holding)) => holding,
         other => panic!("{other:?}"),
     }
 }
 
 /// The servers after an attempt that has stopped all members.
-fn fenced() -> Observed {
-    let mut observed = healthy();
-    let record = decide(&rollback(&[]), &observed).unwrap().record;
+fn servers_with_members_stopped() -> ObservedServers {
+    let mut observed = healthy_servers();
+    let record = decide_rollback(&rollback_request(&[]), &observed).unwrap().record;
     for name in ["a", "b", "c"] {
-        *holding(&mut observed, name) = Holding::default();
-        holding(&mut observed, name).member.token = Some("new".into());
-        facts(&mut observed, name).record = Some(record.clone());
+        *contents_mut(&mut observed, name) = ServerContents::default();
+        contents_mut(&mut observed, name).member.cluster_token = Some("new".into());
+        facts_mut(&mut observed, name).record = Some(record.clone());
     }
     observed
 }
 
-fn refusal(rollback: &Rollback, observed: &Observed) -> (String, RecoveryRefusal) {
-    let (name, mut reasons) = decide(rollback, observed).unwrap_err().pop_first().unwrap();
+fn first_refusal(rollback: &RollbackRequest, observed: &ObservedServers) -> (String, RecoveryRefusal) {
+    let (name, mut reasons) = decide_rollback(rollback, observed).unwrap_err().pop_first().unwrap();
     (name, reasons.remove(0))
 }
 
 #[test]
-fn all_members_stop_and_a_healthy_one_begins() {
-    let mut observed = healthy();
-    holding(&mut observed, "a").member.has_leader = false;
-    let steps = decide(&rollback(&[]), &observed).unwrap();
-    assert_eq!((steps.fence.len(), steps.first), (3, FirstMember::Installed));
+fn all_members_stop_and_a_healthy_one_starts_the_new_cluster() {
+    let mut observed = healthy_servers();
+    contents_mut(&mut observed, "a").member.has_leader = false;
+    let steps = decide_rollback(&rollback_request(&[]), &observed).unwrap();
     assert_eq!(
-        (steps.record.first.as_str(), steps.record.new_revision()),
-        ("b", BUMP + 70)
+        (steps.servers_to_stop.len(), steps.first_member),
+        (3, FirstMemberStatus::AlreadyInstalled)
+    );
+    assert_eq!(
+        (steps.record.first_server.as_str(), steps.record.new_revision()),
+        ("b", REVISION_BUMP + 70)
     );
 }
 
 #[test]
 fn the_revision_rises_above_each_known_one() {
-    let old_revision =
-        |rollback: &Rollback, observed: &Observed| decide(rollback, observed).unwrap().record.old_revision;
-    let mut observed = healthy();
-    facts(&mut observed, "c").revision = Some(90);
-    assert_eq!(old_revision(&rollback(&[]), &observed), 90);
-    assert_eq!(old_revision(&rollback(&[]), &fenced()), 70);
-    let second = Rollback {
-        known_revision: BUMP,
-        ..rollback(&[])
+    let old_revision = |rollback: &RollbackRequest, observed: &ObservedServers| {
+        decide_rollback(rollback, observed).unwrap().record.old_revision
     };
-    assert_eq!(old_revision(&second, &observed), BUMP);
+    let mut observed = healthy_servers();
+    facts_mut(&mut observed, "c").stopped_member_revision = Some(90);
+    assert_eq!(old_revision(&rollback_request(&[]), &observed), 90);
+    assert_eq!(
+        old_revision(&rollback_request(&[]), &servers_with_members_stopped()),
+        70
+    );
+    let second = RollbackRequest {
+        revision_in_state: REVISION_BUMP,
+        ..rollback_request(&[])
+    };
+    assert_eq!(old_revision(&second, &observed), REVISION_BUMP);
 }
 
 #[test]
-fn new_servers_begin_with_a_permit() {
-    let mut observed = Observed::default();
+fn a_server_without_a_member_bootstraps_with_a_permit() {
+    let mut observed = ObservedServers::default();
     observed
         .servers
-        .insert("a".into(), ObservedServer::Unreached("off".into()));
+        .insert("a".into(), ObservedServer::Unreachable("off".into()));
     observed
         .servers
-        .insert("d".into(), ObservedServer::Reached(Holding::default()));
-    let steps = decide(&rollback(&["a"]), &observed).unwrap();
-    assert_eq!((steps.first, steps.record.first.as_str()), (FirstMember::New, "d"));
+        .insert("d".into(), ObservedServer::Reachable(ServerContents::default()));
+    let steps = decide_rollback(&rollback_request(&["a"]), &observed).unwrap();
     assert_eq!(
-        refusal(&rollback(&[]), &observed).1,
-        RecoveryRefusal::Unreached("off".into())
+        (steps.first_member, steps.record.first_server.as_str()),
+        (FirstMemberStatus::NotYetInstalled, "d")
     );
     assert_eq!(
-        refusal(&rollback(&["a", "d"]), &observed).1,
+        first_refusal(&rollback_request(&[]), &observed).1,
+        RecoveryRefusal::Unreachable("off".into())
+    );
+    assert_eq!(
+        first_refusal(&rollback_request(&["a", "d"]), &observed).1,
         RecoveryRefusal::LostServerResponds
     );
     assert_eq!(
-        refusal(&rollback(&["a", "x"]), &observed).1,
-        RecoveryRefusal::UnknownServer
+        first_refusal(&rollback_request(&["a", "x"]), &observed).1,
+        RecoveryRefusal::UnknownLostServer
     );
 }
 
 #[test]
 fn what_would_fail_later_is_refused_before_a_member_stops() {
-    let refused = |change: fn(&mut Rollback, &mut Observed)| {
-        let (mut rollback, mut observed) = (rollback(&[]), healthy());
+    let refused = |change: fn(&mut RollbackRequest, &mut ObservedServers)| {
+        let (mut rollback, mut observed) = (rollback_request(&[]), healthy_servers());
         change(&mut rollback, &mut observed);
-        let (name, refusal) = refusal(&rollback, &observed);
+        let (name, refusal) = first_refusal(&rollback, &observed);
         format!("{name} {}", <&str>::from(refusal))
     };
     assert_eq!(
-        refused(|one, _| one.snapshot.needs_minor = Some(6)),
+        refused(|one, _| one.snapshot.min_minor_version = Some(6)),
         "a recovery-version-too-old"
     );
-    assert_eq!(refused(|one, _| one.snapshot.size = 9000), "a recovery-quota-too-small");
     assert_eq!(
-        refused(|_, all| facts(all, "c").free = Some(LOG_SIZE)),
+        refused(|one, _| one.snapshot.size_bytes = 9000),
+        "a recovery-quota-too-small"
+    );
+    assert_eq!(
+        refused(|_, all| facts_mut(all, "c").free_bytes = Some(INITIAL_WAL_BYTES)),
         "c recovery-no-room"
     );
     assert_eq!(
-        refused(|_, all| facts(all, "b").old_machine_has_data = true),
+        refused(|_, all| facts_mut(all, "b").old_machine_has_data = true),
         "b recovery-old-machine-answers"
     );
     assert_eq!(
-        refused(|_, all| holding(all, "b").disk_inside = Some("/wal".into())),
+        refused(|_, all| contents_mut(all, "b").nested_mount_point = Some("/wal".into())),
         "b recovery-disk-in-data"
     );
     assert_eq!(
-        refused(|_, all| holding(all, "c").member.token = Some("x".into())),
+        refused(|_, all| contents_mut(all, "c").member.cluster_token = Some("x".into())),
         "c recovery-other-cluster"
     );
 }
 
 #[test]
 fn only_the_recorded_snapshot_continues_a_cluster_that_has_data() {
-    let mut other = rollback(&[]);
+    let mut other = rollback_request(&[]);
     other.snapshot.sha256 = "0b".into();
-    let mut observed = fenced();
-    assert_eq!(decide(&other, &observed).unwrap().record.sha256, "0b");
-    holding(&mut observed, "a").member.data = true;
+    let mut observed = servers_with_members_stopped();
+    assert_eq!(decide_rollback(&other, &observed).unwrap().record.snapshot_sha256, "0b");
+    contents_mut(&mut observed, "a").member.has_data = true;
     assert_eq!(
-        refusal(&other, &observed),
-        ("a".into(), RecoveryRefusal::OtherSnapshot(Some("0a".into())))
+        first_refusal(&other, &observed),
+        (
+            "a".into(),
+            RecoveryRefusal::RestoredFromOtherSnapshot(Some("0a".into()))
+        )
     );
-    let steps = decide(&rollback(&[]), &observed).unwrap();
-    assert_eq!((steps.fence.len(), steps.first), (0, FirstMember::Restored));
+    let steps = decide_rollback(&rollback_request(&[]), &observed).unwrap();
+    assert_eq!(
+        (steps.servers_to_stop.len(), steps.first_member),
+        (0, FirstMemberStatus::AlreadyRestored)
+    );
 }

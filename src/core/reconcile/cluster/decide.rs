@@ -8,13 +8,17 @@ use super::{
 use crate::core::membership::bootstrap::{
     BootstrapDecision, BootstrapRefusal, ObservedServer, decide_bootstrap, decide_resumed_bootstrap,
 };
+use crate::core::membership::bootstrap_phase::may_have_had_quorum;
 use crate::core::membership::k3s;
-use crate::core::membership::phase::may_have_had_quorum;
-use crate::core::membership::preflight::judge;
-use crate::core::membership::server_location::{Misplaced, Server, misplaced, stays_as};
-use crate::core::membership::server_removal::{Leaving, Listed, ServerContents, ServerRemovalDecision, decide};
+use crate::core::membership::preflight::evaluate_checks;
+use crate::core::membership::server_location::{
+    LocatedServer, LocationError, find_location_errors, server_on_same_machine,
+};
+use crate::core::membership::server_removal::{
+    MemberListing, ServerContents, ServerRemovalDecision, ServerToRemove, decide_server_removal,
+};
 
-type Places = BTreeMap<String, Server>;
+type Places = BTreeMap<String, LocatedServer>;
 
 impl<B: Backend> ClusterReconciler<'_, B> {
     /// `founded`: whether the cluster was founded, if its servers say so.
@@ -83,11 +87,11 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         staying: &Each,
         look: &B::Observations,
     ) -> Result<(), ReconcileClusterError> {
-        let mut wrong = misplaced(places);
+        let mut wrong = find_location_errors(places);
         if desired != DesiredState::Views {
             // The decision on founding judges servers of other clusters.
             for wrong in wrong.values_mut() {
-                wrong.retain(|one| !matches!(one, Misplaced::OtherCluster(_)));
+                wrong.retain(|one| !matches!(one, LocationError::OtherCluster(_)));
             }
             wrong.retain(|_, wrong| !wrong.is_empty());
         }
@@ -109,7 +113,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     ) -> Result<bool, ReconcileClusterError> {
         let servers = bootstrap_decision_input(&fleet.staying);
         let decision = match (desired, &self.change.before) {
-            (DesiredState::Views, _) => BootstrapDecision::Underway,
+            (DesiredState::Views, _) => BootstrapDecision::AlreadyStarted,
             (DesiredState::RetryBootstrap, Some(before)) => {
                 let mut removed = bootstrap_decision_input(&fleet.leaving);
                 removed.retain(|name, _| before.initial_members.contains(name));
@@ -118,22 +122,22 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 let had_quorum =
                     !before.stranded && may_have_had_quorum(token, founders, servers.iter().chain(&removed));
                 let decision = match had_quorum {
-                    true => BootstrapDecision::Underway,
+                    true => BootstrapDecision::AlreadyStarted,
                     false => decide_resumed_bootstrap(token, founders, &servers, &removed, moved),
                 };
-                done.is_bootstrapped =
-                    had_quorum || (decision == BootstrapDecision::Underway && (moved || !servers.keys().eq(founders)));
+                done.is_bootstrapped = had_quorum
+                    || (decision == BootstrapDecision::AlreadyStarted && (moved || !servers.keys().eq(founders)));
                 done.initial_members = Some(before.initial_members.clone());
                 decision
             }
             _ => decide_bootstrap(&self.change.token, &servers),
         };
         match decision {
-            BootstrapDecision::Permit(_) => {
+            BootstrapDecision::IssuePermits(_) => {
                 done.initial_members = Some(servers.into_keys().collect());
                 Ok(true)
             }
-            BootstrapDecision::Underway => Ok(false),
+            BootstrapDecision::AlreadyStarted => Ok(false),
             BootstrapDecision::Refused(reasons) => Err(ReconcileClusterError::BootstrapRefused(reasons)),
         }
     }
@@ -147,7 +151,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     ) -> Result<bool, ReconcileClusterError> {
         let (id, has_etcd) = (&self.change.token, self.change.kind != Kind::K3sWithoutEtcd);
         done.is_bootstrapped |= !has_etcd || k3s::any_server_has_data(&fleet.k3s);
-        let founder = match k3s::misfits(id, &fleet.k3s, desired == DesiredState::Bootstrap) {
+        let founder = match k3s::refusals_by_server(id, &fleet.k3s, desired == DesiredState::Bootstrap) {
             _ if has_etcd && desired != DesiredState::Views => k3s::choose_bootstrap_server(id, &fleet.k3s).map(Some),
             misfits if misfits.is_empty() => Ok(None),
             misfits => Err(misfits),
@@ -177,27 +181,32 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         let list = survey.map(|survey| self.backend.list(&survey));
         let vacating = fleet.leaving.iter().map(|(name, seen)| {
             let contents = seen.as_ref().ok().map(|seen| ServerContents {
-                runs: seen.runs,
-                data: seen.holding.data.clone(),
-                stays_as: stays_as(&seen.machine, places).map(str::to_owned),
+                member_is_running: seen.runs,
+                member_data_dir: seen.holding.member_data_dir.clone(),
+                stays_under_name: server_on_same_machine(&seen.machine, places).map(str::to_owned),
             });
-            let listed = match &list {
-                None => Listed::Unknown,
-                Some(list) => list.id_on(name).map_or(Listed::No, Listed::Yes),
+            let list_status = match &list {
+                None => MemberListing::Unknown,
+                Some(list) => list
+                    .member_id_on_server(name)
+                    .map_or(MemberListing::NotListed, MemberListing::ListedWithId),
             };
             let decision = match (by_list, contents) {
-                (true, contents) => decide(&Leaving { contents, listed }),
-                (false, None) => ServerRemovalDecision::LeftBehind,
+                (true, contents) => decide_server_removal(&ServerToRemove { contents, list_status }),
+                (false, None) => ServerRemovalDecision::SkipUnreachable,
                 // A single k3s server may be a whole cluster.
-                (false, contents) if self.change.kind != Kind::Etcd => decide(&Leaving { contents, listed }),
+                (false, contents) if self.change.kind != Kind::Etcd => {
+                    decide_server_removal(&ServerToRemove { contents, list_status })
+                }
                 (
                     false,
                     Some(ServerContents {
-                        stays_as: Some(name), ..
+                        stays_under_name: Some(name),
+                        ..
                     }),
-                ) => ServerRemovalDecision::Stays(name),
-                (false, Some(_)) if votes => ServerRemovalDecision::TakeIfEmpty,
-                (false, Some(_)) => ServerRemovalDecision::Take,
+                ) => ServerRemovalDecision::StaysUnderOtherName(name),
+                (false, Some(_)) if votes => ServerRemovalDecision::CleanUpIfEmpty,
+                (false, Some(_)) => ServerRemovalDecision::StopAndMoveDataAside,
             };
             (name.clone(), decision)
         });
@@ -217,7 +226,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     fn empty(&self, staying: &Each) -> BTreeSet<String> {
         let is_clean = |name: &&String| {
             let seen = staying.get(*name).and_then(|seen| seen.as_ref().ok());
-            seen.is_some_and(|seen| seen.holding.data.is_none() && !seen.runs)
+            seen.is_some_and(|seen| seen.holding.member_data_dir.is_none() && !seen.runs)
         };
         self.change.fresh.iter().filter(is_clean).cloned().collect()
     }
@@ -233,8 +242,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             return Ok(());
         }
         done.findings = self.backend.preflight(look, empty).await;
-        done.verdict = judge(&done.findings);
-        match done.verdict.refuses() {
+        done.verdict = evaluate_checks(&done.findings);
+        match done.verdict.has_errors() {
             false => Ok(()),
             true => Err(ReconcileClusterError::Preflight),
         }
@@ -245,8 +254,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
 fn bootstrap_decision_input(servers: &Each) -> BTreeMap<String, ObservedServer> {
     let seen = servers.iter().map(|(name, seen)| {
         let seen = match seen {
-            Ok(seen) => ObservedServer::Reached(seen.holding.clone()),
-            Err(why) => ObservedServer::Unreached(why.clone()),
+            Ok(seen) => ObservedServer::Reachable(seen.holding.clone()),
+            Err(why) => ObservedServer::Unreachable(why.clone()),
         };
         (name.clone(), seen)
     });

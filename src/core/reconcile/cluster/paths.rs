@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{Backend, ClusterReconciler, Each, Kind, ReconcileClusterError};
-use crate::core::membership::replacing::Relocation;
-use crate::core::membership::rerouting::{late_listeners, verdict};
+use crate::core::membership::machine_replacement::VotersAfterRelocation;
+use crate::core::membership::rerouting::{report_failed_paths, servers_that_must_listen_first};
 
 impl<B: Backend> ClusterReconciler<'_, B> {
     /// Refuses to take the members that the quorum needs away from their machines.
@@ -14,14 +14,15 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         };
         let voters = || staying.iter().filter(|(name, _)| before.servers.contains(*name));
         let with_data = |has_data: bool| {
-            let found =
-                voters().filter(move |(_, seen)| matches!(seen, Ok(seen) if seen.holding.data.is_some() == has_data));
+            let found = voters().filter(
+                move |(_, seen)| matches!(seen, Ok(seen) if seen.holding.member_data_dir.is_some() == has_data),
+            );
             found.map(|(name, _)| name.clone())
         };
-        let relocation = Relocation {
-            voters: voters().count(),
+        let relocation = VotersAfterRelocation {
+            total: voters().count(),
             with_data: with_data(true).count(),
-            unreached: voters().filter(|(_, seen)| seen.is_err()).count(),
+            unreachable: voters().filter(|(_, seen)| seen.is_err()).count(),
         };
         let emptied: BTreeSet<String> = with_data(false)
             .filter(|name| self.change.relocated.contains(name))
@@ -33,10 +34,10 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         let intact = old.filter_map(|(name, seen)| {
             let mut seen = seen.ok()?;
             seen.compare_token(&self.change.token);
-            (seen.holding.data.is_some() && seen.machine.member.as_ref() == Some(&name)).then_some(name)
+            (seen.holding.member_data_dir.is_some() && seen.machine.member_name.as_ref() == Some(&name)).then_some(name)
         });
         let intact: BTreeSet<String> = intact.collect();
-        match relocation.abandons_quorum(intact.len()) {
+        match relocation.abandons_quorum_on_old_machines(intact.len()) {
             true => Err(ReconcileClusterError::QuorumOnOldMachines(intact)),
             false => Ok(()),
         }
@@ -55,8 +56,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             self.session.observations.note_quorum_before_rerouting();
         }
         let paths = self.backend.try_new_paths(look, empty).await;
-        let (verdict, late) = (verdict(&paths), late_listeners(&paths));
-        if verdict.refuses() {
+        let (verdict, late) = (report_failed_paths(&paths), servers_that_must_listen_first(&paths));
+        if verdict.has_errors() {
             return Err(ReconcileClusterError::NewPathClosed(verdict));
         }
         // The rules of all k3s servers change at once, and no listener does.

@@ -27,11 +27,11 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         };
         let mut left = clean_up_servers(
             self.backend,
-            &decided(&ServerRemovalDecision::TakeIfEmpty),
+            &decided(&ServerRemovalDecision::CleanUpIfEmpty),
             Members::Refuse,
         )
         .await;
-        let remains = decided(&ServerRemovalDecision::Take);
+        let remains = decided(&ServerRemovalDecision::StopAndMoveDataAside);
         if !votes {
             left.extend(clean_up_servers(self.backend, &remains, Members::Take).await);
         } else if !remains.is_empty() {
@@ -46,7 +46,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             }
         }
         let mut leaving = self.fleet(look).leaving;
-        for name in decided(&ServerRemovalDecision::LeftBehind) {
+        for name in decided(&ServerRemovalDecision::SkipUnreachable) {
             if let Some(Err(why)) = leaving.remove(&name) {
                 left.push((name, Left::Behind(why)));
             }
@@ -65,7 +65,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             return Err(Untouched::NoQuorum);
         };
         let list = self.backend.list(&survey);
-        let unlisted = servers.iter().filter(|name| list.id_on(name).is_none());
+        let unlisted = servers.iter().filter(|name| list.member_id_on_server(name).is_none());
         Ok((turn, unlisted.cloned().collect()))
     }
 }

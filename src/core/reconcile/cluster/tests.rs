@@ -2,7 +2,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Mutex, PoisonError};
 
 use super::*;
-use crate::core::membership::member_list::{Entry, MemberList};
+use crate::core::membership::member_list::{MemberList, MemberListEntry};
 use crate::core::membership::preflight;
 use crate::core::reconcile::cleanup::{Cause, CleanupReport, Members};
 use crate::core::reconcile::limits::Limits;
@@ -18,8 +18,8 @@ struct Scripted {
     added_again: bool,
     snapshot: Option<Result<(), String>>,
     not_brought: BTreeMap<String, String>,
-    findings: Findings,
-    misdirected_addresses: BTreeMap<String, Vec<Misplaced>>,
+    findings: PreflightMeasurements,
+    misdirected_addresses: BTreeMap<String, Vec<LocationError>>,
     old_machines: Each,
     failing: BTreeMap<String, Cause>,
     calls: Mutex<Vec<String>>,
@@ -91,15 +91,15 @@ impl Admin for Scripted {
         if self.added_again && self.calls().contains(&"lock".to_owned()) {
             members.insert("c1".to_owned(), 4);
         }
-        let entry = |(server, id)| Entry {
+        let entry = |(server, id)| MemberListEntry {
             id,
             server: Some(server),
-            known: true,
-            has_foreign_url: false,
-            voter: true,
-            started: true,
-            healthy: true,
-            minor: None,
+            server_is_in_state: true,
+            has_foreign_peer_url: false,
+            is_voter: true,
+            has_started: true,
+            is_healthy: true,
+            minor_version: None,
         };
         MemberList {
             entries: members.into_iter().map(entry).collect(),
@@ -131,7 +131,11 @@ impl Backend for Scripted {
         self.fleet.clone()
     }
 
-    async fn find_misdirected_addresses(&self, _: &Self::Observations, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn find_misdirected_addresses(
+        &self,
+        _: &Self::Observations,
+        _: &Each,
+    ) -> BTreeMap<String, Vec<LocationError>> {
         self.misdirected_addresses.clone()
     }
 
@@ -140,11 +144,11 @@ impl Backend for Scripted {
         self.old_machines.clone()
     }
 
-    async fn try_new_paths(&self, (): &(), _: &BTreeSet<String>) -> Vec<NewPath> {
+    async fn try_new_paths(&self, (): &(), _: &BTreeSet<String>) -> Vec<NewPathTest> {
         Vec::new()
     }
 
-    async fn preflight(&self, (): &(), fresh: &BTreeSet<String>) -> Findings {
+    async fn preflight(&self, (): &(), fresh: &BTreeSet<String>) -> PreflightMeasurements {
         self.note(format!(
             "preflight {}",
             fresh.iter().cloned().collect::<Vec<_>>().join(" ")
@@ -185,11 +189,11 @@ fn names(names: &[&str]) -> BTreeSet<String> {
 /// A change to servers with these names. `before`: the cluster as the state has it, if it is there.
 fn change(servers: &[&str], before: Option<&[&str]>) -> Change {
     let place = |(number, name): (usize, &&str)| {
-        let server = Server {
+        let server = LocatedServer {
             network: "A".to_owned(),
-            private: address(number),
-            public: None,
-            moved: true,
+            private_address: address(number),
+            public_address: None,
+            is_new_or_moved: true,
             machine: None,
         };
         ((*name).to_owned(), server)
@@ -222,9 +226,9 @@ fn address(number: usize) -> IpAddr {
 /// Servers on which nothing is.
 fn clean(servers: &[&str]) -> Each {
     let seen = |name: &&str| {
-        let machine = Machine {
-            system: Some((*name).to_owned()),
-            ..Machine::default()
+        let machine = MachineIdentity {
+            system_id: Some((*name).to_owned()),
+            ..MachineIdentity::default()
         };
         let observed = Observed {
             machine,
@@ -241,9 +245,9 @@ fn running(servers: &[&str]) -> Each {
     for (name, seen) in &mut all {
         if let Ok(seen) = seen {
             seen.runs = true;
-            seen.holding.data = Some("/var/lib/etcd/main".to_owned());
-            seen.holding.token = Some("t".to_owned());
-            seen.machine.member = Some(name.clone());
+            seen.holding.member_data_dir = Some("/var/lib/etcd/main".to_owned());
+            seen.holding.cluster_token = Some("t".to_owned());
+            seen.machine.member_name = Some(name.clone());
         }
     }
     all
@@ -342,16 +346,16 @@ async fn a_refusal_changes_nothing() {
     assert!(matches!(obstacle, ReconcileClusterError::Misplaced(wrong) if wrong.keys().eq(["a1", "b1"])));
 
     let mut answered = on(running(&ALL));
-    let other = Misplaced::OtherMemberResponds(address(1), "b1".to_owned());
+    let other = LocationError::OtherMemberResponds(address(1), "b1".to_owned());
     answered.misdirected_addresses.insert("a1".to_owned(), vec![other]);
     let obstacle = refused(&answered, &moved).await;
     assert!(matches!(obstacle, ReconcileClusterError::Misplaced(_)));
 
     let mut port = on(running(&["a1", "b1"]));
     port.fleet.staying.extend(clean(&["c1"]));
-    let taken = preflight::Server {
-        ports_taken: vec![(2380, "nginx".to_owned())],
-        ..preflight::Server::default()
+    let taken = preflight::ServerMeasurements {
+        ports_in_use: vec![(2380, "nginx".to_owned())],
+        ..preflight::ServerMeasurements::default()
     };
     port.findings.servers.insert("c1".to_owned(), taken);
     let obstacle = refused(&port, &change(&ALL, Some(&["a1", "b1"]))).await;
@@ -400,7 +404,7 @@ async fn a_server_leaves_after_the_others_have_their_views() {
     let mut renamed = change(&["a1", "b1", "d1"], Some(&ALL));
     renamed.fresh = names(&["d1"]);
     let mut same = running(&["c1"]).remove("c1").unwrap().unwrap();
-    (same.runs, same.holding, same.machine.member) = (false, Holding::default(), None);
+    (same.runs, same.holding, same.machine.member_name) = (false, ServerContents::default(), None);
     backend.fleet.leaving = BTreeMap::from([("c1".to_owned(), Ok(same.clone()))]);
     backend.fleet.staying.insert("d1".to_owned(), Ok(same));
     let done = backend.reconcile_cluster(&renamed).await;
@@ -425,14 +429,14 @@ async fn an_interrupted_bootstrap_is_resumed() {
     assert_eq!(backend.calls(), ["observe", "write views"]);
     backend.calls.lock().unwrap().clear();
     for seen in backend.fleet.staying.values_mut().flatten() {
-        seen.holding.token = Some("t".to_owned());
+        seen.holding.cluster_token = Some("t".to_owned());
     }
     let done = backend.reconcile_cluster(&again).await;
     assert_eq!(backend.calls(), ["observe", "read snapshot", "bring", "write permits"]);
     assert!(done.restored.is_some());
     // The right to found is there still.
     for seen in backend.fleet.staying.values_mut().flatten() {
-        seen.holding.permit = true;
+        seen.holding.has_bootstrap_permit = true;
     }
     backend.calls = Mutex::default();
     backend.reconcile_cluster(&again).await;
@@ -447,7 +451,7 @@ async fn a_cluster_that_may_be_bootstrapped_gets_no_new_permits() {
     staying.extend(clean(&["b1"]));
     staying.insert("c1".to_owned(), unreached());
     if let Some(Ok(seen)) = staying.get_mut("b1") {
-        seen.holding.permit = true;
+        seen.holding.has_bootstrap_permit = true;
     }
     let backend = Scripted {
         fleet: ObservedFleet {
@@ -484,7 +488,7 @@ async fn no_address_is_forgotten_without_a_quorum() {
     let done = servers.reconcile_cluster(&change).await;
     assert!(matches!(
         done.error,
-        Some(ReconcileClusterError::NotRetired(NotRetired::NoQuorum))
+        Some(ReconcileClusterError::NotRetired(OldMemberRemovalError::NoQuorum))
     ));
     assert!(!servers.wrote());
 }
@@ -494,8 +498,8 @@ async fn empty_machines_are_refused_only_while_the_old_ones_hold_the_quorum() {
     const ALL: [&str; 3] = ["a1", "b1", "c1"];
     let machine = |name: &str, has_data: bool| {
         let mut seen = Observed::default();
-        seen.holding.data = has_data.then(|| "data".to_owned());
-        seen.machine.member = has_data.then(|| name.to_owned());
+        seen.holding.member_data_dir = has_data.then(|| "data".to_owned());
+        seen.machine.member_name = has_data.then(|| name.to_owned());
         (name.to_owned(), Ok(seen))
     };
     let is_refused = async |relocated: &[&str], intact: &[&str]| {

@@ -1,12 +1,12 @@
-//! Defragments members on request. [`maintenance::defragment`] decides.
+//! Defragments members on request. [`maintenance::next_defragment_step`] decides.
 
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 
 use super::{MaintenanceError, take_turn};
-use crate::core::membership::leadership::Preference;
-use crate::core::membership::maintenance::{self, Member, Next};
+use crate::core::membership::leadership::LeaderPreference;
+use crate::core::membership::maintenance::{self, DefragmentStep, SurveyedMember};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
 use crate::core::reconcile::session::Session;
@@ -15,9 +15,9 @@ use crate::core::reconcile::session::Session;
 #[async_trait]
 pub trait Backend: Admin {
     /// The members of the list, and the leader's ID.
-    fn members(&self, survey: &Self::Survey) -> (Vec<Member>, u64);
-    fn leader_preference(&self) -> Preference {
-        Preference::default()
+    fn members(&self, survey: &Self::Survey) -> (Vec<SurveyedMember>, u64);
+    fn leader_preference(&self) -> LeaderPreference {
+        LeaderPreference::default()
     }
     /// Moves the leadership to this member. If that fails, clients wait while the leader is defragmented.
     async fn move_leader_to(&self, survey: &Self::Survey, id: u64);
@@ -43,18 +43,20 @@ pub async fn defragment<B: Backend>(
     loop {
         let (turn, survey) = take_turn(backend, session, None, limits).await?;
         let (members, leader) = backend.members(&survey);
-        let next = maintenance::defragment(&members, leader, servers, &done, moved);
+        let next = maintenance::next_defragment_step(&members, leader, servers, &done, moved);
         let outcome = match &next {
-            Next::Done => Ok(()),
-            Next::Refuse(why) => Err(MaintenanceError::Unsafe(why.clone())),
-            Next::MoveLeader(_) => {
+            DefragmentStep::Done => Ok(()),
+            DefragmentStep::Refuse(why) => Err(MaintenanceError::Unsafe(why.clone())),
+            DefragmentStep::MoveLeader(_) => {
                 moved = true;
-                if let Ok(Some(id)) = maintenance::successor(&members, leader, None, &backend.leader_preference()) {
+                if let Ok(Some(id)) =
+                    maintenance::choose_next_leader(&members, leader, None, &backend.leader_preference())
+                {
                     backend.move_leader_to(&survey, id).await;
                 }
                 Ok(())
             }
-            Next::Defragment(id) => {
+            DefragmentStep::Defragment(id) => {
                 done.insert(*id);
                 match backend.space(&survey, *id).await {
                     Some((server, in_use, free)) if free < maintenance::free_bytes_to_defragment(in_use) => {
@@ -71,7 +73,7 @@ pub async fn defragment<B: Backend>(
         // Other calls may have the turn between two members.
         turn.end().await;
         outcome?;
-        if next == Next::Done {
+        if next == DefragmentStep::Done {
             return Ok(freed);
         }
     }

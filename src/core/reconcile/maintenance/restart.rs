@@ -8,10 +8,11 @@ use tokio::time::Instant;
 
 use super::{MaintenanceError, take_turn};
 use crate::core::membership::member::{
-    Cluster, Desired, MemberRefusal, Memory, Observed, PeerUrl, Start, Step, next_step,
+    DesiredMember, ListedPeerUrls, MemberRefusal, ObservedCluster, ObservedMember, RunMemory, StartMode, Step,
+    next_step,
 };
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::ordering::Size;
+use crate::core::membership::ordering::ClusterSize;
 use crate::core::reconcile::limits::{Limits, PATIENCE, Waited};
 use crate::core::reconcile::ports::{Compared, Fleet, compare_once};
 use crate::core::reconcile::session::Session;
@@ -72,7 +73,7 @@ async fn next<B: Backend>(
     }
     let survey = backend.survey(None).await.map_err(MaintenanceError::Step)?;
     let list = backend.list(&survey.ok_or(MaintenanceError::NoQuorum)?);
-    let leader = list.entries.iter().find(|one| Some(one.id) == list.leader);
+    let leader = list.entries.iter().find(|one| Some(one.id) == list.leader_id);
     let leader = leader.and_then(|one| one.server.as_ref());
     Ok(servers.iter().find(|server| Some(*server) != leader).cloned())
 }
@@ -82,14 +83,14 @@ async fn restart_one<B: Backend>(
     backend: &B,
     session: &Session,
     server: &str,
-    others_wait: bool,
+    others_await_restart: bool,
     limits: &Limits,
 ) -> Result<bool, MaintenanceError<B::Error>> {
     let patience = limits.deadline.min(Instant::now() + PATIENCE);
     let mut waited = Waited::from_now();
-    let mut memory = Memory {
-        others_wait,
-        ..Memory::default()
+    let mut memory = RunMemory {
+        others_await_restart,
+        ..RunMemory::default()
     };
     loop {
         let (turn, survey) = take_turn(backend, session, Some(server), limits).await?;
@@ -97,21 +98,21 @@ async fn restart_one<B: Backend>(
         let refused = |refusal| MaintenanceError::Refused {
             server: server.to_owned(),
             refusal,
-            down: list.unhealthy(),
+            down: list.unhealthy_servers(),
         };
         let outcome = match decide(&list, backend.servers(), &mut memory) {
-            Step::Install(Start::Restart) => match compare_once(backend, session, &survey).await {
+            Step::InstallAndStart(StartMode::Restart) => match compare_once(backend, session, &survey).await {
                 Compared::Same => perform(backend, server, &survey, limits).await.map(|()| Some(true)),
-                Compared::Different(found) => Err(refused(MemberRefusal::Disagree(found))),
+                Compared::Different(found) => Err(refused(MemberRefusal::DataDiffers(found))),
                 Compared::SurveyOutdated => Ok(None),
             },
-            Step::LetOthersFirst => Ok(Some(false)),
+            Step::LetOthersRestartFirst => Ok(Some(false)),
             Step::MoveLeader => {
-                memory.leader_moves += 1;
+                memory.leader_move_attempts += 1;
                 backend.move_leader(&survey).await;
                 Ok(None)
             }
-            Step::Refuse(refusal) if refusal.may_pass() && Instant::now() < patience => Ok(None),
+            Step::Refuse(refusal) if refusal.is_transient() && Instant::now() < patience => Ok(None),
             Step::Refuse(refusal) => Err(refused(refusal)),
             _ => Err(MaintenanceError::Unfinished(server.to_owned())),
         };
@@ -125,21 +126,25 @@ async fn restart_one<B: Backend>(
 }
 
 /// The next step of a member that must restart although its files are up to date.
-fn decide(list: &MemberList, servers: usize, memory: &mut Memory) -> Step {
+fn decide(list: &MemberList, servers: usize, memory: &mut RunMemory) -> Step {
     // A member that does not answer counts with the version of the others.
-    let minor = list.own().and_then(|own| own.minor);
-    let desired = Desired {
-        minor: minor.unwrap_or_else(|| list.minors().map_or(0, |(_, newest)| newest)),
-        size: Size {
-            before: servers,
-            planned: servers,
+    let minor = list.own_entry().and_then(|own| own.minor_version);
+    let desired = DesiredMember {
+        minor_version: minor.unwrap_or_else(|| list.minor_version_range().map_or(0, |(_, newest)| newest)),
+        cluster_size: ClusterSize {
+            prior_servers: servers,
+            planned_servers: servers,
         },
-        ..Desired::default()
+        ..DesiredMember::default()
     };
-    memory.cluster = Some(Cluster::HasLeader(
-        list.to_cluster_with_leader(PeerUrl::OnlyDesired, None),
+    memory.cluster = Some(ObservedCluster::HasLeader(
+        list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, None),
     ));
-    next_step(&Observed::to_be_restarted(&desired.token), memory, &desired)
+    next_step(
+        &ObservedMember::needing_restart(&desired.cluster_token),
+        memory,
+        &desired,
+    )
 }
 
 /// The turn lasts until the member is back: only then may the next one restart.

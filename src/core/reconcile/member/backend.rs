@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::core::membership::damage::Damage;
-use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::member::{Observed, PeerUrl, ReportedRole, Start};
+use crate::core::membership::damage::DataDamage;
+use crate::core::membership::member::{ListedPeerUrls, ObservedMember, ReportedRole, StartMode};
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::reconcile::ports::{Fleet, RemoveMember};
 
 /// The result of checking the connections between members.
@@ -34,25 +34,25 @@ pub trait Backend: RemoveMember + Fleet {
     /// Looks at the member's server. Changes nothing.
     async fn observe(&self) -> Result<Self::ServerObservation, Self::Error>;
     /// The same for the decision.
-    fn observed(&self, seen: &Self::ServerObservation) -> Observed;
+    fn observed(&self, seen: &Self::ServerObservation) -> ObservedMember;
     /// The object of Terraform's that the member belongs to.
-    fn owner(&self, seen: &Self::ServerObservation) -> Option<Incarnation>;
+    fn owner(&self, seen: &Self::ServerObservation) -> Option<TerraformObjectId>;
     /// Writes down on its server that the member belongs to the object that Terraform creates or changes. `now`: the one that it belongs to.
     /// Returns whether it belonged to another one, or to none.
-    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, Self::Error>;
+    async fn claim(&self, now: Option<&TerraformObjectId>) -> Result<bool, Self::Error>;
     /// Has the cluster know the same, for a time when the member's server can't be asked. Without a quorum it can't.
     async fn record_owner_in_cluster(&self, status: Option<&Self::Status>);
     /// Gives the member back to the object that it belonged to before. Terraform keeps that one if a create fails.
-    async fn restore_owner(&self, before: Option<&Incarnation>);
+    async fn restore_owner(&self, before: Option<&TerraformObjectId>);
     /// Whether Terraform asked to stop in the middle of a step, and left the member running.
     fn left_running(&self, error: &Self::Error) -> bool;
 
     /// Which peer URLs it has of this member.
-    fn peer_url(&self, survey: &Self::Survey) -> PeerUrl;
+    fn peer_url(&self, survey: &Self::Survey) -> ListedPeerUrls;
     /// The ID that the data of a member has that does not run, if it can be read.
     fn data_id(&self, seen: &Self::ServerObservation) -> Option<u64>;
     /// Whether the member's data is another server's member's, or another server runs with it.
-    fn copied(&self, seen: &Self::ServerObservation, survey: Option<&Self::Survey>) -> Option<Damage>;
+    fn copied(&self, seen: &Self::ServerObservation, survey: Option<&Self::Survey>) -> Option<DataDamage>;
 
     /// The error for a server that still differs after the files were written again and again.
     fn still_differs_error(&self, seen: &Self::ServerObservation) -> Self::Error;
@@ -60,10 +60,10 @@ pub trait Backend: RemoveMember + Fleet {
     async fn install(
         &self,
         seen: &Self::ServerObservation,
-        start: Start,
+        start: StartMode,
         survey: Option<&Self::Survey>,
     ) -> Result<Self::ServerObservation, Self::Error>;
-    /// Whether another listed member answers with other members than the survey has. Asked only before [`Start::Join`].
+    /// Whether another listed member answers with other members than the survey has. Asked only before [`StartMode::Join`].
     async fn is_any_list_old(&self, _survey: &Self::Survey) -> bool {
         false
     }
@@ -78,7 +78,7 @@ pub trait Backend: RemoveMember + Fleet {
     /// The same for the decision.
     fn reported_role(&self, status: &Self::Status) -> ReportedRole;
     /// Whether it answers as another server's member.
-    async fn detect_wrong_identity(&self, status: &Self::Status) -> Option<Damage>;
+    async fn detect_wrong_identity(&self, status: &Self::Status) -> Option<DataDamage>;
     async fn runs(&self) -> Result<bool, Self::Error>;
     /// Whether the member's process has ended because its log lacks entries that it had acknowledged. Asked only about data from another machine.
     async fn was_set_back(&self) -> bool {

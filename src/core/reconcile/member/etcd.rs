@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 use super::{AGAIN, DesiredState, Effect, Kind, ReconcileMemberError, Run, Up};
 use crate::core::membership::member::{
-    Adoption, Cluster, Data, Inquiry, MemberRefusal, Memory, Observed, Operation, Service, Step, Versions,
-    may_start_without_turn, next_step,
+    AdoptionStage, ClusterVersions, DataDirState, MemberRefusal, MemberServiceState, ObservedCluster, ObservedMember,
+    Operation, OwnershipEvidence, RunMemory, Step, may_start_without_turn, next_step,
 };
 use crate::core::membership::quorum;
 use crate::core::reconcile::limits::{Limits, PATIENCE};
@@ -27,7 +27,7 @@ pub trait Backend: super::Backend {
     /// The minor version that the member runs, or ran last. It has to be known also if the member does not answer.
     async fn present_minor(&self, seen: &Self::ServerObservation) -> Result<Option<u64>, Self::Error>;
     /// Asks all members about their versions. `from`: the minor version that this member is to go back from.
-    async fn versions(&self, from: Option<u64>) -> Result<Versions, Self::Error>;
+    async fn versions(&self, from: Option<u64>) -> Result<ClusterVersions, Self::Error>;
     /// Begins the cluster's downgrade to the wanted version, or cancels the one that has begun.
     async fn set_downgrade(&self, begins: bool) -> Result<(), Self::Error>;
     /// Asks other machines about the member whose data the server has.
@@ -35,7 +35,7 @@ pub trait Backend: super::Backend {
         &self,
         seen: &Self::ServerObservation,
         survey: Option<&Self::Survey>,
-    ) -> Result<Inquiry, Self::Error>;
+    ) -> Result<OwnershipEvidence, Self::Error>;
     /// Gives the data to the member's user, and writes the cluster's token. `has_quorum`: a quorum has confirmed the data's IDs.
     async fn write_token(&self, seen: &Self::ServerObservation, has_quorum: bool) -> Result<(), Self::Error>;
     async fn renew(&self, seen: &Self::ServerObservation) -> Result<Self::ServerObservation, Self::Error>;
@@ -93,7 +93,7 @@ impl<B: Backend> Kind<B> for Etcd {
 
     fn effect(operation: &Operation) -> Option<Effect> {
         match operation {
-            Operation::Adopt | Operation::BeginDowngrade => Some(Effect::Restart),
+            Operation::AdoptFromForeignService | Operation::BeginDowngrade => Some(Effect::Restart),
             Operation::AddLearner => Some(Effect::Join),
             _ => None,
         }
@@ -101,13 +101,15 @@ impl<B: Backend> Kind<B> for Etcd {
 
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, ReconcileMemberError<B::Error>> {
         let observed = run.prepared().await?;
-        run.memory.others_wait = run.others_wait();
-        run.memory.precedes_joins = observed.adoption.is_some();
-        run.memory.closed.clear();
+        run.memory.others_await_restart = run.others_wait();
+        run.memory.restart_must_precede_joins = observed.adoption.is_some();
+        run.memory.servers_refusing_connections.clear();
         run.refresh_member_versions().await?;
         let step = next_step(&observed, &run.memory, &run.desired.member);
         run.dial_before(&step).await;
-        if !run.memory.closed.is_empty() || (step == Step::ObserveCluster && run.glance(&observed).await?) {
+        if !run.memory.servers_refusing_connections.is_empty()
+            || (step == Step::ObserveCluster && run.glance(&observed).await?)
+        {
             return Ok(next_step(&observed, &run.memory, &run.desired.member));
         }
         Ok(step)
@@ -120,26 +122,26 @@ impl<B: Backend> Kind<B> for Etcd {
     ) -> Result<(), ReconcileMemberError<B::Error>> {
         let backend = run.backend;
         match operation {
-            Operation::Renew => run.observation = backend.renew(&run.observation).await?,
-            Operation::Inquire => {
+            Operation::RenewCertificates => run.observation = backend.renew(&run.observation).await?,
+            Operation::QueryDataOwnership => {
                 run.take_turn_and_survey().await?;
-                run.memory.inquiry = Some(backend.inquire(&run.observation, run.survey.as_ref()).await?);
+                run.memory.ownership_evidence = Some(backend.inquire(&run.observation, run.survey.as_ref()).await?);
             }
-            Operation::WriteToken => run.write_token().await?,
-            Operation::Stop => {
+            Operation::WriteClusterToken => run.write_token().await?,
+            Operation::StopForExpiredCa => {
                 backend.stop().await?;
                 run.observation = backend.observe().await?;
                 run.memory.cluster = None;
             }
-            Operation::Adopt => {
+            Operation::AdoptFromForeignService => {
                 run.may_restart()?;
                 let survey = run.use_survey();
                 run.observation = backend.adopt(&run.observation, survey.as_ref()).await?;
-                (run.memory.reported_role, run.memory.handed_over) = (None, true);
+                (run.memory.reported_role, run.memory.adoption_handover_done) = (None, true);
             }
-            Operation::GoBack => {
+            Operation::RevertAdoption => {
                 let went_back = backend.go_back(&run.observation).await?;
-                if run.memory.handed_over {
+                if run.memory.adoption_handover_done {
                     return Err(went_back.into());
                 }
                 run.observation = backend.observe().await?;
@@ -148,22 +150,22 @@ impl<B: Backend> Kind<B> for Etcd {
             Operation::BeginDowngrade | Operation::CancelDowngrade => {
                 run.use_survey();
                 backend.set_downgrade(operation == Operation::BeginDowngrade).await?;
-                run.memory.downgrade_set = true;
+                run.memory.began_or_canceled_downgrade = true;
             }
-            Operation::Rename => run.rename().await?,
-            Operation::Redial => run.redial().await?,
+            Operation::SetStablePeerUrl => run.rename().await?,
+            Operation::RedialMovedPeers => run.redial().await?,
             Operation::AddLearner => {
                 if let Some(survey) = run.use_survey() {
                     backend.add_learner(&survey).await?;
                 }
             }
-            Operation::AddUrl => {
-                if let Some(survey) = run.use_survey().filter(|survey| backend.list(survey).own.is_some()) {
+            Operation::AddPeerUrl => {
+                if let Some(survey) = run.use_survey().filter(|survey| backend.list(survey).own_id.is_some()) {
                     backend.add_url(&survey).await?;
-                    run.memory.added_url = true;
+                    run.memory.added_peer_url = true;
                 }
             }
-            Operation::SettleUrl => {
+            Operation::RemoveOldPeerUrls => {
                 if let Some(survey) = run.use_survey() {
                     run.verify(false).await?;
                     backend.settle_url(&survey).await?;
@@ -174,7 +176,7 @@ impl<B: Backend> Kind<B> for Etcd {
                 run.memory.initial_members_started = Some(started);
                 // A member that came back may be in a cluster that has few of its founders left.
                 if started < quorum(run.desired.member.initial_member_count)
-                    && let Ok(status) = backend.query_status(run.memory.returned).await?
+                    && let Ok(status) = backend.query_status(run.memory.accepted_moved_data).await?
                 {
                     run.record_status(status).await;
                 }
@@ -186,31 +188,31 @@ impl<B: Backend> Kind<B> for Etcd {
 
 impl<B: Backend> Run<'_, B> {
     /// The observed state. The program for a restart is brought before this member takes its turn.
-    async fn prepared(&mut self) -> Result<Observed, ReconcileMemberError<B::Error>> {
+    async fn prepared(&mut self) -> Result<ObservedMember, ReconcileMemberError<B::Error>> {
         let mut observed = self.backend.observed(&self.observation);
-        let restarts = observed.restart_needed && observed.service == Service::Running;
-        if restarts || observed.adoption == Some(Adoption::Runs) {
+        let restarts = observed.restart_needed && observed.service == MemberServiceState::Running;
+        if restarts || observed.adoption == Some(AdoptionStage::ForeignServiceRunning) {
             self.announce_restart();
             if let Some(seen) = self.backend.fetch_binary(&self.observation).await? {
                 self.observation = seen;
                 observed = self.backend.observed(&self.observation);
             }
-        } else if observed.last_minor.is_none() {
-            self.memory.changes_from = None;
+        } else if observed.last_minor_version.is_none() {
+            self.memory.previous_minor_version = None;
             return Ok(observed);
         }
         // A member that is adopted keeps its minor version.
         if observed.adoption.is_some() {
-            self.memory.old_entries = Some(false);
-        } else if self.memory.old_entries.is_none() {
+            self.memory.has_unreadable_log_entries = Some(false);
+        } else if self.memory.has_unreadable_log_entries.is_none() {
             let (wanted, present) = (
-                self.desired.member.minor,
+                self.desired.member.minor_version,
                 self.backend.present_minor(&self.observation).await?,
             );
             // A member that has just been started may have no process yet.
-            let present = present.or(self.memory.changes_from);
-            self.memory.changes_from = present.filter(|present| present.abs_diff(wanted) == 1);
-            self.memory.old_entries = Some(self.backend.has_old_entries(&self.observation).await?);
+            let present = present.or(self.memory.previous_minor_version);
+            self.memory.previous_minor_version = present.filter(|present| present.abs_diff(wanted) == 1);
+            self.memory.has_unreadable_log_entries = Some(self.backend.has_old_entries(&self.observation).await?);
         }
         Ok(observed)
     }
@@ -218,9 +220,11 @@ impl<B: Backend> Run<'_, B> {
     /// Only a connection shows whether a join needs a wider listener: behind a NAT, the private address is enough.
     async fn dial_before(&mut self, step: &Step) {
         let Some(survey) = &self.survey else { return };
-        self.memory.closed = match step {
+        self.memory.servers_refusing_connections = match step {
             Step::Perform(Operation::AddLearner) => self.backend.closed_peers(survey).await,
-            Step::Refuse(MemberRefusal::JoinFirst { .. }) if self.backend.is_closed_to_others(survey).await => {
+            Step::Refuse(MemberRefusal::OthersMustJoinFirst { .. })
+                if self.backend.is_closed_to_others(survey).await =>
+            {
                 vec![self.desired.server.clone()]
             }
             _ => Vec::new(),
@@ -229,12 +233,12 @@ impl<B: Backend> Run<'_, B> {
 
     /// A running member is asked under the lock. A stopped one may start without its turn.
     async fn refresh_member_versions(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let is_due =
-            self.memory.cluster.is_some() || self.backend.observed(&self.observation).service != Service::Running;
-        self.memory.versions = match self.memory.changes_from.filter(|_| is_due) {
+        let is_due = self.memory.cluster.is_some()
+            || self.backend.observed(&self.observation).service != MemberServiceState::Running;
+        self.memory.reported_versions = match self.memory.previous_minor_version.filter(|_| is_due) {
             Some(from) => Some(
                 self.backend
-                    .versions((from > self.desired.member.minor).then_some(from))
+                    .versions((from > self.desired.member.minor_version).then_some(from))
                     .await?,
             ),
             None => None,
@@ -249,11 +253,14 @@ impl<B: Backend> Run<'_, B> {
             seen.note_quorum_before_rerouting();
         }
         backend.redial().await?;
-        self.memory.redialled = true;
+        self.memory.redialed_moved_peers = true;
         let until = Instant::now() + PATIENCE.min(self.limits.remaining());
         while seen.had_quorum_before_rerouting() && backend.survey(None).await?.is_none() {
             if Instant::now() >= until {
-                return Err(ReconcileMemberError::Refused(MemberRefusal::Rerouted, None));
+                return Err(ReconcileMemberError::Refused(
+                    MemberRefusal::QuorumLostAtNewAddresses,
+                    None,
+                ));
             }
             self.limits.pause(AGAIN).await.map_err(|_| self.stopped())?;
         }
@@ -261,7 +268,10 @@ impl<B: Backend> Run<'_, B> {
     }
 
     async fn write_token(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let (backend, has_quorum) = (self.backend, matches!(self.memory.cluster, Some(Cluster::HasLeader(_))));
+        let (backend, has_quorum) = (
+            self.backend,
+            matches!(self.memory.cluster, Some(ObservedCluster::HasLeader(_))),
+        );
         // It changes no list, and others that are to make the quorum may wait for their turn.
         self.end_turn().await;
         let before = backend.observed(&self.observation);
@@ -270,20 +280,21 @@ impl<B: Backend> Run<'_, B> {
         }
         backend.write_token(&self.observation, has_quorum).await?;
         self.observation = backend.observe().await?;
-        if backend.observed(&self.observation).token.is_none() {
+        if backend.observed(&self.observation).cluster_token.is_none() {
             return Err(backend.still_differs_error(&self.observation).into());
         }
-        self.memory.returned =
-            before.data == Data::Member && before.service != Service::Running && !before.token_damaged;
-        self.memory.has_cluster |= has_quorum;
+        self.memory.accepted_moved_data = before.data == DataDirState::MemberData
+            && before.service != MemberServiceState::Running
+            && !before.token_file_is_damaged;
+        self.memory.cluster_is_known_to_exist |= has_quorum;
         Ok(())
     }
 
     /// Looks at the cluster while another member may have the turn, if that is enough for what comes next.
-    async fn glance(&mut self, observed: &Observed) -> Result<bool, ReconcileMemberError<B::Error>> {
+    async fn glance(&mut self, observed: &ObservedMember) -> Result<bool, ReconcileMemberError<B::Error>> {
         let goes_on =
-            |memory: &Memory, cluster| may_start_without_turn(observed, memory, &self.desired.member, cluster);
-        if self.turn.is_some() || !goes_on(&self.memory, Cluster::NoQuorum) {
+            |memory: &RunMemory, cluster| may_start_without_turn(observed, memory, &self.desired.member, cluster);
+        if self.turn.is_some() || !goes_on(&self.memory, ObservedCluster::NoQuorum) {
             return Ok(false);
         }
         let survey = self.backend.survey(Some(self.desired.server.as_str())).await?;
@@ -297,15 +308,15 @@ impl<B: Backend> Run<'_, B> {
     /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its previous one.
     async fn rename(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.take_turn_and_survey().await?;
-        if self.backend.observed(&self.observation).adoption == Some(Adoption::Begun) {
+        if self.backend.observed(&self.observation).adoption == Some(AdoptionStage::HandoverBegun) {
             return Ok(());
         }
-        self.memory.handed_over = false;
+        self.memory.adoption_handover_done = false;
         let Some(survey) = self.use_survey() else {
             return Err(ReconcileMemberError::Refused(MemberRefusal::NoQuorum, None));
         };
-        if self.backend.list(&survey).own.is_none() {
-            return Err(ReconcileMemberError::Refused(MemberRefusal::Unlisted, None));
+        if self.backend.list(&survey).own_id.is_none() {
+            return Err(ReconcileMemberError::Refused(MemberRefusal::RunningButNotListed, None));
         }
         if self.backend.rename(&survey).await?
             && let Err(obstacle) = self.verify(false).await
@@ -316,7 +327,7 @@ impl<B: Backend> Run<'_, B> {
         self.backend.end_adoption().await?;
         self.observation = self.backend.observe().await?;
         // Its connections are verified once more at the end, with the certificate that stays.
-        self.memory.to_be_verified = true;
+        self.memory.needs_verification = true;
         self.memory.reported_role = None;
         Ok(())
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::{AGAIN, DesiredState, Effect, Kind, ReconcileMemberError, Run, Up};
-use crate::core::membership::k3s::shared::{Shared, entry};
-use crate::core::membership::k3s::step::{Facts, Operation, Progress, Step, Unlisted, next_step};
-use crate::core::membership::k3s::{ObservedServer, Other};
-use crate::core::membership::member::{Data, MemberRefusal, Service, Start};
+use crate::core::membership::k3s::shared_options::{SharedOptions, check_join_options};
+use crate::core::membership::k3s::step::{K3sServerFacts, Operation, StartProgress, Step, UnlistedReason, next_step};
+use crate::core::membership::k3s::{ObservedServer, OtherServerState};
+use crate::core::membership::member::{DataDirState, MemberRefusal, MemberServiceState, StartMode};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
 use crate::core::reconcile::session::Session;
@@ -19,7 +19,7 @@ pub struct ObservedFleet {
     /// Their data and permits.
     pub servers: BTreeMap<String, ObservedServer>,
     /// The options that all must share, as each has them.
-    pub options: BTreeMap<String, Shared>,
+    pub options: BTreeMap<String, SharedOptions>,
 }
 
 /// The scripts on other servers that only k3s needs.
@@ -27,7 +27,7 @@ pub struct ObservedFleet {
 pub trait Fleet: Admin {
     async fn observe_all(&self) -> ObservedFleet;
     /// The other servers that were reached and have k3s.
-    async fn others(&self) -> Vec<Other>;
+    async fn others(&self) -> Vec<OtherServerState>;
     /// Removes the founding permit from a server. Returns whether it was still there.
     async fn take_permit(&self, holder: &str) -> Result<bool, Self::Error>;
 }
@@ -38,7 +38,7 @@ pub trait Backend: super::Backend + Fleet {
     /// The number of servers with etcd in them. 0 with a `datastore`.
     fn members(&self) -> usize;
     /// The desired values of the options that all servers must share.
-    fn options(&self) -> Shared;
+    fn options(&self) -> SharedOptions;
     /// Whether the server has other values of these options than the desired ones.
     fn changes_shared_options(&self, _seen: &Self::ServerObservation) -> bool {
         false
@@ -48,7 +48,7 @@ pub trait Backend: super::Backend + Fleet {
     /// Fails if the version is too far from that of a running server. Deletes the node password of a previous machine with this name.
     async fn fit_in(&self, seen: &Self::ServerObservation) -> Result<(), Self::Error>;
     /// The reason why the member list lacks this server, if it does.
-    fn unlisted(&self, survey: &Self::Survey) -> Unlisted;
+    fn unlisted(&self, survey: &Self::Survey) -> UnlistedReason;
     /// Whether the last survey found a quorum, and no member list that most members confirm.
     fn is_in_doubt(&self) -> bool;
     /// Waits until k3s says that it is ready, and marks the server as one of a founded cluster.
@@ -67,16 +67,16 @@ pub async fn reconcile_member<B: Backend>(
     desired: &DesiredState,
     limits: &Limits,
 ) -> Result<Up<B>, ReconcileMemberError<B::Error>> {
-    let facts = Facts {
+    let facts = K3sServerFacts {
         server: desired.server.clone(),
-        members: backend.members(),
-        ..Facts::default()
+        etcd_server_count: backend.members(),
+        ..K3sServerFacts::default()
     };
     super::reconcile_member(K3s { facts, prepared: false }, backend, session, desired, limits).await
 }
 
 struct K3s {
-    facts: Facts,
+    facts: K3sServerFacts,
     prepared: bool,
 }
 
@@ -91,8 +91,8 @@ impl<B: Backend> Kind<B> for K3s {
     fn effect(operation: &Operation) -> Option<Effect> {
         match operation {
             // Expired certificates are renewed whatever the data is.
-            Operation::Start(Start::Restart, Progress::Started) => Some(Effect::Restart),
-            Operation::Start(Start::Join, _) => Some(Effect::Join),
+            Operation::InstallAndStart(StartMode::Restart, StartProgress::Started) => Some(Effect::Restart),
+            Operation::InstallAndStart(StartMode::Join, _) => Some(Effect::Join),
             _ => None,
         }
     }
@@ -103,25 +103,28 @@ impl<B: Backend> Kind<B> for K3s {
             run.observation = backend.prepare(&run.observation).await?;
         }
         let observed = backend.observed(&run.observation);
-        if facts.progress == Progress::Untouched {
-            match observed.restart_needed && observed.service == Service::Running && observed.data == Data::Member {
+        if facts.progress == StartProgress::NotStarted {
+            match observed.restart_needed
+                && observed.service == MemberServiceState::Running
+                && observed.data == DataDirState::MemberData
+            {
                 true => run.announce_restart(),
                 // The leader must not wait for it: to join, it may have to wait for the leader's restart.
                 false => run.restarting = None,
             }
         }
-        run.memory.others_wait = run.others_wait();
-        run.memory.precedes_joins = backend.changes_shared_options(&run.observation);
-        facts.unlisted = run
+        run.memory.others_await_restart = run.others_wait();
+        run.memory.restart_must_precede_joins = backend.changes_shared_options(&run.observation);
+        facts.unlisted_reason = run
             .survey
             .as_ref()
             .map(|survey| backend.unlisted(survey))
             .unwrap_or_default();
-        facts.other_learner = run
+        facts.has_other_learner = run
             .survey
             .as_ref()
-            .is_some_and(|survey| backend.list(survey).others().any(|one| !one.voter));
-        facts.in_doubt = backend.is_in_doubt();
+            .is_some_and(|survey| backend.list(survey).other_entries().any(|one| !one.is_voter));
+        facts.member_list_is_unconfirmed = backend.is_in_doubt();
         Ok(next_step(&observed, &run.memory, &run.desired.member, facts))
     }
 
@@ -132,32 +135,37 @@ impl<B: Backend> Kind<B> for K3s {
     ) -> Result<(), ReconcileMemberError<B::Error>> {
         let (backend, facts) = (run.backend, &mut self.facts);
         match operation {
-            Operation::TakeTurn => {
+            Operation::TakeClusterTurn => {
                 run.take_turn().await?;
                 run.observation = backend.observe().await?;
                 backend.fit_in(&run.observation).await?;
                 let survey = backend.survey(Some(facts.server.as_str())).await?;
                 run.saw(survey.as_ref());
                 run.survey = survey;
-                (facts.servers, facts.others, facts.entry, facts.locked) = (None, None, None, false);
+                (
+                    facts.observed_servers,
+                    facts.other_server_states,
+                    facts.join_options_check,
+                    facts.surveyed_under_lock,
+                ) = (None, None, None, false);
             }
             Operation::ObserveAllServers => {
                 let mut fleet = backend.observe_all().await;
                 let answers = |name: &String| run.scope.as_ref().is_some_and(|scope| scope.contains(name));
                 fleet.options.retain(|name, _| *name != facts.server && answers(name));
-                facts.entry = Some(entry(
+                facts.join_options_check = Some(check_join_options(
                     &backend.options(),
                     &fleet.options,
                     run.session.restarts.any_waits(),
                 ));
-                facts.servers = Some(fleet.servers);
+                facts.observed_servers = Some(fleet.servers);
             }
-            Operation::CheckOthersAreRunning => facts.others = Some(backend.others().await),
-            Operation::Lock => {
+            Operation::CheckOthersAreRunning => facts.other_server_states = Some(backend.others().await),
+            Operation::TakeClusterLock => {
                 let before = backend.observed(&run.observation);
                 run.take_turn_and_survey().await?;
                 run.observation = backend.observe().await?;
-                facts.locked = true;
+                facts.surveyed_under_lock = true;
                 // Another run was at work, or k3s has joined by itself.
                 if backend.observed(&run.observation).data != before.data {
                     run.memory.cluster = None;
@@ -166,29 +174,29 @@ impl<B: Backend> Kind<B> for K3s {
             Operation::Bootstrap(holder) => {
                 run.memory.cluster = None;
                 if backend.take_permit(&holder).await? {
-                    run.install(Start::Bootstrap).await?;
-                    facts.progress = Progress::Started;
+                    run.install(StartMode::Bootstrap).await?;
+                    facts.progress = StartProgress::Started;
                 }
             }
-            Operation::Start(start, then) => {
+            Operation::InstallAndStart(start, then) => {
                 run.install(start).await?;
-                (facts.progress, facts.others) = (then, None);
+                (facts.progress, facts.other_server_states) = (then, None);
             }
             Operation::AwaitReady => {
                 backend.until_ready().await?;
-                facts.progress = Progress::Ready;
+                facts.progress = StartProgress::Ready;
             }
-            Operation::NoteStarted => {
+            Operation::RecordStart => {
                 backend.note_started().await?;
-                facts.progress = Progress::Left;
+                facts.progress = StartProgress::LeftRunning;
             }
-            Operation::Yield(why) => {
+            Operation::YieldTurn(why) => {
                 run.note_held_up();
                 run.end_turn().await;
                 if run.limits.remaining() <= AGAIN * 2 {
                     return Err(ReconcileMemberError::Refused(MemberRefusal::K3s(why), None));
                 }
-                facts.yields = facts.yields.saturating_add(1);
+                facts.yield_count = facts.yield_count.saturating_add(1);
                 run.limits.pause(AGAIN).await.map_err(|_| run.stopped())?;
             }
         }

@@ -10,8 +10,10 @@ impl<B: Backend> Run<'_, B> {
         step: Step<K::Operation>,
     ) -> Option<Step<K::Operation>> {
         let effect = match &step {
-            Step::Install(Start::Restart | Start::Snapshot) => Some(Effect::Restart),
-            Step::Install(Start::Join) | Step::RemoveOld | Step::PromoteOther => Some(Effect::Join),
+            Step::InstallAndStart(StartMode::Restart | StartMode::RestartForRaftSnapshot) => Some(Effect::Restart),
+            Step::InstallAndStart(StartMode::Join) | Step::RemoveOldMember | Step::PromoteOtherLearner => {
+                Some(Effect::Join)
+            }
             Step::Perform(operation) => K::effect(operation),
             _ => None,
         };
@@ -27,13 +29,15 @@ impl<B: Backend> Run<'_, B> {
             Compared::Same => Some(step),
             Compared::Different(found)
                 if effect == Effect::Join
-                    && found.allows_join(&self.desired.server, self.backend.list(survey).leader) =>
+                    && found.allows_join(&self.desired.server, self.backend.list(survey).leader_id) =>
             {
                 Some(step)
             }
             // The entry of a member without data may keep a suspect from leaving.
-            Compared::Different(found) if matches!(step, Step::RemoveOld) && found.is_decided() => Some(step),
-            Compared::Different(found) => Some(Step::Refuse(MemberRefusal::Disagree(found))),
+            Compared::Different(found) if matches!(step, Step::RemoveOldMember) && found.correct_group_is_known() => {
+                Some(step)
+            }
+            Compared::Different(found) => Some(Step::Refuse(MemberRefusal::DataDiffers(found))),
             Compared::SurveyOutdated => {
                 self.use_survey();
                 None

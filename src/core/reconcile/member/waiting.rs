@@ -5,7 +5,7 @@ use super::*;
 impl<B: Backend> Run<'_, B> {
     pub(super) fn stopped(&self) -> ReconcileMemberError<B::Error> {
         ReconcileMemberError::Stopped {
-            runs: self.backend.observed(&self.observation).service == Service::Running,
+            runs: self.backend.observed(&self.observation).service == MemberServiceState::Running,
         }
     }
 
@@ -34,10 +34,10 @@ impl<B: Backend> Run<'_, B> {
         Ok(())
     }
 
-    pub(super) fn cluster(&self, survey: Option<&B::Survey>) -> Cluster {
-        survey.map_or(Cluster::NoQuorum, |survey| {
+    pub(super) fn cluster(&self, survey: Option<&B::Survey>) -> ObservedCluster {
+        survey.map_or(ObservedCluster::NoQuorum, |survey| {
             let list = self.backend.list(survey);
-            Cluster::HasLeader(
+            ObservedCluster::HasLeader(
                 list.to_cluster_with_leader(self.backend.peer_url(survey), self.backend.data_id(&self.observation)),
             )
         })
@@ -45,9 +45,9 @@ impl<B: Backend> Run<'_, B> {
 
     pub(super) fn saw(&mut self, survey: Option<&B::Survey>) {
         self.scope = survey.map(|survey| self.backend.list(survey).healthy_servers());
-        self.memory.copied = self.backend.copied(&self.observation, survey);
+        self.memory.copied_data_damage = self.backend.copied(&self.observation, survey);
         self.memory.cluster = Some(self.cluster(survey));
-        self.memory.inquiry = None;
+        self.memory.ownership_evidence = None;
     }
 
     pub(super) async fn end_turn(&mut self) {
@@ -80,22 +80,26 @@ impl<B: Backend> Run<'_, B> {
     ) -> Result<(), ReconcileMemberError<B::Error>> {
         self.end_turn().await;
         // It would wait for the one that did not come back.
-        if refusal.may_pass() {
+        if refusal.is_transient() {
             self.check_no_restart_failed()?;
         }
         let now = Instant::now();
         // A download and a restore take their time.
         let at_work = &self.session.departures.coming() - &self.session.member_failures.failed();
-        let first_member = self.desired.member.first_member.as_ref();
-        if refusal == MemberRefusal::NoCluster
+        let first_member = self.desired.member.restoring_server.as_ref();
+        if refusal == MemberRefusal::NoClusterToJoin
             && first_member.is_some_and(|first| at_work.contains(first))
             && now + AGAIN < self.limits.deadline
         {
             self.patience = None;
         }
         let over = self.patience.as_ref().is_some_and(|patience| now >= patience.until);
-        if !refusal.may_pass() || over || self.waits_in_vain().await {
-            let damage = self.memory.copied.take().filter(|_| refusal == MemberRefusal::Copied);
+        if !refusal.is_transient() || over || self.waits_in_vain().await {
+            let damage = self
+                .memory
+                .copied_data_damage
+                .take()
+                .filter(|_| refusal == MemberRefusal::CopiedData);
             return Err(ReconcileMemberError::Refused(refusal, damage));
         }
         let mut patience = match self.patience.take() {
@@ -106,7 +110,7 @@ impl<B: Backend> Run<'_, B> {
                     .others_stay_down(&refusal, &self.session.departures.coming())
                     .await;
                 // Only the replacement of a member in this run ends a difference of the data.
-                let time = if stay_down || matches!(refusal, MemberRefusal::Disagree(_)) {
+                let time = if stay_down || matches!(refusal, MemberRefusal::DataDiffers(_)) {
                     SHORT_PATIENCE
                 } else {
                     PATIENCE
@@ -127,7 +131,7 @@ impl<B: Backend> Run<'_, B> {
         self.limits.pause(AGAIN).await.map_err(|_| self.stopped())?;
         // A member that has exited meanwhile needs a start, and no quorum for a restart.
         if self.restarting.is_some()
-            && self.backend.observed(&self.observation).service == Service::Running
+            && self.backend.observed(&self.observation).service == MemberServiceState::Running
             && !self.backend.runs().await?
         {
             self.observation = self.backend.observe().await?;
@@ -168,7 +172,7 @@ impl<B: Backend> Run<'_, B> {
 
     pub(super) async fn record_status(&mut self, status: B::Status) {
         if !self.began_empty {
-            self.memory.copied = self.backend.detect_wrong_identity(&status).await;
+            self.memory.copied_data_damage = self.backend.detect_wrong_identity(&status).await;
         }
         self.memory.reported_role = Some(self.backend.reported_role(&status));
         self.status = Some(status);
@@ -180,7 +184,10 @@ impl<B: Backend> Run<'_, B> {
         let (backend, began) = (self.backend, Instant::now());
         let mut waited = Waited::from_now();
         loop {
-            let last = match backend.query_status(self.restarted || self.memory.returned).await? {
+            let last = match backend
+                .query_status(self.restarted || self.memory.accepted_moved_data)
+                .await?
+            {
                 Ok(status) => {
                     self.record_status(status).await;
                     return Ok(());
@@ -188,7 +195,7 @@ impl<B: Backend> Run<'_, B> {
                 Err(last) => last,
             };
             if !backend.runs().await? {
-                let may_go_back = self.memory.handed_over && Instant::now() < self.limits.deadline;
+                let may_go_back = self.memory.adoption_handover_done && Instant::now() < self.limits.deadline;
                 if may_go_back || (std::mem::take(&mut self.may_resume) && !self.restarted) {
                     self.observation = backend.observe().await?;
                     return Ok(());

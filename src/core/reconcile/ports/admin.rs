@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use crate::core::membership::consistency::Disagreement;
+use crate::core::membership::consistency::DataDivergence;
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::session::Session;
@@ -29,7 +29,7 @@ pub trait Admin: Sync {
     async fn move_leader(&self, _survey: &Self::Survey) {}
     /// Compares the data of the voters that answer. `None` if they agree, or can't be compared. The default is for callers that restart and add no
     /// member, and remove none that runs.
-    async fn compare(&self, _survey: &Self::Survey) -> Option<Disagreement> {
+    async fn compare(&self, _survey: &Self::Survey) -> Option<DataDivergence> {
         None
     }
 }
@@ -70,7 +70,7 @@ const STALE: Duration = Duration::from_secs(2);
 pub enum Compared {
     /// As far as is known, the listed members hold the same data.
     Same,
-    Different(Box<Disagreement>),
+    Different(Box<DataDivergence>),
     /// The comparison took so long that the members have to be asked again.
     SurveyOutdated,
 }
@@ -87,6 +87,6 @@ pub async fn compare_once<A: Admin>(admin: &A, session: &Session, survey: &A::Su
     let found = session
         .observations
         .disagreement()
-        .filter(|found| found.persists(|id| admin.list(survey).has(id)));
+        .filter(|found| found.persists_in_member_list(|id| admin.list(survey).contains_id(id)));
     found.map_or(Compared::Same, |found| Compared::Different(Box::new(found)))
 }

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::locked;
-use crate::core::membership::leadership::Preference;
+use crate::core::membership::leadership::LeaderPreference;
 
 #[derive(Default)]
 pub struct Measurements {
@@ -15,18 +15,18 @@ pub struct Measurements {
 #[derive(Default)]
 struct MeasurementsState {
     round_trip: Option<Duration>,
-    leader_preference: Option<Preference>,
+    leader_preference: Option<LeaderPreference>,
     /// The round trips that preflights measured, in ms, by who dials whom.
     pairs: BTreeMap<(String, String), f64>,
 }
 
 impl Measurements {
-    pub fn note_leader_preference(&self, preference: Preference) {
+    pub fn note_leader_preference(&self, preference: LeaderPreference) {
         locked(&self.state).leader_preference = Some(preference);
     }
 
     /// As the cluster's refresh or plan has it, which is newer than the states of its members.
-    pub fn leader_preference(&self) -> Option<Preference> {
+    pub fn leader_preference(&self) -> Option<LeaderPreference> {
         locked(&self.state).leader_preference.clone()
     }
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use super::locked;
-use crate::core::membership::consistency::{Disagreement, Position};
-use crate::core::membership::older_state::Shown;
-use crate::core::membership::replacing::Absent;
+use crate::core::membership::consistency::{DataDivergence, MemberProgress};
+use crate::core::membership::machine_replacement::UnavailableServers;
+use crate::core::membership::outdated_state::ServerTokenAndCas;
 
 #[derive(Default)]
 pub struct RunObservations {
@@ -18,11 +18,11 @@ struct RunObservationsState {
     is_bootstrapped: Option<bool>,
     all_data_gone: bool,
     /// `None` in a process that has not refreshed.
-    absent: Option<Absent>,
-    positions: BTreeMap<String, Position>,
+    absent: Option<UnavailableServers>,
+    positions: BTreeMap<String, MemberProgress>,
     compared: bool,
-    disagreement: Option<Disagreement>,
-    shown: BTreeMap<String, Shown>,
+    disagreement: Option<DataDivergence>,
+    shown: BTreeMap<String, ServerTokenAndCas>,
     servers: Option<BTreeSet<String>>,
     /// The refresh has reached all servers, and none has a member's data.
     no_data: bool,
@@ -51,23 +51,23 @@ impl RunObservations {
         locked(&self.state).is_bootstrapped
     }
 
-    pub fn note_absent(&self, absent: Absent) {
+    pub fn note_absent(&self, absent: UnavailableServers) {
         locked(&self.state).absent = Some(absent);
     }
 
     /// The servers that this run's refresh found without data, or did not reach.
-    pub fn absent(&self) -> Option<Absent> {
+    pub fn absent(&self) -> Option<UnavailableServers> {
         locked(&self.state).absent.clone()
     }
 
     /// Notes how far a member has come. Returns that of all members so far.
-    pub fn note_position(&self, server: &str, position: Position) -> Vec<Position> {
+    pub fn note_position(&self, server: &str, position: MemberProgress) -> Vec<MemberProgress> {
         let positions = &mut locked(&self.state).positions;
         positions.insert(server.to_owned(), position);
         positions.values().copied().collect()
     }
 
-    pub fn note_comparison(&self, disagreement: Option<Disagreement>) {
+    pub fn note_comparison(&self, disagreement: Option<DataDivergence>) {
         let mut facts = locked(&self.state);
         (facts.compared, facts.disagreement) = (true, disagreement);
     }
@@ -77,16 +77,16 @@ impl RunObservations {
         locked(&self.state).compared
     }
 
-    pub fn disagreement(&self) -> Option<Disagreement> {
+    pub fn disagreement(&self) -> Option<DataDivergence> {
         locked(&self.state).disagreement.clone()
     }
 
-    pub fn note_shown(&self, shown: BTreeMap<String, Shown>) {
+    pub fn note_shown(&self, shown: BTreeMap<String, ServerTokenAndCas>) {
         locked(&self.state).shown = shown;
     }
 
     /// The tokens and CAs of the servers that this run's refresh has reached.
-    pub fn shown(&self) -> BTreeMap<String, Shown> {
+    pub fn shown(&self) -> BTreeMap<String, ServerTokenAndCas> {
         locked(&self.state).shown.clone()
     }
 

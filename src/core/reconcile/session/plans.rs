@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::locked;
-use crate::core::membership::k3s::shared::Shared;
+use crate::core::membership::k3s::shared_options::SharedOptions;
 use crate::core::membership::leaving::ClusterPlan;
 
 /// How long the plan of the cluster may come after that of a member.
@@ -31,7 +31,7 @@ struct SharedPlanState {
     /// The keys, users and roles that a block of this plan creates or keeps.
     declared: BTreeSet<String>,
     /// The shared options that this process has planned for each k3s server.
-    options: BTreeMap<String, Shared>,
+    options: BTreeMap<String, SharedOptions>,
     /// The servers that a plan of this process says are gone for good.
     lost: BTreeSet<String>,
     restore: Option<Restore>,
@@ -95,7 +95,7 @@ impl Plans {
         match stays {
             Some(true) => ClusterPlan::Stays,
             None if may_stay => ClusterPlan::Unknown,
-            Some(false) | None => ClusterPlan::Goes,
+            Some(false) | None => ClusterPlan::MayBeDestroyed,
         }
     }
 
@@ -125,7 +125,7 @@ impl Plans {
     }
 
     /// Notes a server's planned shared options, and returns those of the others. Terraform plans server by server, so a later one learns of them.
-    pub fn exchange_options(&self, server: &str, own: &Shared) -> BTreeMap<String, Shared> {
+    pub fn exchange_options(&self, server: &str, own: &SharedOptions) -> BTreeMap<String, SharedOptions> {
         let mut facts = locked(&self.state);
         let mut others = facts.options.clone();
         others.remove(server);

@@ -65,7 +65,7 @@ async fn a_member_that_goes_learns_whether_its_cluster_stays() {
     let session = Session::default();
     assert_eq!(
         session.plans.cluster_plan(false).now_or_never(),
-        Some(ClusterPlan::Goes)
+        Some(ClusterPlan::MayBeDestroyed)
     );
     assert_eq!(session.plans.cluster_plan(true).await, ClusterPlan::Unknown);
     session.plans.note_refresh();
@@ -80,7 +80,10 @@ async fn a_member_that_goes_learns_whether_its_cluster_stays() {
     other.plans.note_refresh();
     assert_eq!(other.plans.cluster_plan(false).await, ClusterPlan::Unknown);
     other.plans.end_cluster();
-    assert_eq!(other.plans.cluster_plan(false).now_or_never(), Some(ClusterPlan::Goes));
+    assert_eq!(
+        other.plans.cluster_plan(false).now_or_never(),
+        Some(ClusterPlan::MayBeDestroyed)
+    );
 }
 
 #[test]

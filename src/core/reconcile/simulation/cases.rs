@@ -238,7 +238,9 @@ fn a_copy_that_runs_without_a_quorum_is_refused() {
     let Ok(End::Refused(failed)) = &end else {
         panic!("{end:?}");
     };
-    let copied = failed.iter().any(|(_, why)| *why == Why::Member(MemberRefusal::Copied));
+    let copied = failed
+        .iter()
+        .any(|(_, why)| *why == Why::Member(MemberRefusal::CopiedData));
     assert!(copied, "{failed:?}");
 }
 

@@ -15,8 +15,8 @@ use super::etcd::Simulation;
 use super::machine::{Machine, Ports, Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, servers};
-use crate::core::membership::bootstrap::{Holding, ObservedServer, known};
-use crate::core::membership::phase::Phase;
+use crate::core::membership::bootstrap::{ObservedServer, ServerContents, is_bootstrapped};
+use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::membership::{k3s, server_location};
 use crate::core::reconcile::cleanup::{
     Cause, CleanupBackend, CleanupReport, Failure, Left, Members, clean_up_all_servers, remaining,
@@ -101,34 +101,40 @@ pub(super) fn bootstrap_decision_input(
     ports: &Ports,
 ) -> BTreeMap<String, ObservedServer> {
     let seen = |server: &Server| match &world.machines[*server] {
-        machine if machine.up => ObservedServer::Reached(holding(machine, ports)),
-        _ => ObservedServer::Unreached("down".to_owned()),
+        machine if machine.up => ObservedServer::Reachable(holding(machine, ports)),
+        _ => ObservedServer::Unreachable("down".to_owned()),
     };
     servers.iter().map(|server| (name(*server), seen(server))).collect()
 }
 
-fn holding(machine: &Machine, ports: &Ports) -> Holding {
-    Holding {
-        token: machine.token.map(|token| token.to_string()),
-        permit: machine.permit.is_some() && machine.permit_peers == *ports,
-        data: machine.log.map(|_| "data".to_owned()),
+fn holding(machine: &Machine, ports: &Ports) -> ServerContents {
+    ServerContents {
+        cluster_token: machine.token.map(|token| token.to_string()),
+        has_bootstrap_permit: machine.permit.is_some() && machine.permit_peers == *ports,
+        member_data_dir: machine.log.map(|_| "data".to_owned()),
         initial_members: Some(machine.bootstrap_peers.keys().copied().map(name).collect())
             .filter(|founders: &BTreeSet<_>| !founders.is_empty()),
         has_bootstrapped_marker: machine.has_bootstrapped_marker,
-        ports_taken: Vec::new(),
-        token_damaged: machine.has_damaged_token(),
-        unmounted: machine.missing_mount(),
+        ports_in_use: Vec::new(),
+        token_file_is_damaged: machine.has_damaged_token(),
+        unmounted_mount_point: machine.missing_mount(),
     }
 }
 
 /// The phase after a refresh.
-pub(super) fn refreshed(world: &Simulation, phase: Phase, token: u32, founders: &Servers, ports: &Ports) -> Phase {
+pub(super) fn refreshed(
+    world: &Simulation,
+    phase: BootstrapPhase,
+    token: u32,
+    founders: &Servers,
+    ports: &Ports,
+) -> BootstrapPhase {
     let (token, servers) = (token.to_string(), &ports.keys().copied().collect());
     match world.k3s {
         true => phase.refresh_k3s(&token, &world.k3s_on_all(servers)).phase,
         false => {
             phase
-                .refresh(
+                .refresh_etcd(
                     &token,
                     &names(founders),
                     &bootstrap_decision_input(world, servers, ports),
@@ -141,9 +147,9 @@ pub(super) fn refreshed(world: &Simulation, phase: Phase, token: u32, founders: 
 /// Whether the cluster was founded, as far as its servers tell.
 pub(super) fn is_known(world: &Simulation, token: u32, founders: &Servers, servers: &Servers) -> Option<bool> {
     if world.k3s {
-        return k3s::known(&world.k3s_on_all(servers));
+        return k3s::is_bootstrapped(&world.k3s_on_all(servers));
     }
-    known(
+    is_bootstrapped(
         &token.to_string(),
         &names(founders),
         &bootstrap_decision_input(world, servers, &Ports::new()),
@@ -217,11 +223,11 @@ impl<'a> Cluster<'a> {
     async fn create_or_update(&self, ports: &Ports, places: &Places, moved: &Servers) -> (Made, Outcome) {
         let servers: &Servers = &ports.keys().copied().collect();
         let place = |server: &Server| {
-            let place = server_location::Server {
+            let place = server_location::LocatedServer {
                 network: "A".to_owned(),
-                private: address(places.machine(*server)),
-                public: None,
-                moved: false,
+                private_address: address(places.machine(*server)),
+                public_address: None,
+                is_new_or_moved: false,
                 machine: None,
             };
             (name(*server), place)
@@ -298,7 +304,9 @@ impl<'a> Cluster<'a> {
         let renewed = servers.intersection(&previous.servers).copied().filter(is_empty);
         let renewed = renewed.map(name).collect();
         let survey = world.survey(&previous.servers, Server::MAX);
-        match survey.map(|survey| k3s::addresses::to_retire(&survey.to_member_list(&previous.servers), &renewed)) {
+        match survey
+            .map(|survey| k3s::addresses::old_member_ids_to_remove(&survey.to_member_list(&previous.servers), &renewed))
+        {
             Some(Ok(listed)) if !listed.is_empty() => renewed,
             _ => BTreeSet::new(),
         }

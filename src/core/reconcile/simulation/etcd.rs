@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::chance::Chance;
 use super::history::{History, Id, List, initial_member_id, url, voters};
 use super::machine::{Files, Log, Machine, MemberSettings, Process, Server};
-use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::joining::{self, JoinPreconditions, JoinRefusal};
-use crate::core::membership::member::Ids;
+use crate::core::membership::member::ClusterAndMemberId;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::quorum;
 
 pub(super) type Violation = String;
@@ -36,11 +36,11 @@ pub(super) struct Simulation {
     /// Servers whose members a delete left as they are, since they belong to other objects.
     pub left: BTreeSet<Server>,
     /// The object that each member belongs to by Terraform's state, by its cluster, ID and server.
-    pub owners: BTreeMap<(usize, Id, Server), Incarnation>,
+    pub owners: BTreeMap<(usize, Id, Server), TerraformObjectId>,
     /// The tokens of the clusters whose quorum a run has seen.
     pub had_quorum: BTreeSet<u32>,
     /// The IDs that Terraform's state had of members when their servers lost the token.
-    pub recorded: BTreeMap<Server, Ids>,
+    pub recorded: BTreeMap<Server, ClusterAndMemberId>,
     /// The servers that are not in the first network.
     pub outside: BTreeSet<Server>,
     /// Options that no etcd starts with.
@@ -59,7 +59,7 @@ pub(super) struct Simulation {
     /// Whether the cluster had three voters when the run was planned, and is to keep three members.
     pub keeps_three: bool,
     /// Objects that had no quorum to record their claim. While their server is down, no delete can know of them.
-    pub unrecorded: Vec<Incarnation>,
+    pub unrecorded: Vec<TerraformObjectId>,
     /// The processes of the provider that were killed, whose locks end by themselves.
     pub killed: Vec<u32>,
     next_id: Id,
@@ -130,9 +130,9 @@ impl Simulation {
         let quota = |files: MemberSettings| QUOTA / (1 + u64::from(self.small_quota.contains(&files.options)));
         joining::join_refusal(&JoinPreconditions {
             has_ca_keys: Some(has_certificates || !self.lacks_keys),
-            database: Some(self.database),
+            largest_db_size: Some(self.database),
             quota: Some(quota(wanted)),
-            others_quota: self.machines.iter().filter_map(Machine::files_run).map(quota).min(),
+            min_existing_quota: self.machines.iter().filter_map(Machine::files_run).map(quota).min(),
         })
     }
 

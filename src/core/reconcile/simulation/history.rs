@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::machine::{Ports, Server};
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::quorum;
 
 pub(super) type Id = u32;
@@ -62,7 +62,7 @@ pub(super) struct History {
     /// The process that has the lock in it.
     pub lock: Option<u32>,
     /// The objects of Terraform's that members belong to, as far as the cluster was told.
-    pub objects: BTreeMap<(Id, Server), Incarnation>,
+    pub objects: BTreeMap<(Id, Server), TerraformObjectId>,
 }
 
 impl History {

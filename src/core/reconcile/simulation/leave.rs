@@ -12,9 +12,9 @@ use super::etcd::{Simulation, Survey, Violation};
 use super::machine::{Machine, Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, own_server, servers};
-use crate::core::membership::incarnation::{Incarnation, is_superseded};
-use crate::core::membership::leaving::{ClusterPlan, DeleteReason, Leaving, LeavingRefusal};
-use crate::core::membership::member_list::{Entry, MemberList};
+use crate::core::membership::leaving::{ClusterPlan, DeleteReason, LeaveDecision, LeavingRefusal};
+use crate::core::membership::member_list::{MemberList, MemberListEntry};
+use crate::core::membership::object_id::{TerraformObjectId, is_superseded_by_newer_object};
 use crate::core::reconcile::leave::{Backend, DesiredState, RemoveMemberError, leave};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::list_change::{Unconfirmed, until_confirmed};
@@ -30,7 +30,7 @@ pub(super) struct Leave<'a> {
     /// The cluster as the member's state has it.
     pub servers: &'a Servers,
     /// The object of Terraform's that is deleted.
-    pub object: &'a Incarnation,
+    pub object: &'a TerraformObjectId,
     pub limits: Limits,
 }
 
@@ -72,20 +72,20 @@ impl Survey {
 
     /// The list as a state that has these servers sees it.
     pub(super) fn to_member_list(&self, servers: &Servers) -> MemberList {
-        let entry = |(id, one): (&u32, &super::history::Listed)| Entry {
+        let entry = |(id, one): (&u32, &super::history::Listed)| MemberListEntry {
             id: u64::from(*id),
             server: Some(name(one.server)),
-            known: servers.contains(&one.server),
-            has_foreign_url: false,
-            voter: one.voter,
-            started: one.started,
-            healthy: self.healthy.contains_key(id) || self.connected.contains(id),
-            minor: self.healthy.get(id).copied(),
+            server_is_in_state: servers.contains(&one.server),
+            has_foreign_peer_url: false,
+            is_voter: one.voter,
+            has_started: one.started,
+            is_healthy: self.healthy.contains_key(id) || self.connected.contains(id),
+            minor_version: self.healthy.get(id).copied(),
         };
         MemberList {
             entries: self.list.iter().map(entry).collect(),
-            own: self.own.map(u64::from),
-            leader: self.leader.map(u64::from),
+            own_id: self.own.map(u64::from),
+            leader_id: self.leader.map(u64::from),
         }
     }
 }
@@ -181,7 +181,7 @@ impl Admin for Leave<'_> {
         self.simulation.take_lock(self.process, survey, limits).await
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::Disagreement> {
+    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::DataDivergence> {
         self.simulation.lock().compare(survey)
     }
 
@@ -204,7 +204,7 @@ impl RemoveMember for Leave<'_> {
             }
             let owner = world.owners.get(&(survey.history, id, self.server)).cloned();
             let owner = owner.filter(|owner| !world.unrecorded.contains(owner));
-            if survey.own == Some(id) && is_superseded(Some(self.object), owner.as_ref()) {
+            if survey.own == Some(id) && is_superseded_by_newer_object(Some(self.object), owner.as_ref()) {
                 world.violated(format!(
                     "the member of s{} is removed for an object that it does not belong to",
                     self.server
@@ -249,7 +249,7 @@ impl Backend for Leave<'_> {
     fn report_wait(&self, refusal: &LeavingRefusal) {
         let mut world = self.simulation.lock();
         world.log_event(|| format!("s{} waits: {refusal:?}", self.server));
-        if matches!(refusal, LeavingRefusal::Awaited { .. }) {
+        if matches!(refusal, LeavingRefusal::OthersNotJoinedYet { .. }) {
             world.note("waited for a successor");
         }
     }
@@ -265,7 +265,7 @@ impl Backend for Leave<'_> {
             return Ok(false);
         };
         let known = world.histories[history].objects.get(&(id, self.server));
-        let other = !world.machines[self.server].up && is_superseded(Some(self.object), known);
+        let other = !world.machines[self.server].up && is_superseded_by_newer_object(Some(self.object), known);
         if other {
             world.note("left to the object that the cluster knows");
             world.left.insert(self.server);
@@ -277,17 +277,17 @@ impl Backend for Leave<'_> {
         Ok(())
     }
 
-    async fn remove_from_server(&self, how: &Leaving) -> Result<(), Why> {
+    async fn remove_from_server(&self, how: &LeaveDecision) -> Result<(), Why> {
         self.simulation.moment().await;
         let mut world = self.simulation.lock();
         world.log_event(|| format!("s{} off its server: {how:?}", self.server));
-        if *how == Leaving::LeaveRunning && world.machines[self.server].runs() {
+        if *how == LeaveDecision::LeaveRunning && world.machines[self.server].runs() {
             world.note("left running");
             world.machines[self.server].give_to(None);
             world.machines[self.server].left_running = true;
             // Its object is gone, so the delete of a deposed one takes the member from no other object.
             world.owners.retain(|_, owner| owner != self.object);
-        } else if matches!(how, Leaving::Rest | Leaving::LeaveRunning) {
+        } else if matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning) {
             let everyone: BTreeSet<String> = self.servers.iter().copied().map(name).collect();
             let together = self.process.session.departures.all_leave(&everyone);
             world.note(if together { "stopped together" } else { "left to rest" });
@@ -297,7 +297,7 @@ impl Backend for Leave<'_> {
         } else {
             take_off(&mut world, self.server);
             let machine = &mut world.machines[self.server];
-            machine.has_bootstrapped_marker |= machine.up && *how == Leaving::Remove;
+            machine.has_bootstrapped_marker |= machine.up && *how == LeaveDecision::RemoveAndStop;
         }
         Ok(())
     }

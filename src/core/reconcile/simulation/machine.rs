@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::history::{Id, List};
-use crate::core::membership::damage::Damage;
-use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::member::Ids;
-use crate::core::membership::member_state::{Cause, MemberObservation, MemberState};
-use crate::core::membership::rollback::Record;
+use crate::core::membership::damage::DataDamage;
+use crate::core::membership::member::ClusterAndMemberId;
+use crate::core::membership::member_state::{MemberObservation, MemberState, StartFailure};
+use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::membership::rollback::RollbackRecord;
 
 /// A server, by its number.
 pub(super) type Server = usize;
@@ -58,10 +58,10 @@ pub(super) enum Files {
 }
 
 impl Log {
-    pub(super) fn ids(&self) -> Ids {
-        Ids {
-            cluster: self.history as u64,
-            member: self.id.into(),
+    pub(super) fn ids(&self) -> ClusterAndMemberId {
+        ClusterAndMemberId {
+            cluster_id: self.history as u64,
+            member_id: self.id.into(),
         }
     }
 }
@@ -97,13 +97,13 @@ pub(super) struct Machine {
     /// Its permit is for a cluster of its member alone, from the snapshot of a rollback.
     pub alone: bool,
     /// What a rollback has recorded there.
-    pub rollback: Option<Record>,
+    pub rollback: Option<RollbackRecord>,
     /// The files in `/etc/etcd/<cluster>`.
     pub token: Option<u32>,
     /// The file of the token was emptied. It counts as long as there is no token.
     pub token_damaged: bool,
     /// The object of Terraform's that its member belongs to.
-    pub object: Option<Incarnation>,
+    pub object: Option<TerraformObjectId>,
     pub permit: Option<u32>,
     /// The peers that the permit was issued for.
     pub permit_peers: Ports,
@@ -213,22 +213,22 @@ impl Machine {
     /// `fleet/members/observe_service.rs`.
     pub(super) fn observe_member(&self) -> MemberObservation {
         let failure = match self.log {
-            Some(log) if log.files == Files::Failed => Some(Cause::Damaged(Damage::Files)),
-            _ => self.missing_mount().map(Cause::Unmounted),
+            Some(log) if log.files == Files::Failed => Some(StartFailure::DataDamaged(DataDamage::CorruptFiles)),
+            _ => self.missing_mount().map(StartFailure::DataDiskUnmounted),
         };
         MemberObservation {
-            token: self.token.map(|token| token.to_string()),
-            data: self.log.is_some(),
-            runs: self.runs(),
+            cluster_token: self.token.map(|token| token.to_string()),
+            has_data: self.log.is_some(),
+            is_running: self.runs(),
             has_leader: self.knows_leader,
-            failure: failure.or((self.process == Process::Failed).then_some(Cause::Exits)),
+            start_failure: failure.or((self.process == Process::Failed).then_some(StartFailure::ExitsForUnknownReason)),
         }
     }
 
     pub(super) fn member_state(&self, token: u32) -> MemberState {
         match self.up {
             true => self.observe_member().member_state(&[&token.to_string()]),
-            false => MemberState::NotReached,
+            false => MemberState::Unreachable,
         }
     }
 
@@ -271,7 +271,7 @@ impl Machine {
     }
 
     /// `fleet/members/claim.rs`: its member belongs to this object.
-    pub(super) fn give_to(&mut self, object: Option<Incarnation>) {
+    pub(super) fn give_to(&mut self, object: Option<TerraformObjectId>) {
         self.object = object;
         self.left_running = false;
     }

@@ -11,7 +11,7 @@ use super::leave::HeldLock;
 use super::machine::{Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, own_server, server};
-use crate::core::membership::maintenance::{Member, VersionAndProgress};
+use crate::core::membership::maintenance::{SurveyedMember, VersionAndProgress};
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::maintenance::{defragment, restart};
@@ -70,7 +70,7 @@ impl Admin for Action<'_> {
         self.simulation.take_lock(self.process, survey, limits).await
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::Disagreement> {
+    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::DataDivergence> {
         self.simulation.lock().compare(survey)
     }
 
@@ -113,15 +113,15 @@ impl restart::Backend for Action<'_> {
 
 #[async_trait]
 impl defragment::Backend for Action<'_> {
-    fn members(&self, survey: &Survey) -> (Vec<Member>, u64) {
-        let members = survey.list.iter().map(|(id, one)| Member {
+    fn members(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
+        let members = survey.list.iter().map(|(id, one)| SurveyedMember {
             id: (*id).into(),
             name: name(one.server),
-            voter: one.voter,
+            is_voter: one.voter,
             status: survey.healthy.get(id).map(|minor| VersionAndProgress {
                 version: (3, *minor, 0),
-                applied: 0,
-                committed: 0,
+                applied_index: 0,
+                committed_index: 0,
             }),
         });
         (members.collect(), survey.leader.map_or(0, u64::from))

@@ -17,12 +17,13 @@ use super::leave::HeldLock;
 use super::machine::{Log, Machine, MemberSettings, Ports, Process as Runs, Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, own_server, servers};
-use crate::core::membership::damage::{Damage, by_list, copied};
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::damage::{DataDamage, detect_copied_data, detect_damage_by_member_list};
 use crate::core::membership::member::{
-    Adoption, Data, Desired, MemberRefusal, Observed, PeerUrl, ReportedRole, Service, Start,
+    AdoptionStage, DataDirState, DesiredMember, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember,
+    ReportedRole, StartMode,
 };
 use crate::core::membership::member_list::MemberList;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::member::{self, Backend, DesiredState, Pairs, ReconcileMemberError};
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
@@ -39,7 +40,7 @@ pub(super) struct MemberPlan {
     /// The state has it already.
     pub existed: bool,
     /// The object of Terraform's that it is.
-    pub object: Incarnation,
+    pub object: TerraformObjectId,
     /// Its connections are to be verified.
     pub verify: bool,
     /// The member list may have another peer URL of it.
@@ -48,7 +49,7 @@ pub(super) struct MemberPlan {
     pub peers_moved: bool,
     /// The last refresh found another member's data.
     pub suspect: bool,
-    pub size: crate::core::membership::ordering::Size,
+    pub size: crate::core::membership::ordering::ClusterSize,
 }
 
 /// The same while it is brought up.
@@ -82,8 +83,8 @@ impl MemberPlan {
         };
         let desired = DesiredState {
             server: name(self.server),
-            member: Desired {
-                ids: simulation.lock().recorded.get(&self.server).copied(),
+            member: DesiredMember {
+                expected_ids: simulation.lock().recorded.get(&self.server).copied(),
                 ..self.desired(token)
             },
         };
@@ -111,19 +112,19 @@ impl MemberPlan {
         }
     }
 
-    fn desired(&self, token: u32) -> Desired {
-        Desired {
-            token: token.to_string(),
+    fn desired(&self, token: u32) -> DesiredMember {
+        DesiredMember {
+            cluster_token: token.to_string(),
             initial_member_count: self.initial_members.intersection(&self.servers).count(),
             is_initial_member: self.initial_members.contains(&self.server),
-            verify: self.verify,
-            minor: self.settings.minor,
-            may_downgrade: true,
-            peers_moved: self.peers_moved,
-            peer_url_differs: self.peer_url_differs,
-            ids: None,
-            size: self.size,
-            first_member: None,
+            verify_peer_connections: self.verify,
+            minor_version: self.settings.minor,
+            allows_downgrade: true,
+            peer_addresses_changed: self.peers_moved,
+            listed_peer_url_may_differ: self.peer_url_differs,
+            expected_ids: None,
+            cluster_size: self.size,
+            restoring_server: None,
         }
     }
 }
@@ -149,7 +150,7 @@ impl Admin for Member<'_> {
         self.simulation.take_lock(self.process, survey, limits).await
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::Disagreement> {
+    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::DataDivergence> {
         self.simulation.lock().compare(survey)
     }
 
@@ -223,56 +224,56 @@ impl Backend for Member<'_> {
         self.script(|world| Ok(world.machines[self.plan.server].clone())).await
     }
 
-    fn observed(&self, machine: &Machine) -> Observed {
-        Observed {
-            permit: machine.permit.map(|token| token.to_string()),
-            permit_fits: machine.alone || machine.permit_peers == self.plan.ports,
-            token: machine.token.map(|token| token.to_string()),
-            token_damaged: machine.has_damaged_token(),
-            ids: self.log_head(machine).map(|log| log.ids()),
-            unmounted: machine.missing_mount(),
-            disk_inside: None,
-            bare: machine.files.is_none() && machine.log.is_none() && machine.process == Runs::Stopped,
+    fn observed(&self, machine: &Machine) -> ObservedMember {
+        ObservedMember {
+            bootstrap_permit_token: machine.permit.map(|token| token.to_string()),
+            permit_matches_peer_urls: machine.alone || machine.permit_peers == self.plan.ports,
+            cluster_token: machine.token.map(|token| token.to_string()),
+            token_file_is_damaged: machine.has_damaged_token(),
+            ids_in_data: self.log_head(machine).map(|log| log.ids()),
+            unmounted_mount_point: machine.missing_mount(),
+            nested_mount_point: None,
+            was_never_installed: machine.files.is_none() && machine.log.is_none() && machine.process == Runs::Stopped,
             data: match machine.log {
-                Some(_) if machine.wal_deleted => Data::Deleted,
-                Some(_) if machine.tombstone => Data::Removed,
-                Some(_) => Data::Member,
-                None => Data::Empty,
+                Some(_) if machine.wal_deleted => DataDirState::WalDeleted,
+                Some(_) if machine.tombstone => DataDirState::RemovedMemberData,
+                Some(_) => DataDirState::MemberData,
+                None => DataDirState::Empty,
             },
-            restored: (machine.restores || machine.alone) && machine.log.is_some(),
+            data_is_from_snapshot: (machine.restores || machine.alone) && machine.log.is_some(),
             service: match machine.process {
-                _ if machine.foreign => Service::Stopped,
-                Runs::Running(_) => Service::Running,
-                Runs::Crashed if self.k3s => Service::Running,
-                Runs::Failed => Service::Failed,
-                Runs::Stopped | Runs::Crashed => Service::Stopped,
+                _ if machine.foreign => MemberServiceState::Stopped,
+                Runs::Running(_) => MemberServiceState::Running,
+                Runs::Crashed if self.k3s => MemberServiceState::Running,
+                Runs::Failed => MemberServiceState::Failed,
+                Runs::Stopped | Runs::Crashed => MemberServiceState::Stopped,
             },
-            installed: self.is_installed(machine),
+            files_are_up_to_date: self.is_installed(machine),
             restart_needed: machine.files.is_some_and(|files| files != self.plan.settings)
                 || machine.restart_pending
                 || (self.k3s && !self.is_installed(machine)),
-            expired: false,
+            certificate_has_expired: false,
             ca_has_expired: false,
-            port_taken: (machine.port_taken && !machine.runs()).then(|| (2380, "nginx".to_owned())),
-            last_minor: machine.last_minor(),
+            port_in_use: (machine.port_taken && !machine.runs()).then(|| (2380, "nginx".to_owned())),
+            last_minor_version: machine.last_minor(),
             adoption: match (machine.foreign, machine.adopting, machine.runs()) {
-                _ if machine.goes_back => Some(Adoption::GoingBack),
+                _ if machine.goes_back => Some(AdoptionStage::RevertingToForeignService),
                 (false, false, _) => None,
-                (true, _, true) => Some(Adoption::Runs),
-                (true, false, false) => Some(Adoption::Stopped),
-                (_, true, false) => Some(Adoption::Begun),
-                (false, true, true) => Some(Adoption::Renaming),
+                (true, _, true) => Some(AdoptionStage::ForeignServiceRunning),
+                (true, false, false) => Some(AdoptionStage::ForeignServiceStopped),
+                (_, true, false) => Some(AdoptionStage::HandoverBegun),
+                (false, true, true) => Some(AdoptionStage::UpdatingPeerUrl),
             },
-            elsewhere: None,
-            other_peer_url: machine.files.is_some_and(|files| files.port != self.plan.settings.port),
+            other_data_dir: None,
+            files_have_old_peer_url: machine.files.is_some_and(|files| files.port != self.plan.settings.port),
         }
     }
 
-    fn owner(&self, machine: &Machine) -> Option<Incarnation> {
+    fn owner(&self, machine: &Machine) -> Option<TerraformObjectId> {
         machine.object.clone()
     }
 
-    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, Why> {
+    async fn claim(&self, now: Option<&TerraformObjectId>) -> Result<bool, Why> {
         if now == Some(&self.plan.object) {
             return Ok(false);
         }
@@ -296,7 +297,7 @@ impl Backend for Member<'_> {
         }
     }
 
-    async fn restore_owner(&self, before: Option<&Incarnation>) {
+    async fn restore_owner(&self, before: Option<&TerraformObjectId>) {
         if self.plan.existed {
             return;
         }
@@ -316,13 +317,13 @@ impl Backend for Member<'_> {
         false
     }
 
-    fn peer_url(&self, survey: &Survey) -> PeerUrl {
+    fn peer_url(&self, survey: &Survey) -> ListedPeerUrls {
         let wanted = self.plan.settings.port;
         match survey.own.and_then(|own| survey.list.get(&own)) {
-            Some(own) if own.urls == url(wanted) => PeerUrl::OnlyDesired,
-            Some(own) if own.is_dialled_at(wanted) => PeerUrl::Both,
-            Some(_) => PeerUrl::Other,
-            None => PeerUrl::OnlyDesired,
+            Some(own) if own.urls == url(wanted) => ListedPeerUrls::OnlyDesired,
+            Some(own) if own.is_dialled_at(wanted) => ListedPeerUrls::DesiredAndOld,
+            Some(_) => ListedPeerUrls::OnlyOld,
+            None => ListedPeerUrls::OnlyDesired,
         }
     }
 
@@ -331,14 +332,14 @@ impl Backend for Member<'_> {
     }
 
     /// `backend/etcd/member/copied.rs`.
-    fn copied(&self, seen: &Machine, survey: Option<&Survey>) -> Option<Damage> {
+    fn copied(&self, seen: &Machine, survey: Option<&Survey>) -> Option<DataDamage> {
         let (server, own) = (name(self.plan.server), self.log_head(seen));
         let Some(survey) = survey else {
             let world = self.simulation.lock();
             let log = own.filter(|log| !self.k3s && world.histories[log.history].token == self.token)?;
             let founders = self.plan.servers.iter();
             let founders = founders.map(|server| (initial_member_id(*server).into(), name(*server)));
-            return copied(&server, log.id.into(), &founders.collect());
+            return detect_copied_data(&server, log.id.into(), &founders.collect());
         };
         let copies = survey
             .copies
@@ -346,25 +347,25 @@ impl Backend for Member<'_> {
             .map(|(server, id)| (name(*server), (*id).into()))
             .collect();
         let (id, listed) = (own.map(|log| log.id.into()), survey.own.map(Into::into));
-        by_list((&server, seen.runs()), id, listed, &survey.names(), &copies)
+        detect_damage_by_member_list((&server, seen.runs()), id, listed, &survey.names(), &copies)
     }
 
-    async fn install(&self, seen: &Machine, start: Start, survey: Option<&Survey>) -> Result<Machine, Why> {
+    async fn install(&self, seen: &Machine, start: StartMode, survey: Option<&Survey>) -> Result<Machine, Why> {
         let server = self.plan.server;
         self.script(|world| {
             world.log_event(|| format!("s{server}: {start:?}"));
-            if !matches!(start, Start::No | Start::Bootstrap | Start::Join)
+            if !matches!(start, StartMode::KeepRunning | StartMode::Bootstrap | StartMode::Join)
                 && let Err(violation) = world.may_start(server, self.last.lock().unwrap().as_ref())
             {
                 world.violated(violation);
             }
-            if matches!(start, Start::Restart | Start::Snapshot) {
+            if matches!(start, StartMode::Restart | StartMode::RestartForRaftSnapshot) {
                 let locked = survey.is_some_and(|survey| self.is_locked(world, survey));
                 if let Err(violation) = world.may_restart(server, survey, self.process.number, locked) {
                     world.violated(violation);
                 }
             }
-            let waits = matches!(start, Start::Resume | Start::AsItIs);
+            let waits = matches!(start, StartMode::ResumeWithData | StartMode::WithOldFiles);
             if waits && self.process.session.try_line_up().is_none() {
                 world.note("started out of turn");
             }
@@ -426,10 +427,10 @@ impl Backend for Member<'_> {
         status.reported_role
     }
 
-    async fn detect_wrong_identity(&self, status: &MemberStatus) -> Option<Damage> {
+    async fn detect_wrong_identity(&self, status: &MemberStatus) -> Option<DataDamage> {
         self.simulation.moment().await;
         let survey = self.simulation.lock().survey(&self.plan.servers, self.plan.server)?;
-        copied(&name(self.plan.server), status.id.into(), &survey.names())
+        detect_copied_data(&name(self.plan.server), status.id.into(), &survey.names())
     }
 
     /// A server that can't be reached may come back.

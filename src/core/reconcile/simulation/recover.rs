@@ -10,7 +10,7 @@ use super::history::{History, Listed, initial_member_id, voters};
 use super::machine::{Log, Process, Server, Servers};
 use super::shared::Shared;
 use super::turn::{name, servers};
-use crate::core::membership::recovery::{Holding, ObservedServer, RecoveryRequest};
+use crate::core::membership::recovery::{ObservedServer, RecoveryRequest, ServerContents};
 use crate::core::membership::voters::MembershipReport;
 use crate::core::reconcile::cleanup::{Cause, Failure};
 use crate::core::reconcile::recover::Backend;
@@ -30,12 +30,12 @@ impl Simulation {
     pub(super) fn query_membership_report(&self, server: Server) -> Option<MembershipReport> {
         let log = self.machines[server].running_log()?;
         if log.length == 0 {
-            return Some(MembershipReport::NothingApplied);
+            return Some(MembershipReport::NoEntryApplied);
         }
         let list = self.histories[log.history].list_at(log.length);
         Some(match list.get(&log.id).is_none_or(|own| own.voter) {
             true => MembershipReport::Voters(voters(list).map(|(_, one)| name(one.server)).collect()),
-            false => MembershipReport::Learner,
+            false => MembershipReport::IsLearner,
         })
     }
 }
@@ -55,16 +55,16 @@ impl Recovering<'_> {
         self.simulation.moment().await;
         let world = self.simulation.lock();
         let seen = |server: Server| match &world.machines[server] {
-            machine if !self.servers.contains(&server) && machine.runs() => ObservedServer::Stranger,
-            machine if self.servers.contains(&server) && machine.up => ObservedServer::Reached(Holding {
-                is_unadopted: machine.foreign || machine.adopting,
+            machine if !self.servers.contains(&server) && machine.runs() => ObservedServer::LiveVoterNotInState,
+            machine if self.servers.contains(&server) && machine.up => ObservedServer::Reachable(ServerContents {
+                adoption_is_unfinished: machine.foreign || machine.adopting,
                 member: machine.observe_member(),
                 membership_report: world.query_membership_report(server),
                 revision: None,
-                disk_inside: None,
-                recovered: machine.log.is_some_and(|log| log.history != self.history),
+                nested_mount_point: None,
+                has_recovered_data: machine.log.is_some_and(|log| log.history != self.history),
             }),
-            _ => ObservedServer::Unreached("down".to_owned()),
+            _ => ObservedServer::Unreachable("down".to_owned()),
         };
         let said: Vec<MembershipReport> = self
             .servers

@@ -8,51 +8,53 @@ use super::etcd::Simulation;
 use super::machine::{Process, Server};
 use super::recover::Recovering;
 use super::turn::{name, servers};
-use crate::core::membership::rollback::{Installed, Observed, Record, Rollback, ServerFacts, Steps};
+use crate::core::membership::rollback::{
+    InstalledMember, ObservedServers, RollbackRecord, RollbackRequest, RollbackServerFacts, RollbackSteps,
+};
 use crate::core::reconcile::cleanup::{Cause, Failure};
 use crate::core::reconcile::roll_back::Backend;
 
 /// Its `servers` are the old and the planned ones. It has no survivor.
 pub(super) struct RollingBack<'a>(pub Recovering<'a>);
 
-pub(super) fn first(record: &Record) -> Server {
-    servers([&record.first]).pop_first().expect("a server")
+pub(super) fn first(record: &RollbackRecord) -> Server {
+    servers([&record.first_server]).pop_first().expect("a server")
 }
 
 #[async_trait]
 impl Backend for RollingBack<'_> {
-    async fn observe(&self, _: &Rollback) -> Observed {
+    async fn observe(&self, _: &RollbackRequest) -> ObservedServers {
         let servers = self.0.observe_servers().await;
         let world = self.0.simulation.lock();
         let facts = self.0.servers.iter().map(|server| {
             let machine = &world.machines[*server];
-            let facts = ServerFacts {
-                installed: machine.files.map(|files| Installed {
-                    minor: files.minor,
-                    quota: u64::MAX,
+            let facts = RollbackServerFacts {
+                installed: machine.files.map(|files| InstalledMember {
+                    minor_version: files.minor,
+                    quota_bytes: u64::MAX,
                 }),
                 record: machine.rollback.clone(),
-                ..ServerFacts::default()
+                ..RollbackServerFacts::default()
             };
             (name(*server), facts)
         });
-        Observed {
+        ObservedServers {
             servers,
             facts: facts.collect(),
         }
     }
 
-    async fn upload(&self, record: &Record) -> Result<(), String> {
+    async fn upload(&self, record: &RollbackRecord) -> Result<(), String> {
         self.0.on(first(record), |_| {}).await
     }
 
-    async fn restore(&self, record: &Record) -> Result<(), String> {
+    async fn restore(&self, record: &RollbackRecord) -> Result<(), String> {
         self.0.on(first(record), |_| {}).await
     }
 
-    async fn fence(&self, steps: &Steps) -> BTreeMap<String, Failure> {
+    async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, Failure> {
         let mut failed = BTreeMap::new();
-        for server in servers(&steps.fence) {
+        for server in servers(&steps.servers_to_stop) {
             let fence = |world: &mut Simulation| {
                 let machine = &mut world.machines[server];
                 let is_new = machine.log.is_some_and(|log| log.history != self.0.history);
@@ -71,7 +73,7 @@ impl Backend for RollingBack<'_> {
         failed
     }
 
-    async fn start(&self, record: &Record) -> Result<(), String> {
+    async fn start(&self, record: &RollbackRecord) -> Result<(), String> {
         let server = first(record);
         let start = |world: &mut Simulation| {
             let restored = match (world.machines[server].log, world.machines[server].files) {
@@ -86,7 +88,7 @@ impl Backend for RollingBack<'_> {
         self.0.on(server, start).await
     }
 
-    async fn permit(&self, record: &Record) -> Result<(), String> {
+    async fn permit(&self, record: &RollbackRecord) -> Result<(), String> {
         let permit = |world: &mut Simulation| {
             world.histories[self.0.history].over = true;
             let machine = &mut world.machines[first(record)];

@@ -223,18 +223,18 @@ impl Simulation {
                 }
                 continue;
             };
-            if seen.machine.member.as_ref().is_some_and(|member| member != name) {
+            if seen.machine.member_name.as_ref().is_some_and(|member| member != name) {
                 return Err(format!(
                     "views lead to the machine of {:?} for {name}",
-                    seen.machine.member
+                    seen.machine.member_name
                 ));
             }
-            let is_clean = seen.holding.data.is_none() && !seen.runs;
+            let is_clean = seen.holding.member_data_dir.is_none() && !seen.runs;
             if permits && !is_clean {
                 return Err(format!("permits are left, and {name} holds data"));
             }
             let tried = (change.fresh.contains(name) && is_clean) || change.moved.contains(name);
-            if tried && !seen.holding.ports_taken.is_empty() {
+            if tried && !seen.holding.ports_in_use.is_empty() {
                 return Err(format!("the port of {name} is taken, and its view is written"));
             }
         }

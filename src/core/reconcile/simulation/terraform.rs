@@ -15,11 +15,11 @@ use super::etcd::Simulation;
 use super::machine::{Addresses, MemberSettings, Ports, Server, Servers};
 use super::member::MemberPlan;
 use super::turn::Process;
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::leaving::DeleteReason;
-use crate::core::membership::ordering::Size;
-use crate::core::membership::phase::Phase;
+use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::membership::ordering::ClusterSize;
 
 pub(super) use state::State;
 use state::{ClusterState, MemberState};
@@ -80,7 +80,7 @@ struct Delete {
     server: Server,
     delete_reason: DeleteReason,
     servers: Servers,
-    object: Incarnation,
+    object: TerraformObjectId,
     /// Its block has another name than that of a member which comes. So neither waits for the other.
     orphan: bool,
     /// Whether this process has made a newer object of the same member.
@@ -151,7 +151,7 @@ impl Run {
             .collect();
         let addresses = world.addresses(&config.map(|config| config.servers.clone()).unwrap_or_default());
         let is_bootstrapped = state.cluster.as_ref().and_then(|cluster| match cluster.phase {
-            Phase::Bootstrapped => Some(true),
+            BootstrapPhase::Bootstrapped => Some(true),
             _ => is_known(world, cluster.token, &cluster.initial_members, &cluster.servers),
         });
         if replace.renamed {
@@ -189,7 +189,7 @@ impl Run {
 
     fn plan_destroy(&mut self) {
         let members = self.state.members.iter();
-        let members = members.map(|(server, one)| Planned::Delete(one.delete(*server, DeleteReason::Gone)));
+        let members = members.map(|(server, one)| Planned::Delete(one.delete(*server, DeleteReason::PermanentRemoval)));
         self.todo = members.chain(self.state.deletes_of_deposed()).collect();
         if let Some(cluster) = &self.state.cluster {
             let previous = cluster.previous(self.is_bootstrapped);
@@ -208,8 +208,8 @@ impl Run {
         self.todo.extend(self.state.deletes_of_deposed());
         for (server, one) in &self.state.members {
             let fate = match (config.members.contains(server), replace.contains(server)) {
-                (false, _) => DeleteReason::Gone,
-                (true, true) if !self.creates_first.contains(server) => DeleteReason::Replaced,
+                (false, _) => DeleteReason::PermanentRemoval,
+                (true, true) if !self.creates_first.contains(server) => DeleteReason::Replacement,
                 (true, _) => continue,
             };
             self.todo.push(Planned::Delete(one.delete(*server, fate)));
@@ -217,7 +217,7 @@ impl Run {
         for server in &config.members {
             let prior = self.state.members.get(server).filter(|_| !replace.contains(server));
             let settings = config.settings_for(*server);
-            let fresh = || Incarnation::parse(&format!("{token}on{server}")).expect("one text");
+            let fresh = || TerraformObjectId::parse(&format!("{token}on{server}")).expect("one text");
             let object = prior.map_or_else(fresh, |prior| prior.object.clone());
             let planned = MemberState {
                 object: object.clone(),
@@ -260,9 +260,9 @@ impl Run {
                 verify,
                 peer_url_differs: prior.is_some_and(|prior| prior.settings.port != settings.port || prior.other_url),
                 peers_moved: prior.is_some_and(|prior| prior.has_other_addresses(&after.addresses)),
-                size: Size {
-                    before: prior.map_or(&after.servers, |prior| &prior.servers).len(),
-                    planned: after.servers.len(),
+                size: ClusterSize {
+                    prior_servers: prior.map_or(&after.servers, |prior| &prior.servers).len(),
+                    planned_servers: after.servers.len(),
                 },
                 suspect: prior.is_some_and(|prior| prior.copied),
             };
@@ -280,7 +280,7 @@ impl Run {
             ports: config.ports(),
             addresses,
             initial_members: config.servers.clone(),
-            phase: Phase::Prepared,
+            phase: BootstrapPhase::PermitsIssued,
             tainted: false,
             views_differ: false,
             recovers: false,
@@ -301,13 +301,15 @@ impl Run {
         let moved = before.ports != fresh.ports || before.addresses != fresh.addresses;
         let changed = moved || config.places != Places::default();
         let founded = self.is_bootstrapped == Some(true);
-        let updates = changed || before.phase == Phase::Stranded || before.views_differ;
+        let updates = changed || before.phase == BootstrapPhase::NeedsNewPermits || before.views_differ;
         let after = ClusterState {
             token: before.token,
             initial_members: before.initial_members.clone(),
             phase: match before.phase {
-                Phase::Prepared | Phase::Stranded if !(founded && updates) => Phase::Prepared,
-                _ => Phase::Bootstrapped,
+                BootstrapPhase::PermitsIssued | BootstrapPhase::NeedsNewPermits if !(founded && updates) => {
+                    BootstrapPhase::PermitsIssued
+                }
+                _ => BootstrapPhase::Bootstrapped,
             },
             ..fresh
         };
@@ -426,13 +428,13 @@ impl Run {
                             cluster.initial_members =
                                 made.initial_members.unwrap_or_else(|| cluster.initial_members.clone());
                             cluster.phase = if made.is_bootstrapped {
-                                Phase::Bootstrapped
+                                BootstrapPhase::Bootstrapped
                             } else {
                                 cluster.phase
                             };
                         }
                         if made.stranded {
-                            cluster.phase = Phase::Stranded;
+                            cluster.phase = BootstrapPhase::NeedsNewPermits;
                         }
                         cluster.servers.extend(&made.remaining);
                         let remaining = prior.iter().flat_map(|prior| &prior.ports);
@@ -468,7 +470,7 @@ impl Run {
                         self.state.members.insert(server, planned);
                         if let Some(at) = deposed {
                             world.note("created before the delete");
-                            let delete = self.state.deposed[at].1.delete(server, DeleteReason::Gone);
+                            let delete = self.state.deposed[at].1.delete(server, DeleteReason::PermanentRemoval);
                             self.todo.push(Planned::Delete(Delete {
                                 superseded: true,
                                 ..delete

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 
 use super::machine::{Server, Servers};
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::reconcile::session::Session;
 
 #[derive(Clone)]
@@ -16,7 +16,7 @@ pub(super) struct Process {
     /// The process's memory of the cluster.
     pub session: Arc<Session>,
     /// The objects that it has created, or creates.
-    newest: Arc<Mutex<BTreeMap<Server, Incarnation>>>,
+    newest: Arc<Mutex<BTreeMap<Server, TerraformObjectId>>>,
     /// Cancelled if Terraform asks to stop.
     pub stop: CancellationToken,
 }
@@ -49,12 +49,12 @@ impl Process {
     }
 
     /// The newest object of the server's member that it has created, or creates.
-    pub(super) fn newest(&self, server: Server) -> Option<Incarnation> {
+    pub(super) fn newest(&self, server: Server) -> Option<TerraformObjectId> {
         self.newest.lock().unwrap().get(&server).cloned()
     }
 
     /// Notes that, and returns the one before.
-    pub(super) fn note_newest(&self, server: Server, object: Option<Incarnation>) -> Option<Incarnation> {
+    pub(super) fn note_newest(&self, server: Server, object: Option<TerraformObjectId>) -> Option<TerraformObjectId> {
         let mut newest = self.newest.lock().unwrap();
         match object {
             Some(object) => newest.insert(server, object),

@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::{Condition, Diagram, Place, milliseconds};
+use super::{Diagram, NodeHealth, ServerNode, format_milliseconds};
 
 pub(super) fn draw(diagram: &Diagram) -> String {
-    let mut text = format!("---\ntitle: {}\n---\nflowchart LR\n", yaml(&diagram.title));
+    let mut text = format!("---\ntitle: {}\n---\nflowchart LR\n", yaml_string(&diagram.title));
     let mut ids: BTreeMap<&str, String> = BTreeMap::new();
     for (number, (network, places)) in diagram.networks.iter().enumerate() {
-        let _ = writeln!(text, "  subgraph n{number}[\"{}\"]", quoted(network));
+        let _ = writeln!(text, "  subgraph n{number}[\"{}\"]", escape_label(network));
         for place in places {
             let id = format!("s{}", ids.len());
-            let class = match place.condition {
-                Some(Condition::Down) => ":::down",
+            let class = match place.health {
+                Some(NodeHealth::Down) => ":::down",
                 _ => "",
             };
-            let _ = writeln!(text, "    {id}[\"{}\"]{class}", label(place));
+            let _ = writeln!(text, "    {id}[\"{}\"]{class}", server_label(place));
             ids.insert(&place.name, id);
         }
         text.push_str("  end\n");
@@ -31,31 +31,38 @@ pub(super) fn draw(diagram: &Diagram) -> String {
     for pair in &diagram.edges {
         let rtt = pair
             .rtt_ms
-            .map(|ms| format!("|\"{} ms\"|", milliseconds(ms)))
+            .map(|ms| format!("|\"{} ms\"|", format_milliseconds(ms)))
             .unwrap_or_default();
-        let style = if diagram.is_inside(pair) {
+        let style = if diagram.is_within_one_network(pair) {
             "stroke:#0f7b55"
         } else {
             "stroke:#b8500a"
         };
-        if diagram.is_gone(pair) {
+        if diagram.has_down_endpoint(pair) {
             edge(
                 &mut text,
-                &pair.one,
+                &pair.first_server,
                 "-.-",
                 "",
-                &pair.other,
+                &pair.second_server,
                 "stroke:#d11f2f,stroke-width:1px",
             );
             continue;
         }
-        match pair.dead.as_slice() {
-            [] => edge(&mut text, &pair.one, "<-->", &rtt, &pair.other, style),
+        match pair.dead_directions.as_slice() {
+            [] => edge(&mut text, &pair.first_server, "<-->", &rtt, &pair.second_server, style),
             [(from, to)] => {
                 edge(&mut text, to, "-->", &rtt, from, style);
                 edge(&mut text, from, "-.-x", "", to, "stroke:#d11f2f");
             }
-            _ => edge(&mut text, &pair.one, "x-.-x", "", &pair.other, "stroke:#d11f2f"),
+            _ => edge(
+                &mut text,
+                &pair.first_server,
+                "x-.-x",
+                "",
+                &pair.second_server,
+                "stroke:#d11f2f",
+            ),
         }
     }
     text.push_str(&styles);
@@ -63,23 +70,23 @@ pub(super) fn draw(diagram: &Diagram) -> String {
     text
 }
 
-fn label(place: &Place) -> String {
-    let mut label = format!("<b>{}</b>", quoted(&place.name));
-    label.push_str(match place.condition {
-        Some(Condition::Leader) => " (leader)",
-        Some(Condition::Learner) => " (learner)",
-        Some(Condition::Down) => " (down)",
-        Some(Condition::Healthy) | None => "",
+fn server_label(place: &ServerNode) -> String {
+    let mut label = format!("<b>{}</b>", escape_label(&place.name));
+    label.push_str(match place.health {
+        Some(NodeHealth::Leader) => " (leader)",
+        Some(NodeHealth::Learner) => " (learner)",
+        Some(NodeHealth::Down) => " (down)",
+        Some(NodeHealth::Healthy) | None => "",
     });
-    let _ = write!(label, "<br>inside: {}", place.private);
-    if let Some(public) = &place.public {
+    let _ = write!(label, "<br>inside: {}", place.private_address);
+    if let Some(public) = &place.public_address_label {
         let _ = write!(label, "<br>outside: {public}");
     }
     label
 }
 
 /// Within the quotes of a label.
-fn quoted(text: &str) -> String {
+fn escape_label(text: &str) -> String {
     // A number sign begins an entity, and a backtick makes Markdown of the label.
     text.replace('#', "#35;")
         .replace('`', "#96;")
@@ -89,6 +96,6 @@ fn quoted(text: &str) -> String {
         .replace('>', "#gt;")
 }
 
-fn yaml(text: &str) -> String {
+fn yaml_string(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }

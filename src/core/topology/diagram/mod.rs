@@ -11,32 +11,32 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::cluster::Topology;
-use super::links::relays;
+use super::links::relays_by_outbound_server;
 use super::names::ServerName;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Diagram {
     pub title: String,
     /// The servers by network, both sorted by name.
-    pub networks: BTreeMap<String, Vec<Place>>,
+    pub networks: BTreeMap<String, Vec<ServerNode>>,
     /// Every pair once.
     pub edges: Vec<Edge>,
 }
 
 /// A server in the picture.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Place {
+pub struct ServerNode {
     pub name: String,
     /// The address for its own network.
-    pub private: IpAddr,
+    pub private_address: IpAddr,
     /// How other networks reach it: its address, or the servers that take its edges.
-    pub public: Option<String>,
+    pub public_address_label: Option<String>,
     /// Its member's health; `None` if it was not observed.
-    pub condition: Option<Condition>,
+    pub health: Option<NodeHealth>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Condition {
+pub enum NodeHealth {
     /// It takes part, and leads.
     Leader,
     Healthy,
@@ -49,12 +49,12 @@ pub enum Condition {
 /// Two servers that dial each other.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Edge {
-    pub one: String,
-    pub other: String,
+    pub first_server: String,
+    pub second_server: String,
     /// The longer of both round trips, in ms, where it is known.
     pub rtt_ms: Option<f64>,
     /// The directions that are dead, each as who dials whom.
-    pub dead: Vec<(String, String)>,
+    pub dead_directions: Vec<(String, String)>,
 }
 
 /// The observed state of one directed pair.
@@ -65,36 +65,39 @@ pub struct ObservedConnection {
     pub to: String,
     /// The round trip in ms, where it is known.
     pub rtt_ms: Option<f64>,
-    pub dead: bool,
+    pub is_dead: bool,
 }
 
 impl Diagram {
     /// The picture of a topology as it is meant to be.
     #[must_use]
     pub fn from_topology(topology: &Topology, title: &str) -> Self {
-        let relays = relays(topology);
-        let mut networks: BTreeMap<String, Vec<Place>> = BTreeMap::new();
+        let relays = relays_by_outbound_server(topology);
+        let mut networks: BTreeMap<String, Vec<ServerNode>> = BTreeMap::new();
         for (name, server) in topology.servers() {
-            networks.entry(server.network.to_string()).or_default().push(Place {
-                name: name.to_string(),
-                private: server.private_address,
-                public: match relays.get(name).filter(|relays| !relays.is_empty()) {
-                    Some(relays) => Some(format!(
-                        "via {}",
-                        relays.iter().map(ServerName::as_str).collect::<Vec<_>>().join(", ")
-                    )),
-                    None => server.public_address.as_ref().map(ToString::to_string),
-                },
-                condition: None,
-            });
+            networks
+                .entry(server.network.to_string())
+                .or_default()
+                .push(ServerNode {
+                    name: name.to_string(),
+                    private_address: server.private_address,
+                    public_address_label: match relays.get(name).filter(|relays| !relays.is_empty()) {
+                        Some(relays) => Some(format!(
+                            "via {}",
+                            relays.iter().map(ServerName::as_str).collect::<Vec<_>>().join(", ")
+                        )),
+                        None => server.public_address.as_ref().map(ToString::to_string),
+                    },
+                    health: None,
+                });
         }
         let names: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
         let edges = names.iter().enumerate().flat_map(|(at, one)| {
             names[at + 1..].iter().map(|other| Edge {
-                one: one.clone(),
-                other: other.clone(),
+                first_server: one.clone(),
+                second_server: other.clone(),
                 rtt_ms: None,
-                dead: Vec::new(),
+                dead_directions: Vec::new(),
             })
         });
         Self {
@@ -105,73 +108,81 @@ impl Diagram {
     }
 
     #[must_use]
-    pub fn with_observations(mut self, conditions: &BTreeMap<String, Condition>, pairs: &[ObservedConnection]) -> Self {
+    pub fn with_observations(
+        mut self,
+        conditions: &BTreeMap<String, NodeHealth>,
+        pairs: &[ObservedConnection],
+    ) -> Self {
         for place in self.networks.values_mut().flatten() {
-            place.condition = conditions.get(&place.name).copied();
+            place.health = conditions.get(&place.name).copied();
         }
         for edge in &mut self.edges {
             let ends = |pair: &&ObservedConnection| {
                 let way = (pair.from.as_str(), pair.to.as_str());
-                way == (&edge.one, &edge.other) || way == (&edge.other, &edge.one)
+                way == (&edge.first_server, &edge.second_server) || way == (&edge.second_server, &edge.first_server)
             };
             let both: Vec<&ObservedConnection> = pairs.iter().filter(ends).collect();
             edge.rtt_ms = both.iter().filter_map(|pair| pair.rtt_ms).max_by(f64::total_cmp);
-            let dead = both.iter().filter(|pair| pair.dead);
-            edge.dead = dead.map(|pair| (pair.from.clone(), pair.to.clone())).collect();
+            let dead = both.iter().filter(|pair| pair.is_dead);
+            edge.dead_directions = dead.map(|pair| (pair.from.clone(), pair.to.clone())).collect();
         }
         self
     }
 
     #[must_use]
-    pub fn mermaid(&self) -> String {
+    pub fn to_mermaid(&self) -> String {
         mermaid::draw(self)
     }
 
     /// As an SVG image that needs nothing else, for light and dark pages.
     #[must_use]
-    pub fn svg(&self) -> String {
+    pub fn to_svg(&self) -> String {
         svg::draw(self)
     }
 
     /// The address by which a server is dialled by this other one.
-    fn address(&self, of: &str, by: &str) -> Option<String> {
-        let inside = self.network_of(of)? == self.network_of(by)?;
+    fn dialed_address(&self, of: &str, by: &str) -> Option<String> {
+        let inside = self.network_of_server(of)? == self.network_of_server(by)?;
         let place = self.networks.values().flatten().find(|place| place.name == of)?;
         if inside {
-            Some(place.private.to_string())
+            Some(place.private_address.to_string())
         } else {
-            place.public.clone()
+            place.public_address_label.clone()
         }
     }
 
-    fn network_of(&self, server: &str) -> Option<&str> {
-        let holds = |places: &Vec<Place>| places.iter().any(|place| place.name == server);
+    fn network_of_server(&self, server: &str) -> Option<&str> {
+        let holds = |places: &Vec<ServerNode>| places.iter().any(|place| place.name == server);
         let found = self.networks.iter().find(|(_, places)| holds(places));
         found.map(|(network, _)| network.as_str())
     }
 
     /// Whether one of the ends is down: its edges are then gone with it, which is no news.
-    fn is_gone(&self, edge: &Edge) -> bool {
+    fn has_down_endpoint(&self, edge: &Edge) -> bool {
         let mut places = self.networks.values().flatten();
         places.any(|place| {
-            place.condition == Some(Condition::Down) && (place.name == edge.one || place.name == edge.other)
+            place.health == Some(NodeHealth::Down)
+                && (place.name == edge.first_server || place.name == edge.second_server)
         })
     }
 
     /// Whether both ends are in one network.
-    fn is_inside(&self, edge: &Edge) -> bool {
-        self.network_of(&edge.one) == self.network_of(&edge.other)
+    fn is_within_one_network(&self, edge: &Edge) -> bool {
+        self.network_of_server(&edge.first_server) == self.network_of_server(&edge.second_server)
     }
 
     /// The round trips between two networks (or within one) as a text; `None` where none is known.
-    fn round_trips(&self, one: &str, other: &str) -> Option<String> {
+    fn round_trip_label(&self, one: &str, other: &str) -> Option<String> {
         let between = self.edges.iter().filter(|edge| {
-            let ends = (self.network_of(&edge.one), self.network_of(&edge.other));
+            let ends = (
+                self.network_of_server(&edge.first_server),
+                self.network_of_server(&edge.second_server),
+            );
             ends == (Some(one), Some(other)) || ends == (Some(other), Some(one))
         });
         let times: Vec<f64> = between.filter_map(|edge| edge.rtt_ms).collect();
-        let least = milliseconds(times.iter().copied().min_by(f64::total_cmp)?);
-        let most = milliseconds(times.iter().copied().max_by(f64::total_cmp)?);
+        let least = format_milliseconds(times.iter().copied().min_by(f64::total_cmp)?);
+        let most = format_milliseconds(times.iter().copied().max_by(f64::total_cmp)?);
         Some(if least == most {
             format!("{most} ms")
         } else {
@@ -180,7 +191,7 @@ impl Diagram {
     }
 }
 
-fn milliseconds(ms: f64) -> String {
+fn format_milliseconds(ms: f64) -> String {
     if ms < 10.0 {
         format!("{ms:.1}")
     } else {

@@ -2,14 +2,14 @@
 
 use std::fmt::Write as _;
 
-use super::layout::{Area, BORDER, Layout, NetworkBox, Side, TITLE, count};
-use super::{Condition, Diagram, Edge, Place};
+use super::layout::{Layout, NetworkBox, PAGE_MARGIN, Rect, Side, TITLE_HEIGHT, count_as_f64};
+use super::{Diagram, Edge, NodeHealth, ServerNode};
 
 /// How many dead directions are listed by name.
-const LISTED: usize = 8;
-const LINE: f64 = 20.0;
+const MAX_LISTED_DEAD_DIRECTIONS: usize = 8;
+const TEXT_LINE_HEIGHT: f64 = 20.0;
 
-const STYLE: &str = "\
+const STYLESHEET: &str = "\
 .page{fill:#fff}.net{fill:#f3f5f7;stroke:#9aa5b1;stroke-dasharray:6 4}.card{fill:#fff;stroke:#52606d}\
 .t{font:13px system-ui,'Segoe UI',Arial,sans-serif;fill:#1f2933}.h{font-size:16px;font-weight:600}.b{font-weight:600}.s{fill:#52606d}\
 .m{font:12px ui-monospace,Menlo,Consolas,'DejaVu Sans Mono',monospace}.mid{text-anchor:middle}.end{text-anchor:end}\
@@ -22,62 +22,66 @@ const STYLE: &str = "\
 
 pub(super) fn draw(diagram: &Diagram) -> String {
     let layout = Layout::from_diagram(diagram);
-    let present = diagram.edges.iter().filter(|edge| !diagram.is_gone(edge));
-    let dead: Vec<&(String, String)> = present.flat_map(|edge| &edge.dead).collect();
-    let listed = dead.len().min(LISTED) + usize::from(dead.len() > LISTED);
+    let present = diagram.edges.iter().filter(|edge| !diagram.has_down_endpoint(edge));
+    let dead: Vec<&(String, String)> = present.flat_map(|edge| &edge.dead_directions).collect();
+    let listed = dead.len().min(MAX_LISTED_DEAD_DIRECTIONS) + usize::from(dead.len() > MAX_LISTED_DEAD_DIRECTIONS);
     let foot = layout.height + 34.0;
-    let height = foot + 12.0 + count(listed) * LINE + BORDER;
+    let height = foot + 12.0 + count_as_f64(listed) * TEXT_LINE_HEIGHT + PAGE_MARGIN;
     let width = layout.width.max(640.0);
-    let title = escaped(&diagram.title);
+    let title = escape_xml(&diagram.title);
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" width=\"{width:.0}\" \
-         height=\"{height:.0}\" role=\"img\" aria-label=\"{title}\"><style>{STYLE}</style>\n\
+         height=\"{height:.0}\" role=\"img\" aria-label=\"{title}\"><style>{STYLESHEET}</style>\n\
          <defs><marker id=\"x\" viewBox=\"0 0 10 10\" refX=\"9\" refY=\"5\" markerWidth=\"7\" markerHeight=\"7\" orient=\"auto\">\
          <path class=\"head\" d=\"M0 0 10 5 0 10z\"/></marker></defs>\n\
          <rect class=\"page\" width=\"{width:.0}\" height=\"{height:.0}\"/>\n\
-         <text class=\"t h\" x=\"{BORDER}\" y=\"{:.0}\">{title}</text>\n",
-        TITLE - 8.0
+         <text class=\"t h\" x=\"{PAGE_MARGIN}\" y=\"{:.0}\">{title}</text>\n",
+        TITLE_HEIGHT - 8.0
     );
     layout
         .boxes
         .iter()
-        .for_each(|network| network_box(&mut svg, diagram, network));
+        .for_each(|network| draw_network_box(&mut svg, diagram, network));
     // The dead ones last: above the others.
-    let (dead_edges, live): (Vec<&Edge>, Vec<&Edge>) = diagram.edges.iter().partition(|edge| !edge.dead.is_empty());
+    let (dead_edges, live): (Vec<&Edge>, Vec<&Edge>) =
+        diagram.edges.iter().partition(|edge| !edge.dead_directions.is_empty());
     for edge in live.into_iter().chain(dead_edges) {
-        lines(&mut svg, diagram, &layout, edge);
+        draw_edge(&mut svg, diagram, &layout, edge);
     }
     for network in &layout.boxes {
         network
             .cards
             .iter()
-            .for_each(|(place, area)| card(&mut svg, place, *area));
+            .for_each(|(place, area)| draw_server_card(&mut svg, place, *area));
     }
-    round_trips(&mut svg, diagram, &layout);
-    legend(&mut svg, foot, !dead.is_empty());
-    for (at, (from, to)) in dead.iter().take(LISTED).enumerate() {
-        let y = foot + 12.0 + count(at + 1) * LINE;
+    draw_round_trip_labels(&mut svg, diagram, &layout);
+    draw_legend(&mut svg, foot, !dead.is_empty());
+    for (at, (from, to)) in dead.iter().take(MAX_LISTED_DEAD_DIRECTIONS).enumerate() {
+        let y = foot + 12.0 + count_as_f64(at + 1) * TEXT_LINE_HEIGHT;
         let address = diagram
-            .address(to, from)
+            .dialed_address(to, from)
             .map(|address| format!(" at {address}"))
             .unwrap_or_default();
-        let text = escaped(&format!("{from} does not reach {to}{address}"));
-        let _ = writeln!(svg, "<text class=\"t bad\" x=\"{BORDER}\" y=\"{y:.0}\">{text}</text>");
-    }
-    if dead.len() > LISTED {
-        let y = foot + 12.0 + count(LISTED + 1) * LINE;
-        let more = dead.len() - LISTED;
+        let text = escape_xml(&format!("{from} does not reach {to}{address}"));
         let _ = writeln!(
             svg,
-            "<text class=\"t bad\" x=\"{BORDER}\" y=\"{y:.0}\">and {more} more directions are dead</text>"
+            "<text class=\"t bad\" x=\"{PAGE_MARGIN}\" y=\"{y:.0}\">{text}</text>"
+        );
+    }
+    if dead.len() > MAX_LISTED_DEAD_DIRECTIONS {
+        let y = foot + 12.0 + count_as_f64(MAX_LISTED_DEAD_DIRECTIONS + 1) * TEXT_LINE_HEIGHT;
+        let more = dead.len() - MAX_LISTED_DEAD_DIRECTIONS;
+        let _ = writeln!(
+            svg,
+            "<text class=\"t bad\" x=\"{PAGE_MARGIN}\" y=\"{y:.0}\">and {more} more directions are dead</text>"
         );
     }
     svg.push_str("</svg>\n");
     svg
 }
 
-fn network_box(svg: &mut String, diagram: &Diagram, network: &NetworkBox<'_>) {
-    let Area { x, y, width, height } = network.area;
+fn draw_network_box(svg: &mut String, diagram: &Diagram, network: &NetworkBox<'_>) {
+    let Rect { x, y, width, height } = network.area;
     let _ = writeln!(
         svg,
         "<rect class=\"net\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" rx=\"10\"/>"
@@ -88,9 +92,9 @@ fn network_box(svg: &mut String, diagram: &Diagram, network: &NetworkBox<'_>) {
         y + 22.0
     };
     let inside = diagram
-        .round_trips(network.name, network.name)
+        .round_trip_label(network.name, network.name)
         .map(|rtt| format!("{rtt} inside"));
-    let name = escaped(network.name);
+    let name = escape_xml(network.name);
     let _ = writeln!(
         svg,
         "<text class=\"t b\" x=\"{:.1}\" y=\"{heading:.1}\">{name}</text>",
@@ -105,9 +109,9 @@ fn network_box(svg: &mut String, diagram: &Diagram, network: &NetworkBox<'_>) {
     }
 }
 
-fn card(svg: &mut String, place: &Place, area: Area) {
-    let Area { x, y, width, height } = area;
-    let down = if place.condition == Some(Condition::Down) {
+fn draw_server_card(svg: &mut String, place: &ServerNode, area: Rect) {
+    let Rect { x, y, width, height } = area;
+    let down = if place.health == Some(NodeHealth::Down) {
         " down"
     } else {
         ""
@@ -117,17 +121,17 @@ fn card(svg: &mut String, place: &Place, area: Area) {
         "<rect class=\"card{down}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" rx=\"7\"/>"
     );
     let (left, right) = (x + 12.0, x + width - 12.0);
-    let name = escaped(&place.name);
+    let name = escape_xml(&place.name);
     let _ = writeln!(
         svg,
         "<text class=\"t b\" x=\"{left:.1}\" y=\"{:.1}\">{name}</text>",
         y + 22.0
     );
-    let condition = match place.condition {
-        Some(Condition::Leader) => Some(("s", "leader")),
-        Some(Condition::Learner) => Some(("s", "learner")),
-        Some(Condition::Down) => Some(("bad", "down")),
-        Some(Condition::Healthy) | None => None,
+    let condition = match place.health {
+        Some(NodeHealth::Leader) => Some(("s", "leader")),
+        Some(NodeHealth::Learner) => Some(("s", "learner")),
+        Some(NodeHealth::Down) => Some(("bad", "down")),
+        Some(NodeHealth::Healthy) | None => None,
     };
     if let Some((class, text)) = condition {
         let _ = writeln!(
@@ -144,12 +148,12 @@ fn card(svg: &mut String, place: &Place, area: Area) {
              <text class=\"m {class} end\" x=\"{right:.1}\" y=\"{y:.1}\">{address}</text>"
         );
     };
-    address("in", "inside", Some(place.private.to_string()), y + 44.0);
-    address("out", "outside", place.public.clone(), y + 63.0);
+    address("in", "inside", Some(place.private_address.to_string()), y + 44.0);
+    address("out", "outside", place.public_address_label.clone(), y + 63.0);
 }
 
 /// Where lines to other networks begin, and which way they leave.
-fn inner(side: Side, area: Area) -> ((f64, f64), (f64, f64)) {
+fn inner_anchor(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
     let (x, y) = (area.x + area.width / 2.0, area.y + area.height / 2.0);
     match side {
         Side::Left => ((area.x + area.width, y), (1.0, 0.0)),
@@ -160,7 +164,7 @@ fn inner(side: Side, area: Area) -> ((f64, f64), (f64, f64)) {
 }
 
 /// Where lines within the network begin, and which way they bulge: its outer side.
-fn outer(side: Side, area: Area) -> ((f64, f64), (f64, f64)) {
+fn outer_anchor(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
     let (x, y) = (area.x + area.width / 2.0, area.y + area.height / 2.0);
     match side {
         Side::Left => ((area.x, y), (-1.0, 0.0)),
@@ -170,31 +174,31 @@ fn outer(side: Side, area: Area) -> ((f64, f64), (f64, f64)) {
     }
 }
 
-fn lines(svg: &mut String, diagram: &Diagram, layout: &Layout<'_>, edge: &Edge) {
-    let inside = diagram.is_inside(edge);
+fn draw_edge(svg: &mut String, diagram: &Diagram, layout: &Layout<'_>, edge: &Edge) {
+    let inside = diagram.is_within_one_network(edge);
     let class = if inside { "lin" } else { "lout" };
-    if diagram.is_gone(edge) {
-        if let Some(path) = path(layout, &edge.one, &edge.other, inside) {
+    if diagram.has_down_endpoint(edge) {
+        if let Some(path) = edge_path_data(layout, &edge.first_server, &edge.second_server, inside) {
             let _ = writeln!(svg, "<path class=\"l gone\" d=\"{path}\"/>");
         }
         return;
     }
-    if edge.dead.len() < 2
-        && let Some(path) = path(layout, &edge.one, &edge.other, inside)
+    if edge.dead_directions.len() < 2
+        && let Some(path) = edge_path_data(layout, &edge.first_server, &edge.second_server, inside)
     {
         let _ = writeln!(svg, "<path class=\"l {class}\" d=\"{path}\"/>");
     }
-    for (from, to) in &edge.dead {
-        if let Some(path) = path(layout, from, to, inside) {
+    for (from, to) in &edge.dead_directions {
+        if let Some(path) = edge_path_data(layout, from, to, inside) {
             let _ = writeln!(svg, "<path class=\"l dead\" marker-end=\"url(#x)\" d=\"{path}\"/>");
         }
     }
 }
 
-fn path(layout: &Layout<'_>, from: &str, to: &str, inside: bool) -> Option<String> {
-    let ((one_side, one), (other_side, other)) = (layout.card(from)?, layout.card(to)?);
+fn edge_path_data(layout: &Layout<'_>, from: &str, to: &str, inside: bool) -> Option<String> {
+    let ((one_side, one), (other_side, other)) = (layout.find_card(from)?, layout.find_card(to)?);
     if inside {
-        let (((ax, ay), (dx, dy)), ((bx, by), _)) = (outer(one_side, one), outer(other_side, other));
+        let (((ax, ay), (dx, dy)), ((bx, by), _)) = (outer_anchor(one_side, one), outer_anchor(other_side, other));
         // The farther apart, the farther out, within the box.
         let apart = ((ax - bx).abs() + (ay - by).abs()) / 2.0;
         let bulge = (apart * 0.5).clamp(24.0, 44.0);
@@ -206,7 +210,8 @@ fn path(layout: &Layout<'_>, from: &str, to: &str, inside: bool) -> Option<Strin
             by + dy * bulge
         ));
     }
-    let (((ax, ay), (adx, ady)), ((bx, by), (bdx, bdy))) = (inner(one_side, one), inner(other_side, other));
+    let (((ax, ay), (adx, ady)), ((bx, by), (bdx, bdy))) =
+        (inner_anchor(one_side, one), inner_anchor(other_side, other));
     let pull = 60.0;
     Some(format!(
         "M{ax:.1} {ay:.1}C{:.1} {:.1} {:.1} {:.1} {bx:.1} {by:.1}",
@@ -218,23 +223,26 @@ fn path(layout: &Layout<'_>, from: &str, to: &str, inside: bool) -> Option<Strin
 }
 
 /// A text in the middle between each two networks.
-fn round_trips(svg: &mut String, diagram: &Diagram, layout: &Layout<'_>) {
+fn draw_round_trip_labels(svg: &mut String, diagram: &Diagram, layout: &Layout<'_>) {
     let middle = |network: &NetworkBox<'_>| {
-        let ends = network.cards.iter().map(|(_, area)| inner(network.side, *area).0);
+        let ends = network
+            .cards
+            .iter()
+            .map(|(_, area)| inner_anchor(network.side, *area).0);
         let (x, y) = ends.fold((0.0, 0.0), |(x, y), (ax, ay)| (x + ax, y + ay));
-        let cards = count(network.cards.len()).max(1.0);
+        let cards = count_as_f64(network.cards.len()).max(1.0);
         (x / cards, y / cards)
     };
     for (at, one) in layout.boxes.iter().enumerate() {
         for other in &layout.boxes[at + 1..] {
-            let Some(text) = diagram.round_trips(one.name, other.name) else {
+            let Some(text) = diagram.round_trip_label(one.name, other.name) else {
                 continue;
             };
             let ((ax, ay), (bx, by)) = (middle(one), middle(other));
             let bend = if one.side == other.side { 45.0 } else { 0.0 };
             let x = f64::midpoint(ax, bx) + if one.side == Side::Right { -bend } else { bend };
             let y = f64::midpoint(ay, by);
-            let width = count(text.len()) * 7.2 + 16.0;
+            let width = count_as_f64(text.len()) * 7.2 + 16.0;
             let _ = writeln!(
                 svg,
                 "<rect class=\"pill\" x=\"{:.1}\" y=\"{:.1}\" width=\"{width:.1}\" height=\"22\" rx=\"11\"/>\
@@ -247,8 +255,8 @@ fn round_trips(svg: &mut String, diagram: &Diagram, layout: &Layout<'_>) {
     }
 }
 
-fn legend(svg: &mut String, y: f64, dead: bool) {
-    let mut x = BORDER;
+fn draw_legend(svg: &mut String, y: f64, dead: bool) {
+    let mut x = PAGE_MARGIN;
     let entries = [
         ("lin", "by the address inside", 200.0, true),
         ("lout", "by the address outside", 210.0, true),
@@ -265,7 +273,7 @@ fn legend(svg: &mut String, y: f64, dead: bool) {
     }
 }
 
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     // XML forbids some characters, even escaped (XML 1.0, 2.2).
     let known = |c: char| matches!(c, '\t' | '\n' | '\r') || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'));
     text.replace(|c| !known(c), "\u{fffd}")

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use super::{Condition, Diagram, ObservedConnection};
+use super::{Diagram, NodeHealth, ObservedConnection};
 use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 
 /// So many servers in each of the networks `frankfurt`, `home`, `office`.
@@ -21,7 +21,7 @@ fn topology(layout: &[usize]) -> Topology {
                     public_address: Some([203, 0, 113, number * 20 + last].into()),
                     egress_addresses: Vec::new(),
                     outbound_only: false,
-                    ssh_link: false,
+                    link_forwards_ssh: false,
                     peer_port: 2380,
                     client_port: 2379,
                 }
@@ -36,13 +36,13 @@ fn observed_diagram(topology: &Topology, dead: &[(&str, &str)], down: &[&str]) -
     let names: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
     let condition = |(at, name): (usize, &String)| {
         let condition = match (down.contains(&name.as_str()), at) {
-            (true, _) => Condition::Down,
-            (_, 0) => Condition::Leader,
-            _ => Condition::Healthy,
+            (true, _) => NodeHealth::Down,
+            (_, 0) => NodeHealth::Leader,
+            _ => NodeHealth::Healthy,
         };
         (name.clone(), condition)
     };
-    let conditions: BTreeMap<String, Condition> = names.iter().enumerate().map(condition).collect();
+    let conditions: BTreeMap<String, NodeHealth> = names.iter().enumerate().map(condition).collect();
     let network = |name: &str| topology.servers()[&ServerName::parse(name).unwrap()].network.clone();
     let pairs = names.iter().flat_map(|from| names.iter().map(move |to| (from, to)));
     let pairs = pairs.filter(|(from, to)| from != to).map(|(from, to)| {
@@ -56,31 +56,31 @@ fn observed_diagram(topology: &Topology, dead: &[(&str, &str)], down: &[&str]) -
             from: from.clone(),
             to: to.clone(),
             rtt_ms: Some(far).filter(|_| !lost),
-            dead: lost,
+            is_dead: lost,
         }
     });
     Diagram::from_topology(topology, "etcd cluster main").with_observations(&conditions, &pairs.collect::<Vec<_>>())
 }
 
 #[test]
-fn three_servers_in_three_networks_as_they_are_meant_to_be() {
+fn draws_three_servers_in_three_networks_as_configured() {
     let diagram = Diagram::from_topology(&topology(&[1, 1, 1]), "etcd cluster main");
-    insta::assert_snapshot!("three-mermaid", diagram.mermaid());
-    insta::assert_snapshot!("three-svg", diagram.svg());
+    insta::assert_snapshot!("three-mermaid", diagram.to_mermaid());
+    insta::assert_snapshot!("three-svg", diagram.to_svg());
 }
 
 #[test]
-fn five_servers_with_a_dead_direction() {
+fn draws_five_servers_with_a_dead_direction() {
     let diagram = observed_diagram(&topology(&[2, 2, 1]), &[("f1", "h2")], &[]);
-    insta::assert_snapshot!("five-mermaid", diagram.mermaid());
-    insta::assert_snapshot!("five-svg", diagram.svg());
+    insta::assert_snapshot!("five-mermaid", diagram.to_mermaid());
+    insta::assert_snapshot!("five-svg", diagram.to_svg());
 }
 
 #[test]
 fn draws_seven_servers_with_one_down() {
     let diagram = observed_diagram(&topology(&[3, 2, 2]), &[], &["o2"]);
-    insta::assert_snapshot!("seven-mermaid", diagram.mermaid());
-    insta::assert_snapshot!("seven-svg", diagram.svg());
+    insta::assert_snapshot!("seven-mermaid", diagram.to_mermaid());
+    insta::assert_snapshot!("seven-svg", diagram.to_svg());
 }
 
 #[test]
@@ -114,19 +114,19 @@ fn no_two_cards_overlap_and_all_are_within_the_picture() {
 }
 
 #[test]
-fn the_users_text_breaks_neither_form() {
+fn user_text_is_escaped_in_mermaid_and_svg() {
     let diagram = Diagram::from_topology(&topology(&[1, 1]), "a \"title\" & <more>");
-    let svg = diagram.svg();
+    let svg = diagram.to_svg();
     assert!(svg.contains("a &quot;title&quot; &amp; &lt;more&gt;") && !svg.contains("<more>"));
     assert!(
         diagram
-            .mermaid()
+            .to_mermaid()
             .starts_with("---\ntitle: \"a \\\"title\\\" & <more>\"\n---\nflowchart LR\n")
     );
     let mut diagram = Diagram::from_topology(&topology(&[1, 1]), "not in XML: \u{fffe}\u{1b}\u{ffff}");
-    assert!(diagram.svg().contains("not in XML: \u{fffd}\u{fffd}\u{fffd}<"));
+    assert!(diagram.to_svg().contains("not in XML: \u{fffd}\u{fffd}\u{fffd}<"));
     let (_, places) = diagram.networks.pop_first().unwrap();
     diagram.networks.insert("#quot; `code` & more".to_owned(), places);
-    let mermaid = diagram.mermaid();
+    let mermaid = diagram.to_mermaid();
     assert!(mermaid.contains("[\"#35;quot; #96;code#96; #amp; more\"]"), "{mermaid}");
 }

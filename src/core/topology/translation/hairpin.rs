@@ -6,57 +6,57 @@
 
 use std::net::Ipv4Addr;
 
-pub(super) const API_PORT: u16 = 6443;
+pub(super) const KUBE_API_PORT: u16 = 6443;
 /// The source ports of a rewritten connection to a neighbour. Other connections to its API server are kept out of them.
-const REWRITTEN: &str = "61000-65535";
-const OTHERS: &str = "1024-60999";
+const REWRITTEN_SOURCE_PORTS: &str = "61000-65535";
+const ORDINARY_SOURCE_PORTS: &str = "1024-60999";
 /// The source of a rewritten connection to the server itself: the dummy address of RFC 7600.
-const OWN_SOURCE: &str = "192.0.0.8";
+const SELF_CONNECTION_SOURCE_IP: &str = "192.0.0.8";
 
 /// The rules by the place at which they act.
 #[derive(Default)]
-pub(super) struct Hairpin {
+pub(super) struct HairpinRules {
     /// After kube-proxy's translation, for pods and for the server's own processes.
-    pub requests: Vec<String>,
-    pub sources: Vec<String>,
-    pub own_source: Vec<String>,
+    pub request_rewrite_rules: Vec<String>,
+    pub snat_rules: Vec<String>,
+    pub self_snat_rules: Vec<String>,
     /// Before connection tracking.
     pub reply_rewrite_rules: Vec<String>,
     pub self_reply_rewrite_rules: Vec<String>,
     /// After it. The reverse path filter must see the address that the answer came from.
-    pub tracked: Vec<String>,
+    pub after_conntrack_rules: Vec<String>,
 }
 
-impl Hairpin {
+impl HairpinRules {
     /// Adds a server of this network. `own` is the private address of the server that gets the rules.
-    pub(super) fn add(&mut self, own: Ipv4Addr, private: Ipv4Addr, public: Ipv4Addr) {
-        let to = format!("ip daddr {private} tcp dport {API_PORT}");
+    pub(super) fn add_server(&mut self, own: Ipv4Addr, private: Ipv4Addr, public: Ipv4Addr) {
+        let to = format!("ip daddr {private} tcp dport {KUBE_API_PORT}");
         let rewritten = format!("{to} ct reply ip saddr {public}");
-        self.requests.push(format!(
-            "ip daddr {public} tcp dport {API_PORT} ct direction original ip daddr set {private}"
+        self.request_rewrite_rules.push(format!(
+            "ip daddr {public} tcp dport {KUBE_API_PORT} ct direction original ip daddr set {private}"
         ));
         if private == own {
-            let source = format!("{rewritten} snat to {OWN_SOURCE}");
-            self.sources.push(source.clone());
-            self.own_source.push(source);
+            let source = format!("{rewritten} snat to {SELF_CONNECTION_SOURCE_IP}");
+            self.snat_rules.push(source.clone());
+            self.self_snat_rules.push(source);
             self.self_reply_rewrite_rules.push(format!(
-                "ip daddr {OWN_SOURCE} tcp sport {API_PORT} ip saddr set {public}"
+                "ip daddr {SELF_CONNECTION_SOURCE_IP} tcp sport {KUBE_API_PORT} ip saddr set {public}"
             ));
             // On the loopback interface the translation runs once more. If it changed the address, the kernel would route the packet as a foreign one.
-            self.tracked.push(format!(
-                "iif \"lo\" ip saddr {OWN_SOURCE} tcp dport {API_PORT} ip daddr set {public}"
+            self.after_conntrack_rules.push(format!(
+                "iif \"lo\" ip saddr {SELF_CONNECTION_SOURCE_IP} tcp dport {KUBE_API_PORT} ip daddr set {public}"
             ));
             return;
         }
-        self.sources.extend([
-            format!("{rewritten} snat to {own}:{REWRITTEN}"),
-            format!("{to} snat to {own}:{OTHERS}"),
+        self.snat_rules.extend([
+            format!("{rewritten} snat to {own}:{REWRITTEN_SOURCE_PORTS}"),
+            format!("{to} snat to {own}:{ORDINARY_SOURCE_PORTS}"),
         ]);
         self.reply_rewrite_rules.push(format!(
-            "ip saddr {private} ip daddr {own} tcp sport {API_PORT} tcp dport {REWRITTEN} ip saddr set {public}"
+            "ip saddr {private} ip daddr {own} tcp sport {KUBE_API_PORT} tcp dport {REWRITTEN_SOURCE_PORTS} ip saddr set {public}"
         ));
-        self.tracked.push(format!(
-            "ip saddr {public} tcp sport {API_PORT} ct direction reply ip saddr set {private}"
+        self.after_conntrack_rules.push(format!(
+            "ip saddr {public} tcp sport {KUBE_API_PORT} ct direction reply ip saddr set {private}"
         ));
     }
 }

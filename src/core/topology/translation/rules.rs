@@ -3,27 +3,27 @@
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
-use super::hairpin::{API_PORT, Hairpin};
-use super::{ETCD_PORTS, KUBELET_PORT, Place, Translation, WIREGUARD_PORT, place};
+use super::hairpin::{HairpinRules, KUBE_API_PORT};
+use super::{AddressTranslation, ETCD_PORTS, Ipv4Addresses, KUBELET_PORT, WIREGUARD_PORT, ipv4_addresses};
 use crate::core::topology::names::ServerName;
 
-impl Translation {
+impl AddressTranslation {
     /// A server's rules, for `nft -f`: one transaction, which replaces those that there are.
     #[must_use]
-    pub fn nft(&self, viewer: &ServerName) -> String {
-        let table = self.table();
+    pub fn nft_ruleset(&self, viewer: &ServerName) -> String {
+        let table = self.nft_table();
         let mut text = format!("add table ip {table}\ndelete table ip {table}\ntable ip {table} {{\n");
-        let (mut hairpin, mut direct) = (Hairpin::default(), Vec::new());
+        let (mut hairpin, mut direct) = (HairpinRules::default(), Vec::new());
         let own = self
             .servers
             .get(viewer)
-            .and_then(place)
-            .filter(|_| self.join_ports.contains(&API_PORT));
-        for ((private, public), own) in self.neighbours(viewer).into_iter().zip(own.iter().cycle()) {
-            hairpin.add(own.private, private, public);
+            .and_then(ipv4_addresses)
+            .filter(|_| self.join_ports.contains(&KUBE_API_PORT));
+        for ((private, public), own) in self.neighbor_address_pairs(viewer).into_iter().zip(own.iter().cycle()) {
+            hairpin.add_server(own.private, private, public);
             direct.push(format!(
                 "ip daddr {public} tcp dport {} dnat to {private}",
-                ports(&[API_PORT, KUBELET_PORT])
+                nft_port_set(&[KUBE_API_PORT, KUBELET_PORT])
             ));
         }
         // The translations run before other NAT rules, so that those can't redirect a member's traffic.
@@ -31,21 +31,34 @@ impl Translation {
             (
                 "output",
                 "nat hook output priority -110",
-                [self.outgoing(viewer), direct.clone()].concat(),
+                [self.outgoing_dnat_rules(viewer), direct.clone()].concat(),
             ),
             (
                 "prerouting",
                 "nat hook prerouting priority -110",
-                [self.incoming(viewer), direct].concat(),
+                [self.incoming_dnat_rules(viewer), direct].concat(),
             ),
             (
                 "postrouting",
                 "nat hook postrouting priority 90",
-                [self.sources(viewer), hairpin.sources, self.interface_snat_rules(viewer)].concat(),
+                [
+                    self.same_network_snat_rules(viewer),
+                    hairpin.snat_rules,
+                    self.interface_snat_rules(viewer),
+                ]
+                .concat(),
             ),
-            ("own_source", "nat hook input priority 90", hairpin.own_source),
-            ("pods", "filter hook prerouting priority -90", hairpin.requests.clone()),
-            ("host_pods", "route hook output priority -90", hairpin.requests),
+            ("own_source", "nat hook input priority 90", hairpin.self_snat_rules),
+            (
+                "pods",
+                "filter hook prerouting priority -90",
+                hairpin.request_rewrite_rules.clone(),
+            ),
+            (
+                "host_pods",
+                "route hook output priority -90",
+                hairpin.request_rewrite_rules,
+            ),
             (
                 "answers",
                 "filter hook prerouting priority -310",
@@ -56,7 +69,11 @@ impl Translation {
                 "filter hook output priority -310",
                 hairpin.self_reply_rewrite_rules,
             ),
-            ("tracked", "filter hook prerouting priority -150", hairpin.tracked),
+            (
+                "tracked",
+                "filter hook prerouting priority -150",
+                hairpin.after_conntrack_rules,
+            ),
         ] {
             if rules.is_empty() {
                 continue;
@@ -72,44 +89,44 @@ impl Translation {
     }
 
     /// The private and the public address of each server of the viewer's network that has two, the viewer included.
-    fn neighbours(&self, viewer: &ServerName) -> Vec<(Ipv4Addr, Ipv4Addr)> {
+    fn neighbor_address_pairs(&self, viewer: &ServerName) -> Vec<(Ipv4Addr, Ipv4Addr)> {
         let network = self.servers.get(viewer).map(|server| &server.network);
         let near = self
             .servers
             .values()
             .filter(|server| Some(&server.network) == network && !server.outbound_only);
         let both = near
-            .filter_map(place)
+            .filter_map(ipv4_addresses)
             .filter_map(|place| Some((place.private, place.public?)));
         both.filter(|(private, public)| private != public).collect()
     }
 
     /// To each member the way that this server has to it, and past a router without hairpin to the servers of its own network.
-    fn outgoing(&self, viewer: &ServerName) -> Vec<String> {
+    fn outgoing_dnat_rules(&self, viewer: &ServerName) -> Vec<String> {
         let mut rules = Vec::new();
-        for (name, target) in self.targets(viewer) {
-            let Some(member) = self.members.get(&name) else {
+        for (name, target) in self.nat_targets(viewer) {
+            let Some(member) = self.member_addresses.get(&name) else {
                 continue;
             };
             let pair = self.servers.get(viewer).zip(self.servers.get(&name));
-            if let Some((_, peer)) = pair.filter(|(from, peer)| self.traffic().is_linked(from, peer)) {
-                let ends = self.traffic().ends(peer).into_iter();
+            if let Some((_, peer)) = pair.filter(|(from, peer)| self.link_traffic().goes_through_link(from, peer)) {
+                let ends = self.link_traffic().forwards_to_server(peer).into_iter();
                 rules.extend(
                     ends.map(|(near, own)| format!("ip daddr {member} tcp dport {} dnat to {near}", own.port())),
                 );
             } else if *member != target {
                 rules.push(format!(
                     "ip daddr {member} tcp dport {} dnat to {target}",
-                    ports(&ETCD_PORTS)
+                    nft_port_set(&ETCD_PORTS)
                 ));
             }
         }
         let network = self.servers.get(viewer).map(|server| &server.network);
         for server in self.servers.values().filter(|server| Some(&server.network) == network) {
-            let Some(Place {
+            let Some(Ipv4Addresses {
                 private,
                 public: Some(public),
-            }) = place(server)
+            }) = ipv4_addresses(server)
             else {
                 continue;
             };
@@ -121,7 +138,7 @@ impl Translation {
             if public != private && !self.join_ports.is_empty() {
                 rules.push(format!(
                     "ip daddr {public} tcp dport {} dnat to {private}",
-                    ports(&self.join_ports)
+                    nft_port_set(&self.join_ports)
                 ));
             }
         }
@@ -129,11 +146,11 @@ impl Translation {
     }
 
     /// The rules that send the server's incoming connections to its member's address.
-    fn incoming(&self, viewer: &ServerName) -> Vec<String> {
-        let (Some(member), Some(server)) = (self.members.get(viewer), self.servers.get(viewer)) else {
+    fn incoming_dnat_rules(&self, viewer: &ServerName) -> Vec<String> {
+        let (Some(member), Some(server)) = (self.member_addresses.get(viewer), self.servers.get(viewer)) else {
             return Vec::new();
         };
-        let Some(place) = place(server) else {
+        let Some(place) = ipv4_addresses(server) else {
             return Vec::new();
         };
         // Without NAT, other networks' packets arrive with the public address, at which k3s' etcd does not listen.
@@ -142,75 +159,90 @@ impl Translation {
         let others = [Some(place.private), public].into_iter().flatten();
         others
             .filter(|address| address != member)
-            .map(|address| format!("ip daddr {address} tcp dport {} dnat to {member}", ports(&ETCD_PORTS)))
+            .map(|address| {
+                format!(
+                    "ip daddr {address} tcp dport {} dnat to {member}",
+                    nft_port_set(&ETCD_PORTS)
+                )
+            })
             .collect()
     }
 
     /// The kernel chooses a source before the destination is translated. On a server with a public and a private interface the connection then leaves
     /// by the other interface, and clouds drop packets with a source that is not the interface's.
     fn interface_snat_rules(&self, viewer: &ServerName) -> Vec<String> {
-        let Some(own) = self.servers.get(viewer).and_then(|one| Some(place(one)?.private)) else {
+        let Some(own) = self
+            .servers
+            .get(viewer)
+            .and_then(|one| Some(ipv4_addresses(one)?.private))
+        else {
             return Vec::new();
         };
         let near = self
-            .neighbours(viewer)
+            .neighbor_address_pairs(viewer)
             .into_iter()
             .filter(|(private, _)| *private != own);
         let mut rules: Vec<String> = near
             .map(|(private, public)| format!("ip daddr {private} ct original ip daddr {public} snat to {own}"))
             .collect();
-        rules.extend(self.far_targets(viewer).into_iter().map(|target| {
+        rules.extend(self.nat_targets_in_other_networks(viewer).into_iter().map(|target| {
             format!(
                 "ip daddr {target} ct status dnat tcp dport {} fib saddr . oif type != local masquerade",
-                ports(&ETCD_PORTS)
+                nft_port_set(&ETCD_PORTS)
             )
         }));
         rules
     }
 
     /// The addresses in other networks to which the server translates those of members.
-    fn far_targets(&self, viewer: &ServerName) -> Vec<Ipv4Addr> {
-        let Some(server) = self.servers.get(viewer).filter(|server| place(server).is_some()) else {
+    fn nat_targets_in_other_networks(&self, viewer: &ServerName) -> Vec<Ipv4Addr> {
+        let Some(server) = self
+            .servers
+            .get(viewer)
+            .filter(|server| ipv4_addresses(server).is_some())
+        else {
             return Vec::new();
         };
         let is_far = |name: &ServerName| {
-            self.servers
-                .get(name)
-                .is_some_and(|peer| peer.network != server.network && !self.traffic().is_linked(server, peer))
+            self.servers.get(name).is_some_and(|peer| {
+                peer.network != server.network && !self.link_traffic().goes_through_link(server, peer)
+            })
         };
-        self.targets(viewer)
+        self.nat_targets(viewer)
             .into_iter()
-            .filter(|(name, target)| is_far(name) && self.members.get(name).is_some_and(|member| member != target))
+            .filter(|(name, target)| {
+                is_far(name) && self.member_addresses.get(name).is_some_and(|member| member != target)
+            })
             .map(|(_, target)| target)
             .collect()
     }
 
     /// Whether the server's rules need the kernel's module `nft_fib_ipv4`.
     #[must_use]
-    pub fn uses_fib(&self, viewer: &ServerName) -> bool {
-        !self.far_targets(viewer).is_empty()
+    pub fn needs_nft_fib_module(&self, viewer: &ServerName) -> bool {
+        !self.nat_targets_in_other_networks(viewer).is_empty()
     }
 
     /// A connection that was on its way somewhere else may have got the address of another interface: within the network it comes from the
     /// private one, which is in the certificate.
-    fn sources(&self, viewer: &ServerName) -> Vec<String> {
+    fn same_network_snat_rules(&self, viewer: &ServerName) -> Vec<String> {
         let Some((own, network)) = self
             .servers
             .get(viewer)
-            .and_then(|one| Some((place(one)?.private, &one.network)))
+            .and_then(|one| Some((ipv4_addresses(one)?.private, &one.network)))
         else {
             return Vec::new();
         };
         let mut rules = Vec::new();
         for (name, server) in &self.servers {
-            let (Some(place), Some(member)) = (place(server), self.members.get(name)) else {
+            let (Some(place), Some(member)) = (ipv4_addresses(server), self.member_addresses.get(name)) else {
                 continue;
             };
             if name != viewer && server.network == *network && *member != place.private {
                 rules.push(format!(
                     "ip daddr {} ct status dnat tcp dport {} snat to {own}",
                     place.private,
-                    ports(&ETCD_PORTS)
+                    nft_port_set(&ETCD_PORTS)
                 ));
             }
         }
@@ -218,7 +250,7 @@ impl Translation {
     }
 }
 
-fn ports(ports: &[u16]) -> String {
+fn nft_port_set(ports: &[u16]) -> String {
     let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
     format!("{{ {} }}", ports.join(", "))
 }

@@ -10,22 +10,22 @@ fn topology(servers: Vec<Server>) -> Topology {
     Topology::new(main, domain, Scheme::Https, servers).unwrap()
 }
 
-fn pool() -> Pool {
-    Pool::parse("100.64.77.0/24").unwrap()
+fn pool() -> VirtualAddressPool {
+    VirtualAddressPool::parse("100.64.77.0/24").unwrap()
 }
 
-fn name(text: &str) -> ServerName {
+fn server_name(text: &str) -> ServerName {
     ServerName::parse(text).unwrap()
 }
 
-fn assigned(pairs: &[(&str, &str)]) -> BTreeMap<ServerName, Ipv4Addr> {
+fn assigned_addresses(pairs: &[(&str, &str)]) -> BTreeMap<ServerName, Ipv4Addr> {
     let pairs = pairs
         .iter()
-        .map(|(server, address)| (name(server), address.parse().unwrap()));
+        .map(|(server, address)| (server_name(server), address.parse().unwrap()));
     pairs.collect()
 }
 
-fn overlapping() -> Vec<Server> {
+fn servers_with_overlapping_ips() -> Vec<Server> {
     vec![
         server("a1", "a", "10.0.0.11", "203.0.113.11"),
         server("a2", "a", "10.0.0.12", "203.0.113.12"),
@@ -34,56 +34,65 @@ fn overlapping() -> Vec<Server> {
     ]
 }
 
-fn addresses(translation: &Translation) -> Vec<String> {
-    let members = translation.members().iter();
+fn member_address_lines(translation: &AddressTranslation) -> Vec<String> {
+    let members = translation.member_addresses().iter();
     members.map(|(name, address)| format!("{name}={address}")).collect()
 }
 
 #[test]
-fn a_private_address_that_is_unique_is_the_members_too() {
-    let t = Translation::new(&topology(overlapping()), pool(), &BTreeMap::new(), &[6443]).unwrap();
+fn a_unique_private_address_is_used_as_the_member_address() {
+    let t = AddressTranslation::new(
+        &topology(servers_with_overlapping_ips()),
+        pool(),
+        &BTreeMap::new(),
+        &[6443],
+    )
+    .unwrap();
     assert_eq!(
-        addresses(&t),
+        member_address_lines(&t),
         ["a1=100.64.77.1", "a2=10.0.0.12", "b1=100.64.77.2", "c1=192.168.7.31"]
     );
-    insta::assert_snapshot!("of-a1", t.nft(&name("a1")));
-    insta::assert_snapshot!("of-a2", t.nft(&name("a2")));
-    insta::assert_snapshot!("of-c1", t.nft(&name("c1")));
+    insta::assert_snapshot!("of-a1", t.nft_ruleset(&server_name("a1")));
+    insta::assert_snapshot!("of-a2", t.nft_ruleset(&server_name("a2")));
+    insta::assert_snapshot!("of-c1", t.nft_ruleset(&server_name("c1")));
 }
 
 #[test]
-fn given_addresses_stay_when_servers_come_and_go_and_move() {
+fn assigned_addresses_stay_when_servers_are_added_removed_or_moved() {
     // b1 comes later: a1 keeps what etcd has stored, and b1 gets another one.
-    let before = assigned(&[("a1", "10.0.0.11"), ("a2", "10.0.0.12")]);
-    let t = Translation::new(&topology(overlapping()), pool(), &before, &[6443]).unwrap();
+    let before = assigned_addresses(&[("a1", "10.0.0.11"), ("a2", "10.0.0.12")]);
+    let t = AddressTranslation::new(&topology(servers_with_overlapping_ips()), pool(), &before, &[6443]).unwrap();
     assert_eq!(
-        addresses(&t),
+        member_address_lines(&t),
         ["a1=10.0.0.11", "a2=10.0.0.12", "b1=100.64.77.1", "c1=192.168.7.31"]
     );
     // a1's machine moves: its member stays where etcd has it.
-    let mut servers = overlapping();
+    let mut servers = servers_with_overlapping_ips();
     servers[0].private_address = "10.0.0.99".parse().unwrap();
-    let before = assigned(&[("a1", "10.0.0.11"), ("gone", "100.64.77.1")]);
-    let t = Translation::new(&topology(servers), pool(), &before, &[]).unwrap();
+    let before = assigned_addresses(&[("a1", "10.0.0.11"), ("gone", "100.64.77.1")]);
+    let t = AddressTranslation::new(&topology(servers), pool(), &before, &[]).unwrap();
     // An address that has just become free is not reused.
     assert_eq!(
-        addresses(&t),
+        member_address_lines(&t),
         ["a1=10.0.0.11", "a2=10.0.0.12", "b1=100.64.77.2", "c1=192.168.7.31"]
     );
-    assert_eq!(t.own_address(&name("a1")), Some("10.0.0.11".parse().unwrap()));
-    assert_eq!(t.own_address(&name("a2")), None);
+    assert_eq!(
+        t.extra_member_address(&server_name("a1")),
+        Some("10.0.0.11".parse().unwrap())
+    );
+    assert_eq!(t.extra_member_address(&server_name("a2")), None);
 }
 
 #[test]
 fn all_problems_are_reported() {
-    let mut servers = overlapping();
+    let mut servers = servers_with_overlapping_ips();
     servers[1].peer_port = 2390;
     servers[3].private_address = "fd00::1".parse().unwrap();
     servers[3].public_address = Some("10.42.7.1".parse().unwrap());
     let said = |pool: &str| {
-        let errors = Translation::new(
+        let errors = AddressTranslation::new(
             &topology(servers.clone()),
-            Pool::parse(pool).unwrap(),
+            VirtualAddressPool::parse(pool).unwrap(),
             &BTreeMap::new(),
             &[],
         );
@@ -91,10 +100,10 @@ fn all_problems_are_reported() {
         errors.join("\n")
     };
     insta::assert_snapshot!("problems", said("10.42.0.0/20"));
-    let small = Translation::new(
-        &topology(overlapping()),
-        Pool::parse("100.64.77.0/30").unwrap(),
-        &assigned(&[("x", "100.64.77.1")]),
+    let small = AddressTranslation::new(
+        &topology(servers_with_overlapping_ips()),
+        VirtualAddressPool::parse("100.64.77.0/30").unwrap(),
+        &assigned_addresses(&[("x", "100.64.77.1")]),
         &[],
     );
     assert!(
@@ -103,12 +112,12 @@ fn all_problems_are_reported() {
             .starts_with("the pool has no address left for server b1")
     );
     for wrong in ["100.64.77.0", "100.64.77.1/24", "fd00::/64", "10.0.0.0/4", "x/24"] {
-        assert!(Pool::parse(wrong).is_err(), "{wrong}");
+        assert!(VirtualAddressPool::parse(wrong).is_err(), "{wrong}");
     }
 }
 
 /// Where a connection of `from`'s to this address and port 2380 arrives, by its rules alone.
-fn through(rules: &str, chain: &str, to: &str) -> Option<String> {
+fn dnat_target(rules: &str, chain: &str, to: &str) -> Option<String> {
     let mut here = false;
     for line in rules.lines().map(str::trim) {
         if let Some(rest) = line.strip_prefix("chain ") {
@@ -125,7 +134,7 @@ fn through(rules: &str, chain: &str, to: &str) -> Option<String> {
 }
 
 prop_compose! {
-    fn servers()(places in prop::collection::vec((0u8..3, 1u8..6), 1..7)) -> Vec<Server> {
+    fn any_servers()(places in prop::collection::vec((0u8..3, 1u8..6), 1..7)) -> Vec<Server> {
         let mut seen = BTreeSet::new();
         let places = places.into_iter().filter(|place| seen.insert(*place));
         let one = |(number, (network, host)): (usize, (u8, u8))| server(
@@ -141,31 +150,31 @@ prop_compose! {
 proptest! {
     /// Addresses are unique and stable. Every server reaches every member at the address that the member knows as its own.
     #[test]
-    fn each_server_is_reached_by_an_address_of_its_own(all in servers(), first in 1usize..7) {
+    fn each_server_is_reached_by_an_address_of_its_own(all in any_servers(), first in 1usize..7) {
         let some: Vec<Server> = all.iter().take(first).cloned().collect();
-        let before = Translation::new(&topology(some), pool(), &BTreeMap::new(), &[6443]).unwrap();
-        let t = Translation::new(&topology(all.clone()), pool(), before.members(), &[6443]).unwrap();
-        for (name, address) in before.members() {
-            prop_assert_eq!(t.members().get(name), Some(address));
+        let before = AddressTranslation::new(&topology(some), pool(), &BTreeMap::new(), &[6443]).unwrap();
+        let t = AddressTranslation::new(&topology(all.clone()), pool(), before.member_addresses(), &[6443]).unwrap();
+        for (name, address) in before.member_addresses() {
+            prop_assert_eq!(t.member_addresses().get(name), Some(address));
         }
-        let distinct: BTreeSet<_> = t.members().values().collect();
+        let distinct: BTreeSet<_> = t.member_addresses().values().collect();
         prop_assert_eq!(distinct.len(), all.len());
-        prop_assert_eq!(&t, &Translation::new(&topology(all.clone()), pool(), t.members(), &[6443]).unwrap());
+        prop_assert_eq!(&t, &AddressTranslation::new(&topology(all.clone()), pool(), t.member_addresses(), &[6443]).unwrap());
         for from in &all {
             for to in all.iter().filter(|to| to.name != from.name) {
-                let member = t.members()[&to.name].to_string();
-                let arrives = through(&t.nft(&from.name), "output", &member).unwrap_or_else(|| member.clone());
+                let member = t.member_addresses()[&to.name].to_string();
+                let arrives = dnat_target(&t.nft_ruleset(&from.name), "output", &member).unwrap_or_else(|| member.clone());
                 let near = to.network == from.network;
                 let right = if near { to.private_address } else { to.public_ip().unwrap() };
                 prop_assert_eq!(&arrives, &right.to_string(), "from {} to {}", from.name, to.name);
                 // A router in front has made the private address of a public one.
                 let inside = to.private_address.to_string();
-                let heard = through(&t.nft(&to.name), "prerouting", &inside).unwrap_or(inside);
+                let heard = dnat_target(&t.nft_ruleset(&to.name), "prerouting", &inside).unwrap_or(inside);
                 prop_assert_eq!(&heard, &member);
             }
             // Its own address is not sent anywhere.
-            let own = t.members()[&from.name].to_string();
-            prop_assert_eq!(through(&t.nft(&from.name), "output", &own), None);
+            let own = t.member_addresses()[&from.name].to_string();
+            prop_assert_eq!(dnat_target(&t.nft_ruleset(&from.name), "output", &own), None);
         }
     }
 }

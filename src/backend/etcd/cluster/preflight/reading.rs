@@ -2,37 +2,39 @@
 
 use super::DIALLING;
 use crate::core::membership::preflight::ProbeOutput;
-use crate::core::membership::preflight::network::Attempt;
-use crate::core::topology::{Dialled, measured};
+use crate::core::membership::preflight::network::ConnectAttempt;
+use crate::core::topology::{DialResult, measurements};
 use crate::host::Output;
 
 impl ProbeOutput for Output {
-    fn one(&self, key: &str) -> Option<&str> {
+    fn value(&self, key: &str) -> Option<&str> {
         self.value(key)
     }
 
-    fn each(&self, key: &str) -> Vec<&str> {
+    fn values(&self, key: &str) -> Vec<&str> {
         self.values(key).collect()
     }
 
-    fn seconds(&self, text: &str) -> Option<f64> {
-        measured::seconds(text)
+    fn parse_seconds_as_ms(&self, text: &str) -> Option<f64> {
+        measurements::parse_seconds_as_ms(text)
     }
 
-    fn milliseconds(&self, text: &str) -> Option<f64> {
-        measured::milliseconds(text)
+    fn parse_milliseconds(&self, text: &str) -> Option<f64> {
+        measurements::parse_milliseconds(text)
     }
 
-    fn attempt(&self, exit: &str) -> Option<Attempt> {
-        Dialled::parse(exit, DIALLING).as_ref().map(attempt)
+    fn parse_connect_attempt(&self, exit: &str) -> Option<ConnectAttempt> {
+        DialResult::parse(exit, DIALLING).as_ref().map(attempt)
     }
 }
 
-pub(super) fn attempt(dialled: &Dialled) -> Attempt {
+pub(super) fn attempt(dialled: &DialResult) -> ConnectAttempt {
     match dialled {
-        Dialled::Open(_) => Attempt::Open(dialled.round_trip()),
-        Dialled::Refused => Attempt::Refused(dialled.to_string()),
-        Dialled::NoProgram => Attempt::Untried(dialled.to_string()),
-        Dialled::TimedOut(_) | Dialled::NoRoute | Dialled::Failed(_) => Attempt::Failed(dialled.to_string()),
+        DialResult::Open(_) => ConnectAttempt::Open(dialled.shortest_round_trip_ms()),
+        DialResult::Refused => ConnectAttempt::Refused(dialled.to_string()),
+        DialResult::NoDialTool => ConnectAttempt::NotTested(dialled.to_string()),
+        DialResult::TimedOut(_) | DialResult::NoRoute | DialResult::Failed(_) => {
+            ConnectAttempt::Failed(dialled.to_string())
+        }
     }
 }

@@ -3,26 +3,26 @@ use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 
 use super::*;
-use crate::core::membership::preflight::{Bulk, checked};
-use crate::core::topology::Dialled;
+use crate::core::membership::preflight::{BulkTransfer, parse_probe_results};
+use crate::core::topology::DialResult;
 use crate::host::{ANSWERS, PRIVILEGE, shells};
 
-fn pair(to: &str, outcome: Outcome) -> Pair {
-    Pair {
+fn pair(to: &str, outcome: DialOutcome) -> DialedPair {
+    DialedPair {
         from: "a1".to_owned(),
         to: to.to_owned(),
         address: "203.0.113.21:2380".to_owned(),
         port: 2380,
-        linked: false,
-        may_be_apart: false,
+        uses_ssh_link: false,
+        may_be_at_different_sites: false,
         expected_sources: vec!["203.0.113.11".parse().unwrap()],
         outcome,
     }
 }
 
-fn probed(said: &str, to: &str) -> Outcome {
-    let mut pair = pair(to, Outcome::Untried(String::new()));
-    network::read(
+fn probed(said: &str, to: &str) -> DialOutcome {
+    let mut pair = pair(to, DialOutcome::NotTested(String::new()));
+    network::record_dial_outcome(
         &mut pair,
         &Output::from_reported_lines(said),
         Some("x86_64"),
@@ -35,7 +35,7 @@ fn probed(said: &str, to: &str) -> Outcome {
 #[test]
 fn a_failed_probe_has_a_reason() {
     let closed = |exit: &str| match probed(&format!("probe[]=b1 code {exit}\n"), "b1") {
-        Outcome::Closed(why) => why,
+        DialOutcome::PortClosed(why) => why,
         other => panic!("{other:?}"),
     };
     assert_eq!(closed("124 "), "no answer within 5 s");
@@ -69,8 +69,13 @@ fn disks_are_measured_in_every_shell_and_nothing_is_left() {
             "{shell:?}: {said} {ran:?}"
         );
         assert!(said.contains("disk_free_kib="), "{shell:?}: {said}");
-        let disk = checked(&Output::from_reported_lines(&said)).disk.expect("a disk");
-        assert!(disk.free_mib.is_some() && disk.writes_ms.len() >= 5, "{disk:?}");
+        let disk = parse_probe_results(&Output::from_reported_lines(&said))
+            .disk
+            .expect("a disk");
+        assert!(
+            disk.free_mib.is_some() && disk.fsync_durations_ms.len() >= 5,
+            "{disk:?}"
+        );
         let writes = said
             .lines()
             .filter_map(|line| line.strip_prefix("write[]=")?.split_once(' '))
@@ -152,7 +157,7 @@ fn a_probe_tells_the_right_listener_from_other_responders() {
     let text = format!(
         "LC_ALL=C; probes='{}' seconds=5 nonce=n1\n{ANSWERS}{}\nwait",
         targets.join(" "),
-        network::PROBE
+        network::PROBE_SCRIPT
     );
     let ran = Command::new("sh")
         .arg("-euc")
@@ -162,18 +167,26 @@ fn a_probe_tells_the_right_listener_from_other_responders() {
     let said = String::from_utf8_lossy(&ran.stdout).into_owned();
     let outcome = |to: &str| probed(&said, to);
     for to in ["b1", "g1"] {
-        let Outcome::Open(trip) = outcome(to) else {
+        let DialOutcome::Open(trip) = outcome(to) else {
             panic!("{said}");
         };
         // How large it is depends on how long the handshake took.
-        let complete = |bulk: Option<Bulk>| bulk.is_some_and(|bulk| bulk.sent > 0 && bulk.sent == bulk.arrived);
-        assert!(complete(trip.out) && complete(trip.back), "{said}");
-        assert_eq!(trip.source, Some("127.0.0.1".parse().unwrap()), "{said}");
+        let complete = |bulk: Option<BulkTransfer>| {
+            bulk.is_some_and(|bulk| bulk.sent_bytes > 0 && bulk.sent_bytes == bulk.arrived_bytes)
+        };
+        assert!(
+            complete(trip.outbound_transfer) && complete(trip.return_transfer),
+            "{said}"
+        );
+        assert_eq!(trip.source_address, Some("127.0.0.1".parse().unwrap()), "{said}");
     }
-    assert!(matches!(outcome("c1"), Outcome::Other(name) if name == "d1"), "{said}");
-    assert!(matches!(outcome("e1"), Outcome::Stranger), "{said}");
     assert!(
-        matches!(outcome("f1"), Outcome::Closed(why) if why == "connection refused"),
+        matches!(outcome("c1"), DialOutcome::WrongServerResponded(name) if name == "d1"),
+        "{said}"
+    );
+    assert!(matches!(outcome("e1"), DialOutcome::UnknownServiceResponded), "{said}");
+    assert!(
+        matches!(outcome("f1"), DialOutcome::PortClosed(why) if why == "connection refused"),
         "{said}"
     );
 }
@@ -186,7 +199,7 @@ fn a_probe_reads_only_its_own_socket() {
     let port = spawn_responder_on(listener, responder_script_for("b1"));
     let text = format!(
         "LC_ALL=C; probes='b1 127.0.0.1 {port}' seconds=5 nonce=n1\n{ANSWERS}{}\nwait",
-        network::PROBE
+        network::PROBE_SCRIPT
     );
     let ran = Command::new("sh")
         .arg("-euc")
@@ -201,14 +214,20 @@ fn a_probe_reads_only_its_own_socket() {
 
 #[test]
 fn a_member_that_is_being_restarted_is_no_closed_port() {
-    let plain = |dialled: Dialled, machine: Option<&str>| {
-        let mut pair = pair("b1", Outcome::Stranger);
+    let plain = |dialled: DialResult, machine: Option<&str>| {
+        let mut pair = pair("b1", DialOutcome::UnknownServiceResponded);
         let attempt = Some(reading::attempt(&dialled));
-        network::read(&mut pair, &Output::from_reported_lines(""), machine, attempt, true);
+        network::record_dial_outcome(&mut pair, &Output::from_reported_lines(""), machine, attempt, true);
         pair.outcome
     };
-    assert!(matches!(plain(Dialled::Refused, None), Outcome::Untried(_)));
-    assert!(matches!(plain(Dialled::Refused, Some("x86_64")), Outcome::Closed(_)));
-    assert!(matches!(plain(Dialled::TimedOut(5), None), Outcome::Closed(_)));
-    assert!(matches!(plain(Dialled::NoProgram, None), Outcome::Untried(_)));
+    assert!(matches!(plain(DialResult::Refused, None), DialOutcome::NotTested(_)));
+    assert!(matches!(
+        plain(DialResult::Refused, Some("x86_64")),
+        DialOutcome::PortClosed(_)
+    ));
+    assert!(matches!(
+        plain(DialResult::TimedOut(5), None),
+        DialOutcome::PortClosed(_)
+    ));
+    assert!(matches!(plain(DialResult::NoDialTool, None), DialOutcome::NotTested(_)));
 }

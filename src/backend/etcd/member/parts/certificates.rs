@@ -204,7 +204,7 @@ fn leaves(
     version: &Version,
     hosts: &[String],
 ) -> Result<[DesiredLeaf; 4], ViewError> {
-    let (name, server) = topology.find(&member.server)?;
+    let (name, server) = topology.find_server(&member.server)?;
     let domain: &Domain = topology.domain();
     let lifetime = member
         .cluster

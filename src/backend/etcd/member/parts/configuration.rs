@@ -100,10 +100,10 @@ pub(crate) fn configurations(decoded: &Decoded) -> Result<Configurations, Desire
         layout,
         version,
     } = decoded;
-    let (name, server) = topology.find(&member.server)?;
+    let (name, server) = topology.find_server(&member.server)?;
     let standing = normal_config(member, topology, layout, name, server)?;
     let founding = MemberConfig {
-        initial_cluster: topology.name_form(),
+        initial_cluster: topology.initial_cluster_with_names(),
         initial_cluster_state: InitialClusterState::New,
         ..standing.clone()
     };
@@ -136,7 +136,7 @@ fn normal_config(
     Ok(MemberConfig {
         name: name.to_string(),
         data_dir: layout.data_dir().into(),
-        listen_peer_urls: vec![url(topology, server.peer_listener().ip(), server.peer_port)],
+        listen_peer_urls: vec![url(topology, server.peer_listen_address().ip(), server.peer_port)],
         listen_client_urls: client_listeners(server, tls)
             .into_iter()
             .map(|address| url(topology, address, server.client_port))
@@ -147,9 +147,9 @@ fn normal_config(
                 .cluster
                 .advertise_to_clients
                 .unwrap_or_default()
-                .url(topology, server),
+                .client_url(topology, server),
         ],
-        initial_cluster: topology.view(name)?.initial_cluster,
+        initial_cluster: topology.peer_address_view(name)?.initial_cluster,
         initial_cluster_state: InitialClusterState::Existing,
         initial_cluster_token: member.cluster.token().to_owned(),
         revoked_file: revocations::needs_revocation_list(member).then(|| PathBuf::from(&layout.revoked_file())),
@@ -158,8 +158,11 @@ fn normal_config(
         heartbeat_interval_ms: member
             .cluster
             .heartbeat_interval
-            .unwrap_or(timing::DEFAULT.heartbeat_ms),
-        election_timeout_ms: member.cluster.election_timeout.unwrap_or(timing::DEFAULT.election_ms),
+            .unwrap_or(timing::ETCD_DEFAULT_TIMING.heartbeat_interval_ms),
+        election_timeout_ms: member
+            .cluster
+            .election_timeout
+            .unwrap_or(timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
         extra,
     })
 }
@@ -179,7 +182,7 @@ pub(in crate::backend::etcd::member) fn joining(
         layout,
         version,
     } = decoded;
-    let (name, viewer) = topology.find(&member.server)?;
+    let (name, viewer) = topology.find_server(&member.server)?;
     let peers = survey.members.iter().flat_map(|one| {
         let name = survey.names.get(&one.id).unwrap_or(&one.name);
         one.peer_urls.iter().map(move |url| format!("{name}={url}"))
@@ -209,8 +212,8 @@ fn url(topology: &Topology, address: IpAddr, port: u16) -> String {
 /// Where a member listens for clients: as for peers, and for itself. Without TLS never on a public address.
 pub(crate) fn client_listeners(server: &Server, tls: bool) -> Vec<IpAddr> {
     if server.public_address.is_some() && tls {
-        vec![server.any_address()]
+        vec![server.wildcard_address()]
     } else {
-        vec![server.loopback(), server.private_address]
+        vec![server.loopback_address(), server.private_address]
     }
 }

@@ -75,7 +75,7 @@ pub(crate) async fn missing_tools(host: &Host, host_path: &str) -> Result<Missin
 
 fn desired_files(member: &MemberModel, layout: &Layout) -> Option<Vec<DesiredFile>> {
     let networks = Some(member.cluster.leader_networks()).filter(|networks| !networks.is_empty())?;
-    let texts = texts(layout, &networks, &member.cluster.leader_preference().servers);
+    let texts = texts(layout, &networks, &member.cluster.leader_preference().preferred_servers);
     let files = paths(layout).into_iter().zip(texts).map(|(path, text)| DesiredFile {
         path,
         mode: 0o644,

@@ -5,7 +5,7 @@ use crate::backend::etcd::member::difference::{Difference, Drift, Kind, PROCESS}
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::{Decoded, binary};
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::member::Service;
+use crate::core::membership::member::MemberServiceState;
 use crate::core::membership::restart_reason::RestartReason;
 use crate::etcd::layout::Layout;
 
@@ -28,15 +28,15 @@ impl Part for Program {
         Ok(Differences {
             needs_steps: apply.program.is_to_be_brought(version, seen),
             restart: (other_version.then_some(RestartReason::Version))
-                .or(other_binary.then_some(RestartReason::Process)),
+                .or(other_binary.then_some(RestartReason::RunningBinaryDiffers)),
             ..Differences::default()
         })
     }
 
     fn restart_for_drift(&self, _: &Layout, _: &str, kind: Kind) -> Option<RestartReason> {
         match kind {
-            Kind::ProcessDiffers => Some(RestartReason::Process),
-            Kind::ProgramDiffers => Some(RestartReason::Binary),
+            Kind::ProcessDiffers => Some(RestartReason::RunningBinaryDiffers),
+            Kind::ProgramDiffers => Some(RestartReason::BinaryReinstalled),
             _ => None,
         }
     }
@@ -44,7 +44,7 @@ impl Part for Program {
     fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
         let (before, after) = (&before.member, &after.member);
         match before.running_version == after.running_version {
-            true => (before.binary != after.binary).then_some(RestartReason::Binary),
+            true => (before.binary != after.binary).then_some(RestartReason::BinaryReinstalled),
             false => Some(RestartReason::Version),
         }
     }
@@ -70,7 +70,7 @@ fn drift(OnServer { decoded, observed, .. }: OnServer<'_>, executable: &str) -> 
     if let Some(program) = program {
         found.note(executable, program);
     }
-    if observed.service == Service::Running {
+    if observed.service == MemberServiceState::Running {
         let sums = observed.running_sum.as_ref().zip(observed.binary_sum.as_ref());
         if sums.is_some_and(|(runs, there)| runs != there) {
             let text = "the running etcd differs from the binary that is now on disk";

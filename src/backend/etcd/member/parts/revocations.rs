@@ -58,11 +58,12 @@ impl Part for Revocations {
     }
 
     fn restart_for_drift(&self, _: &Layout, _: &str, kind: Kind) -> Option<RestartReason> {
-        (kind == Kind::RevocationList).then_some(RestartReason::Revocations)
+        (kind == Kind::RevocationList).then_some(RestartReason::RevokedCertificates)
     }
 
     fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
-        (before.member.cluster.revoked() != after.member.cluster.revoked()).then_some(RestartReason::Revocations)
+        (before.member.cluster.revoked() != after.member.cluster.revoked())
+            .then_some(RestartReason::RevokedCertificates)
     }
 }
 

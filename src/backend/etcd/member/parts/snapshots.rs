@@ -100,8 +100,8 @@ fn desired_setup(
             why: why.clone(),
         });
     }
-    let (_, server) = topology.find(&member.server)?;
-    let loopback = match server.loopback() {
+    let (_, server) = topology.find_server(&member.server)?;
+    let loopback = match server.loopback_address() {
         std::net::IpAddr::V4(address) => address.to_string(),
         std::net::IpAddr::V6(address) => format!("[{address}]"),
     };

@@ -62,7 +62,7 @@ impl Part for Unit {
     }
 
     fn restart_for_drift(&self, layout: &Layout, key: &str, _: Kind) -> Option<RestartReason> {
-        (key == layout.unit_file().as_str()).then_some(RestartReason::Unit)
+        (key == layout.unit_file().as_str()).then_some(RestartReason::ServiceUnit)
     }
 
     /// Another version or binary has its own reason, so both units get the same one here.
@@ -74,7 +74,7 @@ impl Part for Unit {
             };
             Some(unit::render(&after.layout, &spec))
         };
-        (text(before) != text(after)).then_some(RestartReason::Unit)
+        (text(before) != text(after)).then_some(RestartReason::ServiceUnit)
     }
 
     fn stage(&self) -> Stage {
@@ -99,7 +99,7 @@ impl Part for Unit {
 }
 
 fn spec(decoded: &Decoded, binary: ServerPath, arch: Arch) -> Result<UnitSpec, MemberApplyError> {
-    let (_, server) = decoded.topology.find(&decoded.member.server)?;
+    let (_, server) = decoded.topology.find_server(&decoded.member.server)?;
     Ok(UnitSpec {
         binary,
         version: decoded.version.clone(),
@@ -119,12 +119,12 @@ fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<DesiredFi
         layout,
         version,
     } = decoded;
-    let (_, server) = topology.find(&member.server)?;
+    let (_, server) = topology.find_server(&member.server)?;
     let executable = binary::executable(member, version, seen)?;
     let endpoint = format!(
         "{}://{}",
         topology.scheme(),
-        std::net::SocketAddr::new(server.loopback(), server.client_port)
+        std::net::SocketAddr::new(server.loopback_address(), server.client_port)
     );
     let command = DesiredFile {
         path: command::file(layout),

@@ -10,10 +10,10 @@ use crate::backend::k3s::server::apply_context::Restart;
 use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::server::install::{self, Installed};
 use crate::backend::k3s::server::model::shared;
-use crate::core::membership::k3s::shared::Shared;
-use crate::core::membership::k3s::step::Unlisted;
-use crate::core::membership::k3s::versions::upgrades;
-use crate::core::membership::k3s::{self, Other};
+use crate::core::membership::k3s::shared_options::SharedOptions;
+use crate::core::membership::k3s::step::UnlistedReason;
+use crate::core::membership::k3s::versions::check_upgrade;
+use crate::core::membership::k3s::{self, OtherServerState};
 use crate::core::reconcile::member::k3s::ObservedFleet;
 use crate::core::reconcile::member::{self, Backend as _};
 use crate::etcd::api::Member;
@@ -36,7 +36,8 @@ impl member::k3s::Fleet for Reached<'_, '_> {
             .iter()
             .filter_map(|(name, seen)| Some((name, seen.as_ref().ok()?)));
         let with_data = reached.filter(|(_, seen)| {
-            seen.holding.data == k3s::Data::Etcd && seen.holding.id.as_deref() == Some(cluster.id())
+            seen.holding.data == k3s::DatastoreState::EtcdData
+                && seen.holding.cluster_id.as_deref() == Some(cluster.id())
         });
         let options = with_data.map(|(name, seen)| (name.clone(), shared(seen.options.as_deref().unwrap_or_default())));
         let options: BTreeMap<_, _> = options.collect();
@@ -47,7 +48,7 @@ impl member::k3s::Fleet for Reached<'_, '_> {
         }
     }
 
-    async fn others(&self) -> Vec<Other> {
+    async fn others(&self) -> Vec<OtherServerState> {
         let server = self.up.server;
         let mut looked = on_each(
             self.up.connections,
@@ -59,9 +60,9 @@ impl member::k3s::Fleet for Reached<'_, '_> {
         .await;
         looked.remove(self.name());
         let how = |seen: Installed| match (seen.runs(), seen.ended.is_empty()) {
-            (false, _) => Other::Stopped,
-            (true, false) => Other::Expired,
-            (true, true) => Other::Well,
+            (false, _) => OtherServerState::Stopped,
+            (true, false) => OtherServerState::CertificatesExpired,
+            (true, true) => OtherServerState::Running,
         };
         looked
             .into_values()
@@ -79,10 +80,10 @@ impl member::k3s::Fleet for Reached<'_, '_> {
 #[async_trait]
 impl member::k3s::Backend for Reached<'_, '_> {
     fn members(&self) -> usize {
-        self.up.translation.map_or(0, |all| all.members().len())
+        self.up.translation.map_or(0, |all| all.member_addresses().len())
     }
 
-    fn options(&self) -> Shared {
+    fn options(&self) -> SharedOptions {
         shared(self.up.configuration)
     }
 
@@ -102,7 +103,7 @@ impl member::k3s::Backend for Reached<'_, '_> {
         }
         let to = &self.program_with_others(seen).await?.version;
         if let Some(from) = self.up.previous {
-            upgrades(from, to, self.up.server.has_etcd()).map_err(|refusal| K3sApplyError::Version {
+            check_upgrade(from, to, self.up.server.has_etcd()).map_err(|refusal| K3sApplyError::Version {
                 server: self.name().to_owned(),
                 from: from.to_owned(),
                 to: to.clone(),
@@ -120,17 +121,17 @@ impl member::k3s::Backend for Reached<'_, '_> {
         self.up.fit_in(seen, &self.program().await?.version).await
     }
 
-    fn unlisted(&self, survey: &Survey) -> Unlisted {
+    fn unlisted(&self, survey: &Survey) -> UnlistedReason {
         // k3s appends eight characters of its own to the name of a member.
         let named = |one: &Member| {
             one.name
                 .rsplit_once('-')
                 .is_some_and(|(name, _)| name == self.up.server.node())
         };
-        match survey.list.own {
-            None if survey.members.iter().any(named) => Unlisted::OtherAddress,
-            None if survey.healthy.keys().any(|id| !survey.list.has(*id)) => Unlisted::Apart,
-            _ => Unlisted::Removed,
+        match survey.list.own_id {
+            None if survey.members.iter().any(named) => UnlistedReason::ListedAtOtherAddress,
+            None if survey.healthy.keys().any(|id| !survey.list.contains_id(*id)) => UnlistedReason::SplitBrain,
+            _ => UnlistedReason::Removed,
         }
     }
 

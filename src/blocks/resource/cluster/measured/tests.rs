@@ -1,6 +1,6 @@
 use super::*;
 use crate::config::model::cluster as model;
-use crate::core::membership::preflight::{Pair, Trip};
+use crate::core::membership::preflight::{ConnectionStats, DialedPair};
 use crate::plugin::path::Path;
 
 const TIMING: [&str; 2] = ["heartbeat_interval", "election_timeout"];
@@ -45,24 +45,24 @@ fn timing_of(block: &Value) -> [Option<i64>; 2] {
     TIMING.map(|name| block.get(name).as_i64())
 }
 
-fn measurement_of_one_pair(topology: &Topology, from: &str, to: &str, ms: f64, source: &str) -> Findings {
-    Findings {
-        pairs: vec![Pair {
+fn measurement_of_one_pair(topology: &Topology, from: &str, to: &str, ms: f64, source: &str) -> PreflightMeasurements {
+    PreflightMeasurements {
+        pairs: vec![DialedPair {
             from: from.to_owned(),
             to: to.to_owned(),
-            address: topology.dials(from, to).unwrap().to_string(),
+            address: topology.peer_endpoint_from(from, to).unwrap().to_string(),
             port: 2380,
-            linked: false,
-            may_be_apart: false,
+            uses_ssh_link: false,
+            may_be_at_different_sites: false,
             expected_sources: Vec::new(),
-            outcome: Outcome::Open(Trip {
+            outcome: DialOutcome::Open(ConnectionStats {
                 round_trip_ms: Some(ms),
-                source: source.parse().ok(),
-                packets: Some((50, 1)),
-                ..Trip::default()
+                source_address: source.parse().ok(),
+                packets_sent_and_lost: Some((50, 1)),
+                ..ConnectionStats::default()
             }),
         }],
-        ..Findings::default()
+        ..PreflightMeasurements::default()
     }
 }
 

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::backend::k3s::server::model::{K3sServerModel, configuration, further_options};
 use crate::config::model::k3s;
-use crate::core::topology::{Pool, Topology, Translation};
+use crate::core::topology::{AddressTranslation, Topology, VirtualAddressPool};
 use crate::plugin::path::Path;
 use crate::plugin::value::from_value;
 
@@ -68,8 +68,8 @@ fn the_k3s_config_file_matches_its_snapshot() {
         ("tls-san", "k3s.example.org"),
         ("flannel-backend", "vxlan"),
     ]);
-    let pool = Pool::parse(k3s::POOL).unwrap();
-    let all = Translation::new(&topology, pool, &BTreeMap::new(), &[]).unwrap();
+    let pool = VirtualAddressPool::parse(k3s::POOL).unwrap();
+    let all = AddressTranslation::new(&topology, pool, &BTreeMap::new(), &[]).unwrap();
     insta::assert_snapshot!(configuration(&server, &topology, Some(&all)).unwrap());
 }
 

@@ -4,170 +4,204 @@ use super::*;
 
 #[test]
 fn a_member_with_a_permit_bootstraps() {
-    assert_eq!(next_step(&permitted(), &desired()), Step::Install(Start::Bootstrap));
+    assert_eq!(
+        next_step(&with_bootstrap_permit(), &desired_initial_member()),
+        Step::InstallAndStart(StartMode::Bootstrap)
+    );
 }
 
 #[test]
-fn a_permit_is_void_once_the_peers_are_others() {
-    let void = || Case {
-        permit_fits: false,
-        ..permitted()
+fn a_permit_is_void_once_the_peer_urls_change() {
+    let void = || MemberFixture {
+        permit_matches_peer_urls: false,
+        ..with_bootstrap_permit()
     };
-    let looked = |cluster| Case {
+    let looked = |cluster| MemberFixture {
         cluster: Some(cluster),
         ..void()
     };
-    assert_eq!(next_step(&void(), &desired()), Step::ObserveCluster);
-    let step = next_step(&looked(Cluster::NoQuorum), &desired());
-    assert_eq!(step, Step::Refuse(MemberRefusal::NoCluster));
+    assert_eq!(next_step(&void(), &desired_initial_member()), Step::ObserveCluster);
+    let step = next_step(&looked(ObservedCluster::NoQuorum), &desired_initial_member());
+    assert_eq!(step, Step::Refuse(MemberRefusal::NoClusterToJoin));
     // It founded nothing, and is listed as a voter: it starts as that.
-    let lives = Cluster::HasLeader(ClusterWithLeader {
-        own: Listed::Unstarted,
-        others: 2,
-        healthy: 2,
-        leads: false,
-        minors: Some((6, 6)),
-        learner: None,
-        given_up: false,
-        unnamed: false,
-        unstarted_voter: None,
-        peer_url: PeerUrl::OnlyDesired,
+    let lives = ObservedCluster::HasLeader(ClusterWithLeader {
+        own_status: MemberListStatus::Unstarted,
+        other_voters: 2,
+        healthy_other_voters: 2,
+        this_member_leads: false,
+        minor_version_range: Some((6, 6)),
+        other_learner: None,
+        has_abandoned_voter: false,
+        no_peer_url_names_a_server: false,
+        unstarted_voter_id: None,
+        listed_peer_urls: ListedPeerUrls::OnlyDesired,
     });
-    assert_eq!(next_step(&looked(lives), &desired()), Step::Install(Start::Join));
+    assert_eq!(
+        next_step(&looked(lives), &desired_initial_member()),
+        Step::InstallAndStart(StartMode::Join)
+    );
 }
 
 #[test]
 fn data_beside_an_unused_permit_is_foreign() {
-    let observed = Case {
-        data: Data::Member,
-        ..permitted()
+    let observed = MemberFixture {
+        data: DataDirState::MemberData,
+        ..with_bootstrap_permit()
     };
     assert_eq!(
-        next_step(&observed, &desired()),
+        next_step(&observed, &desired_initial_member()),
         Step::Refuse(MemberRefusal::ForeignData)
     );
 }
 
 #[test]
 fn restored_data_is_allowed_beside_a_permit() {
-    let observed = Case {
-        data: Data::Member,
-        restored: true,
-        ..permitted()
+    let observed = MemberFixture {
+        data: DataDirState::MemberData,
+        data_is_from_snapshot: true,
+        ..with_bootstrap_permit()
     };
-    assert_eq!(next_step(&observed, &desired()), Step::Install(Start::Bootstrap));
+    assert_eq!(
+        next_step(&observed, &desired_initial_member()),
+        Step::InstallAndStart(StartMode::Bootstrap)
+    );
     // For another cluster it is nothing.
-    let other = Case {
-        permit: None,
-        token: Some("other".into()),
+    let other = MemberFixture {
+        bootstrap_permit_token: None,
+        cluster_token: Some("other".into()),
         ..observed
     };
     assert_eq!(
-        next_step(&other, &desired()),
+        next_step(&other, &desired_initial_member()),
         Step::Refuse(MemberRefusal::OtherCluster("other".into()))
     );
 }
 
 #[test]
-fn the_first_of_three_does_not_wait_for_the_others() {
-    let observed = Case {
-        permit: None,
-        data: Data::Member,
-        service: Service::Running,
-        installed: true,
+fn the_first_of_three_initial_members_does_not_wait_for_the_others() {
+    let observed = MemberFixture {
+        bootstrap_permit_token: None,
+        data: DataDirState::MemberData,
+        service: MemberServiceState::Running,
+        files_are_up_to_date: true,
         initial_members_started: Some(1),
-        ..permitted()
+        ..with_bootstrap_permit()
     };
-    assert_eq!(next_step(&observed, &desired()), Step::Leave);
-    let second = Case {
+    assert_eq!(next_step(&observed, &desired_initial_member()), Step::LeaveRunning);
+    let second = MemberFixture {
         initial_members_started: Some(2),
         ..observed.clone()
     };
-    assert_eq!(next_step(&second, &desired()), Step::AwaitHealth);
-    let third = Case {
+    assert_eq!(next_step(&second, &desired_initial_member()), Step::AwaitHealth);
+    let third = MemberFixture {
         initial_members_started: Some(3),
         reported_role: Some(ReportedRole::Voter),
         ..observed
     };
-    assert_eq!(next_step(&third, &desired()), Step::Verify);
+    assert_eq!(
+        next_step(&third, &desired_initial_member()),
+        Step::VerifyPeerConnections
+    );
 }
 
 #[test]
 fn a_token_left_by_an_interrupted_create_is_not_refused() {
-    let other = |bare| Case {
-        permit: Some("other".into()),
-        token: Some("other".into()),
-        bare,
-        ..permitted()
+    let other = |was_never_installed| MemberFixture {
+        bootstrap_permit_token: Some("other".into()),
+        cluster_token: Some("other".into()),
+        was_never_installed,
+        ..with_bootstrap_permit()
     };
     assert_eq!(
-        next_step(&other(false), &desired()),
+        next_step(&other(false), &desired_initial_member()),
         Step::Refuse(MemberRefusal::OtherCluster("other".into()))
     );
-    assert_eq!(next_step(&other(true), &desired()), Step::ObserveCluster, "it joins");
+    assert_eq!(
+        next_step(&other(true), &desired_initial_member()),
+        Step::ObserveCluster,
+        "it joins"
+    );
 }
 
 #[test]
 fn data_without_a_token_gets_its_own_refusal() {
-    let observed = |token: Option<&str>| Case {
-        permit: None,
-        token: token.map(str::to_owned),
-        data: Data::Member,
-        ..permitted()
+    let observed = |token: Option<&str>| MemberFixture {
+        bootstrap_permit_token: None,
+        cluster_token: token.map(str::to_owned),
+        data: DataDirState::MemberData,
+        ..with_bootstrap_permit()
     };
-    let said = MemberRefusal::TokenGone.to_string();
+    let said = MemberRefusal::TokenAndIdsUnreadable.to_string();
     assert!(
         said.contains("the file `token` is gone") && said.contains("into that file again"),
         "{said}"
     );
     assert_eq!(
-        next_step(&observed(None), &desired()),
-        Step::Refuse(MemberRefusal::TokenGone)
+        next_step(&observed(None), &desired_initial_member()),
+        Step::Refuse(MemberRefusal::TokenAndIdsUnreadable)
     );
-    assert_eq!(next_step(&observed(Some("t")), &desired()), Step::ObserveCluster);
+    assert_eq!(
+        next_step(&observed(Some("t")), &desired_initial_member()),
+        Step::ObserveCluster
+    );
 }
 
 #[test]
 fn an_abandoned_initial_member_is_removed_first() {
-    let joins = |healthy, given_up| Case {
-        permit: None,
-        cluster: Some(Cluster::HasLeader(ClusterWithLeader {
-            own: Listed::Not,
-            others: 3,
-            healthy,
-            leads: false,
-            minors: Some((6, 6)),
-            learner: None,
-            given_up,
-            unnamed: false,
-            unstarted_voter: None,
-            peer_url: PeerUrl::OnlyDesired,
+    let joins = |healthy_other_voters, has_abandoned_voter| MemberFixture {
+        bootstrap_permit_token: None,
+        cluster: Some(ObservedCluster::HasLeader(ClusterWithLeader {
+            own_status: MemberListStatus::NotListed,
+            other_voters: 3,
+            healthy_other_voters,
+            this_member_leads: false,
+            minor_version_range: Some((6, 6)),
+            other_learner: None,
+            has_abandoned_voter,
+            no_peer_url_names_a_server: false,
+            unstarted_voter_id: None,
+            listed_peer_urls: ListedPeerUrls::OnlyDesired,
         })),
-        ..permitted()
+        ..with_bootstrap_permit()
     };
-    let no_room = |healthy| Step::Refuse(MemberRefusal::TooFewHealthyToAddMember { voters: 3, healthy });
-    assert_eq!(next_step(&joins(2, false), &desired()), no_room(2));
-    assert_eq!(next_step(&joins(2, true), &desired()), Step::RemoveOther);
-    assert_eq!(next_step(&joins(1, true), &desired()), no_room(1), "two have to agree");
-    let runs = |given_up| Case {
-        data: Data::Member,
-        service: Service::Running,
+    let no_room = |healthy_other_voters| {
+        Step::Refuse(MemberRefusal::TooFewHealthyToAddMember {
+            voters: 3,
+            healthy: healthy_other_voters,
+        })
+    };
+    assert_eq!(next_step(&joins(2, false), &desired_initial_member()), no_room(2));
+    assert_eq!(
+        next_step(&joins(2, true), &desired_initial_member()),
+        Step::RemoveLeftoverMember
+    );
+    assert_eq!(
+        next_step(&joins(1, true), &desired_initial_member()),
+        no_room(1),
+        "two have to agree"
+    );
+    let runs = |has_abandoned_voter| MemberFixture {
+        data: DataDirState::MemberData,
+        service: MemberServiceState::Running,
         restart_needed: true,
-        cluster: Some(Cluster::HasLeader(ClusterWithLeader {
-            own: Listed::Voter,
-            others: 2,
-            healthy: 1,
-            leads: false,
-            minors: Some((6, 6)),
-            learner: None,
-            given_up,
-            unnamed: false,
-            unstarted_voter: None,
-            peer_url: PeerUrl::OnlyDesired,
+        cluster: Some(ObservedCluster::HasLeader(ClusterWithLeader {
+            own_status: MemberListStatus::Voter,
+            other_voters: 2,
+            healthy_other_voters: 1,
+            this_member_leads: false,
+            minor_version_range: Some((6, 6)),
+            other_learner: None,
+            has_abandoned_voter,
+            no_peer_url_names_a_server: false,
+            unstarted_voter_id: None,
+            listed_peer_urls: ListedPeerUrls::OnlyDesired,
         })),
         ..joins(0, false)
     };
-    let refused = Step::Refuse(MemberRefusal::Restart { voters: 3, healthy: 1 });
-    assert_eq!(next_step(&runs(false), &desired()), refused);
-    assert_eq!(next_step(&runs(true), &desired()), Step::RemoveOther);
+    let refused = Step::Refuse(MemberRefusal::RestartWouldLoseQuorum { voters: 3, healthy: 1 });
+    assert_eq!(next_step(&runs(false), &desired_initial_member()), refused);
+    assert_eq!(
+        next_step(&runs(true), &desired_initial_member()),
+        Step::RemoveLeftoverMember
+    );
 }

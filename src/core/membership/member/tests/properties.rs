@@ -9,271 +9,293 @@ use super::*;
 /// checks what must hold while it does.
 #[derive(Debug)]
 struct MemberSimulation {
-    observed: Case,
-    listed: Listed,
-    others: usize,
-    healthy: usize,
-    started_elsewhere: usize,
-    caught_up: bool,
-    foundings: usize,
-    leads: bool,
-    url: PeerUrl,
+    member: MemberFixture,
+    list_status: MemberListStatus,
+    other_voters: usize,
+    healthy_other_voters: usize,
+    other_initial_members_started: usize,
+    has_caught_up: bool,
+    bootstrap_count: usize,
+    is_leader: bool,
+    listed_peer_urls: ListedPeerUrls,
 }
 
 impl MemberSimulation {
     fn cluster_has_quorum(&self) -> bool {
-        self.healthy > 0 && self.healthy >= quorum(self.others + usize::from(self.listed == Listed::Voter))
+        self.healthy_other_voters > 0
+            && self.healthy_other_voters
+                >= quorum(self.other_voters + usize::from(self.list_status == MemberListStatus::Voter))
     }
 
     fn perform(&mut self, step: &Step) -> Result<(), TestCaseError> {
         let lives = self.cluster_has_quorum();
-        let observed = &mut self.observed;
+        let observed = &mut self.member;
         match step {
             Step::Perform(Operation::BeginDowngrade | Operation::CancelDowngrade) => {
                 unreachable!("no version changes here")
             }
-            Step::Install(Start::AsItIs) => {
-                prop_assert!(!lives && observed.data == Data::Member && observed.service != Service::Running);
-                observed.service = Service::Running;
-                observed.restart_needed = !observed.installed;
+            Step::InstallAndStart(StartMode::WithOldFiles) => {
+                prop_assert!(
+                    !lives
+                        && observed.data == DataDirState::MemberData
+                        && observed.service != MemberServiceState::Running
+                );
+                observed.service = MemberServiceState::Running;
+                observed.restart_needed = !observed.files_are_up_to_date;
                 observed.cluster = None;
             }
-            Step::Install(start) => {
-                observed.installed = true;
-                (observed.expired, observed.ca_has_expired) = (false, false);
+            Step::InstallAndStart(start) => {
+                observed.files_are_up_to_date = true;
+                (observed.certificate_has_expired, observed.ca_has_expired) = (false, false);
                 match start {
-                    Start::Bootstrap => {
-                        prop_assert!(observed.permit.is_some() && observed.data == Data::Empty);
-                        self.foundings += 1;
-                        observed.permit = None;
-                        observed.data = Data::Member;
-                        self.listed = Listed::Voter;
-                        self.caught_up = true;
+                    StartMode::Bootstrap => {
+                        prop_assert!(observed.bootstrap_permit_token.is_some() && observed.data == DataDirState::Empty);
+                        self.bootstrap_count += 1;
+                        observed.bootstrap_permit_token = None;
+                        observed.data = DataDirState::MemberData;
+                        self.list_status = MemberListStatus::Voter;
+                        self.has_caught_up = true;
                     }
-                    Start::Join => {
+                    StartMode::Join => {
                         prop_assert!(
-                            self.listed == Listed::Unstarted,
+                            self.list_status == MemberListStatus::Unstarted,
                             "only a member that was added again joins"
                         );
-                        observed.data = Data::Member;
-                        self.listed = Listed::Learner;
+                        observed.data = DataDirState::MemberData;
+                        self.list_status = MemberListStatus::Learner;
                     }
-                    Start::Resume => {
-                        prop_assert!(observed.data == Data::Member);
+                    StartMode::ResumeWithData => {
+                        prop_assert!(observed.data == DataDirState::MemberData);
                         prop_assert!(
-                            self.listed != Listed::Not || !lives,
+                            self.list_status != MemberListStatus::NotListed || !lives,
                             "who was taken out does not come back"
                         );
-                        if self.listed == Listed::Unstarted {
-                            self.listed = Listed::Learner;
+                        if self.list_status == MemberListStatus::Unstarted {
+                            self.list_status = MemberListStatus::Learner;
                         }
                     }
-                    Start::Restart => {
-                        prop_assert!(observed.service == Service::Running && observed.restart_needed && lives);
+                    StartMode::Restart => {
                         prop_assert!(
-                            self.url != PeerUrl::Other,
+                            observed.service == MemberServiceState::Running && observed.restart_needed && lives
+                        );
+                        prop_assert!(
+                            self.listed_peer_urls != ListedPeerUrls::OnlyOld,
                             "the others reach it before its restart and after"
                         );
-                        let voters = self.others + 1;
-                        let alone = voters <= 2 && self.healthy == self.others;
+                        let voters = self.other_voters + 1;
+                        let alone = voters <= 2 && self.healthy_other_voters == self.other_voters;
                         prop_assert!(
-                            self.listed != Listed::Voter || self.healthy >= quorum(voters) || alone,
+                            self.list_status != MemberListStatus::Voter
+                                || self.healthy_other_voters >= quorum(voters)
+                                || alone,
                             "a quorum stays healthy without it"
                         );
                         prop_assert!(
-                            !self.leads || self.healthy == 0 || observed.leader_moves == 3,
+                            !self.is_leader || self.healthy_other_voters == 0 || observed.leader_move_attempts == 3,
                             "the leader hands over first"
                         );
                         observed.reported_role = None;
                     }
-                    Start::Snapshot => unreachable!("no world has old entries"),
-                    Start::AsItIs => unreachable!("it is above"),
-                    Start::No => {}
+                    StartMode::RestartForRaftSnapshot => unreachable!("no world has old entries"),
+                    StartMode::WithOldFiles => unreachable!("it is above"),
+                    StartMode::KeepRunning => {}
                 }
-                if *start != Start::No {
-                    observed.service = Service::Running;
+                if *start != StartMode::KeepRunning {
+                    observed.service = MemberServiceState::Running;
                     observed.restart_needed = false;
-                    self.leads &= *start == Start::Restart;
+                    self.is_leader &= *start == StartMode::Restart;
                 }
                 observed.cluster = None;
             }
-            Step::Perform(Operation::Renew) => {
-                prop_assert!(observed.service == Service::Running && observed.restart_needed);
-                observed.expired = false;
+            Step::Perform(Operation::RenewCertificates) => {
+                prop_assert!(observed.service == MemberServiceState::Running && observed.restart_needed);
+                observed.certificate_has_expired = false;
             }
-            Step::Perform(Operation::Stop) => {
-                prop_assert!(observed.ca_has_expired && observed.service == Service::Running);
-                observed.service = Service::Stopped;
+            Step::Perform(Operation::StopForExpiredCa) => {
+                prop_assert!(observed.ca_has_expired && observed.service == MemberServiceState::Running);
+                observed.service = MemberServiceState::Stopped;
             }
             Step::ObserveCluster => {
                 prop_assert!(
-                    !observed.expired || observed.service != Service::Running || observed.adoption.is_some(),
+                    !observed.certificate_has_expired
+                        || observed.service != MemberServiceState::Running
+                        || observed.adoption.is_some(),
                     "members that can't be asked are asked"
                 );
                 observed.cluster = Some(if lives {
-                    Cluster::HasLeader(ClusterWithLeader {
-                        own: self.listed,
-                        others: self.others,
-                        healthy: self.healthy,
-                        leads: self.leads,
-                        minors: (self.others > 0).then_some((6, 6)),
-                        learner: None,
-                        given_up: false,
-                        unnamed: false,
-                        unstarted_voter: None,
-                        peer_url: self.url,
+                    ObservedCluster::HasLeader(ClusterWithLeader {
+                        own_status: self.list_status,
+                        other_voters: self.other_voters,
+                        healthy_other_voters: self.healthy_other_voters,
+                        this_member_leads: self.is_leader,
+                        minor_version_range: (self.other_voters > 0).then_some((6, 6)),
+                        other_learner: None,
+                        has_abandoned_voter: false,
+                        no_peer_url_names_a_server: false,
+                        unstarted_voter_id: None,
+                        listed_peer_urls: self.listed_peer_urls,
                     })
                 } else {
-                    Cluster::NoQuorum
+                    ObservedCluster::NoQuorum
                 });
             }
-            Step::LetOthersFirst => {
-                prop_assert!(self.leads);
-                observed.others_wait = false;
+            Step::LetOthersRestartFirst => {
+                prop_assert!(self.is_leader);
+                observed.others_await_restart = false;
                 observed.cluster = None;
             }
             Step::MoveLeader => {
-                prop_assert!(self.leads && self.healthy > 0);
+                prop_assert!(self.is_leader && self.healthy_other_voters > 0);
                 // The first try is in vain.
-                self.leads = observed.leader_moves == 0;
-                observed.leader_moves += 1;
+                self.is_leader = observed.leader_move_attempts == 0;
+                observed.leader_move_attempts += 1;
                 observed.cluster = None;
             }
-            Step::SetAside => {
-                prop_assert!(lives && self.listed == Listed::Not);
-                observed.data = Data::Empty;
+            Step::MoveDataAside => {
+                prop_assert!(lives && self.list_status == MemberListStatus::NotListed);
+                observed.data = DataDirState::Empty;
                 observed.cluster = None;
             }
-            Step::PromoteOther | Step::RemoveOther => unreachable!("no world has another learner"),
-            Step::RemoveOld => {
-                prop_assert!(observed.data == Data::Empty);
-                let voter = self.listed == Listed::Voter;
+            Step::PromoteOtherLearner | Step::RemoveLeftoverMember => unreachable!("no world has another learner"),
+            Step::RemoveOldMember => {
+                prop_assert!(observed.data == DataDirState::Empty);
+                let voter = self.list_status == MemberListStatus::Voter;
                 prop_assert!(
-                    !voter || self.healthy >= quorum(self.others),
+                    !voter || self.healthy_other_voters >= quorum(self.other_voters),
                     "a quorum of the others remains"
                 );
-                self.listed = Listed::Not;
+                self.list_status = MemberListStatus::NotListed;
                 observed.cluster = None;
             }
             Step::Perform(Operation::AddLearner) => {
-                prop_assert!(self.listed == Listed::Not && lives);
-                self.listed = Listed::Unstarted;
-                self.url = PeerUrl::OnlyDesired;
+                prop_assert!(self.list_status == MemberListStatus::NotListed && lives);
+                self.list_status = MemberListStatus::Unstarted;
+                self.listed_peer_urls = ListedPeerUrls::OnlyDesired;
                 observed.cluster = None;
             }
-            Step::Promote => {
-                prop_assert!(self.listed == Listed::Learner);
-                self.caught_up = true;
-                self.listed = Listed::Voter;
+            Step::PromoteToVoter => {
+                prop_assert!(self.list_status == MemberListStatus::Learner);
+                self.has_caught_up = true;
+                self.list_status = MemberListStatus::Voter;
                 observed.reported_role = None;
             }
-            Step::Perform(Operation::Adopt) => {
-                let voters = self.others + 1;
-                let alone = voters <= 2 && self.healthy == self.others;
+            Step::Perform(Operation::AdoptFromForeignService) => {
+                let voters = self.other_voters + 1;
+                let alone = voters <= 2 && self.healthy_other_voters == self.other_voters;
                 prop_assert!(
-                    observed.adoption == Some(Adoption::Begun)
-                        || self.listed != Listed::Voter
-                        || self.healthy >= quorum(voters)
+                    observed.adoption == Some(AdoptionStage::HandoverBegun)
+                        || self.list_status != MemberListStatus::Voter
+                        || self.healthy_other_voters >= quorum(voters)
                         || alone,
                     "a quorum stays healthy without it"
                 );
                 prop_assert!(
-                    !self.leads
-                        || self.healthy == 0
-                        || observed.leader_moves == 3
-                        || observed.adoption == Some(Adoption::Begun),
+                    !self.is_leader
+                        || self.healthy_other_voters == 0
+                        || observed.leader_move_attempts == 3
+                        || observed.adoption == Some(AdoptionStage::HandoverBegun),
                     "the leader hands over first"
                 );
-                observed.adoption = Some(Adoption::Renaming);
-                (observed.data, observed.service) = (Data::Member, Service::Running);
-                observed.token = Some("t".to_owned());
-                (observed.cluster, observed.reported_role, observed.port_taken) = (None, None, None);
-                self.leads = false;
+                observed.adoption = Some(AdoptionStage::UpdatingPeerUrl);
+                (observed.data, observed.service) = (DataDirState::MemberData, MemberServiceState::Running);
+                observed.cluster_token = Some("t".to_owned());
+                (observed.cluster, observed.reported_role, observed.port_in_use) = (None, None, None);
+                self.is_leader = false;
             }
-            Step::Perform(Operation::GoBack) => prop_assert!(false, "it goes back, and has not exited"),
-            Step::Perform(Operation::Rename) => {
-                prop_assert!(observed.adoption == Some(Adoption::Renaming) && observed.service == Service::Running);
+            Step::Perform(Operation::RevertAdoption) => prop_assert!(false, "it goes back, and has not exited"),
+            Step::Perform(Operation::SetStablePeerUrl) => {
+                prop_assert!(
+                    observed.adoption == Some(AdoptionStage::UpdatingPeerUrl)
+                        && observed.service == MemberServiceState::Running
+                );
                 observed.adoption = None;
                 observed.cluster = None;
             }
-            Step::Perform(Operation::AddUrl) => {
-                prop_assert!(lives && self.url == PeerUrl::Other);
-                self.url = PeerUrl::Both;
+            Step::Perform(Operation::AddPeerUrl) => {
+                prop_assert!(lives && self.listed_peer_urls == ListedPeerUrls::OnlyOld);
+                self.listed_peer_urls = ListedPeerUrls::DesiredAndOld;
                 observed.cluster = None;
             }
-            Step::Perform(Operation::SettleUrl) => {
-                prop_assert!(lives && self.url == PeerUrl::Both);
-                prop_assert!(observed.service == Service::Running && !observed.restart_needed);
-                self.url = PeerUrl::OnlyDesired;
+            Step::Perform(Operation::RemoveOldPeerUrls) => {
+                prop_assert!(lives && self.listed_peer_urls == ListedPeerUrls::DesiredAndOld);
+                prop_assert!(observed.service == MemberServiceState::Running && !observed.restart_needed);
+                self.listed_peer_urls = ListedPeerUrls::OnlyDesired;
                 observed.cluster = None;
             }
-            Step::Perform(Operation::Redial) => {
-                prop_assert!(observed.service == Service::Running, "without a restart");
-                observed.peers_moved = false;
+            Step::Perform(Operation::RedialMovedPeers) => {
+                prop_assert!(observed.service == MemberServiceState::Running, "without a restart");
+                observed.peer_addresses_changed = false;
             }
             Step::Perform(Operation::CountStartedInitialMembers) => {
-                observed.initial_members_started = Some(self.started_elsewhere + 1)
+                observed.initial_members_started = Some(self.other_initial_members_started + 1)
             }
             Step::AwaitHealth => {
-                let voter = self.listed != Listed::Learner;
+                let voter = self.list_status != MemberListStatus::Learner;
                 observed.reported_role = Some(if voter {
                     ReportedRole::Voter
                 } else {
                     ReportedRole::Learner
                 });
             }
-            Step::Perform(Operation::Inquire | Operation::WriteToken) => {
+            Step::Perform(Operation::QueryDataOwnership | Operation::WriteClusterToken) => {
                 prop_assert!(false, "no IDs are read here, and no token is damaged");
             }
-            Step::Leave | Step::Verify | Step::Done | Step::Refuse(_) => {}
+            Step::LeaveRunning | Step::VerifyPeerConnections | Step::Done | Step::Refuse(_) => {}
         }
         Ok(())
     }
 
     /// A new run knows only the state of the server and the cluster.
-    fn forget(&mut self) {
-        self.observed.initial_members_started = None;
-        self.observed.reported_role = None;
-        self.observed.cluster = None;
-        self.observed.leader_moves = 0;
+    fn reset_run_memory(&mut self) {
+        self.member.initial_members_started = None;
+        self.member.reported_role = None;
+        self.member.cluster = None;
+        self.member.leader_move_attempts = 0;
     }
 }
 
 /// As a server is in this state of an adoption.
-fn adopting(observed: Case) -> Case {
+fn align_with_adoption_stage(observed: MemberFixture) -> MemberFixture {
     match observed.adoption {
         None => observed,
-        Some(Adoption::Runs | Adoption::Stopped | Adoption::NotImported) => Case {
-            token: None,
-            permit: None,
-            service: Service::Stopped,
+        Some(
+            AdoptionStage::ForeignServiceRunning | AdoptionStage::ForeignServiceStopped | AdoptionStage::NotImported,
+        ) => MemberFixture {
+            cluster_token: None,
+            bootstrap_permit_token: None,
+            service: MemberServiceState::Stopped,
             ..observed
         },
-        Some(stage) => Case {
-            token: Some("t".to_owned()),
-            permit: None,
-            data: Data::Member,
-            service: if stage == Adoption::Renaming {
-                Service::Running
+        Some(stage) => MemberFixture {
+            cluster_token: Some("t".to_owned()),
+            bootstrap_permit_token: None,
+            data: DataDirState::MemberData,
+            service: if stage == AdoptionStage::UpdatingPeerUrl {
+                MemberServiceState::Running
             } else {
-                Service::Stopped
+                MemberServiceState::Stopped
             },
-            port_taken: None,
+            port_in_use: None,
             ..observed
         },
     }
 }
 
 fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
-    let token = prop_oneof![1 => Just(None), 4 => Just(Some("t".to_owned())), 1 => Just(Some("other".to_owned()))];
-    let data = prop_oneof![3 => Just(Data::Empty), 2 => Just(Data::Member), 1 => Just(Data::Other)];
-    let service = prop_oneof![Just(Service::Stopped), Just(Service::Running), Just(Service::Failed)];
+    let cluster_token =
+        prop_oneof![1 => Just(None), 4 => Just(Some("t".to_owned())), 1 => Just(Some("other".to_owned()))];
+    let data = prop_oneof![3 => Just(DataDirState::Empty), 2 => Just(DataDirState::MemberData), 1 => Just(DataDirState::ForeignFiles)];
+    let service = prop_oneof![
+        Just(MemberServiceState::Stopped),
+        Just(MemberServiceState::Running),
+        Just(MemberServiceState::Failed)
+    ];
     let port = prop_oneof![5 => Just(None), 1 => Just(Some((2380, "nginx".to_owned())))];
-    let listed = prop_oneof![
-        Just(Listed::Not),
-        Just(Listed::Unstarted),
-        Just(Listed::Voter),
-        Just(Listed::Learner)
+    let list_status = prop_oneof![
+        Just(MemberListStatus::NotListed),
+        Just(MemberListStatus::Unstarted),
+        Just(MemberListStatus::Voter),
+        Just(MemberListStatus::Learner)
     ];
     let flags = (
         any::<bool>(),
@@ -283,72 +305,75 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
         any::<bool>(),
         any::<bool>(),
     );
-    let observed = (token.clone(), token, data, service, flags, port).prop_map(
+    let observed = (cluster_token.clone(), cluster_token, data, service, flags, port).prop_map(
         |(
-            permit,
-            token,
+            bootstrap_permit_token,
+            cluster_token,
             data,
             service,
-            (permit_fits, installed, restart_needed, peers_moved, expired, ended),
-            port_taken,
+            (permit_matches_peer_urls, files_are_up_to_date, restart_needed, peer_addresses_changed, expired, ended),
+            port_in_use,
         )| {
-            Case {
-                permit,
-                permit_fits,
-                token,
+            MemberFixture {
+                bootstrap_permit_token,
+                permit_matches_peer_urls,
+                cluster_token,
                 data,
-                restored: false,
+                data_is_from_snapshot: false,
                 service,
-                installed,
-                restart_needed: restart_needed && !installed,
-                expired: expired && !ended && restart_needed && !installed,
-                ca_has_expired: ended && restart_needed && !installed,
-                peers_moved,
-                port_taken,
-                ..permitted()
+                files_are_up_to_date,
+                restart_needed: restart_needed && !files_are_up_to_date,
+                certificate_has_expired: expired && !ended && restart_needed && !files_are_up_to_date,
+                ca_has_expired: ended && restart_needed && !files_are_up_to_date,
+                peer_addresses_changed,
+                port_in_use,
+                ..with_bootstrap_permit()
             }
         },
     );
     let adoption = prop_oneof![
         8 => Just(None),
-        1 => Just(Some(Adoption::Runs)),
-        1 => Just(Some(Adoption::Stopped)),
-        1 => Just(Some(Adoption::NotImported)),
-        1 => Just(Some(Adoption::Begun)),
-        1 => Just(Some(Adoption::Renaming)),
+        1 => Just(Some(AdoptionStage::ForeignServiceRunning)),
+        1 => Just(Some(AdoptionStage::ForeignServiceStopped)),
+        1 => Just(Some(AdoptionStage::NotImported)),
+        1 => Just(Some(AdoptionStage::HandoverBegun)),
+        1 => Just(Some(AdoptionStage::UpdatingPeerUrl)),
     ];
     (
         observed,
-        listed,
+        list_status,
         0usize..8,
         0usize..8,
         0usize..5,
         any::<bool>(),
         any::<bool>(),
         adoption,
-        prop_oneof![3 => Just(PeerUrl::OnlyDesired), 1 => Just(PeerUrl::Both), 1 => Just(PeerUrl::Other)],
+        prop_oneof![3 => Just(ListedPeerUrls::OnlyDesired), 1 => Just(ListedPeerUrls::DesiredAndOld), 1 => Just(ListedPeerUrls::OnlyOld)],
     )
         .prop_map(
-            |(observed, listed, others, healthy, elsewhere, leads, others_wait, adoption, url)| MemberSimulation {
-                url,
-                leads: leads && listed == Listed::Voter,
-                observed: adopting(Case {
-                    others_wait,
+            |(observed, list_status, other_voters, healthy, elsewhere, leads, others_await_restart, adoption, listed_peer_urls)| MemberSimulation {
+                listed_peer_urls,
+                is_leader: leads && list_status == MemberListStatus::Voter,
+                member: align_with_adoption_stage(MemberFixture {
+                    others_await_restart,
                     adoption,
                     ..observed
                 }),
-                listed,
-                others,
-                healthy: healthy.min(others),
-                started_elsewhere: elsewhere,
-                caught_up: false,
-                foundings: 0,
+                list_status,
+                other_voters,
+                healthy_other_voters: healthy.min(other_voters),
+                other_initial_members_started: elsewhere,
+                has_caught_up: false,
+                bootstrap_count: 0,
             },
         )
 }
 
-fn is_end(step: &Step) -> bool {
-    matches!(step, Step::Leave | Step::Verify | Step::Done | Step::Refuse(_))
+fn is_final_step(step: &Step) -> bool {
+    matches!(
+        step,
+        Step::LeaveRunning | Step::VerifyPeerConnections | Step::Done | Step::Refuse(_)
+    )
 }
 
 proptest! {
@@ -359,32 +384,32 @@ proptest! {
 
     /// Interrupted after any steps and begun again, it ends, founds once at most, and a second run changes nothing.
     #[test]
-    fn it_ends_wherever_it_is_interrupted(
-        mut world in any_simulation(), is_initial_member in any::<bool>(), verify in any::<bool>(), initial_member_count in 1usize..6,
-        peer_url_differs in any::<bool>(),
+    fn reconciling_terminates_wherever_it_is_interrupted(
+        mut world in any_simulation(), is_initial_member in any::<bool>(), verify_peer_connections in any::<bool>(), initial_member_count in 1usize..6,
+        listed_peer_url_may_differ in any::<bool>(),
         interruptions in prop::collection::vec(1usize..4, 0..6)
     ) {
-        let desired = Desired { initial_member_count, is_initial_member, verify, peer_url_differs, ..desired() };
+        let desired = DesiredMember { initial_member_count, is_initial_member, verify_peer_connections, listed_peer_url_may_differ, ..desired_initial_member() };
         let mut interruptions = interruptions.into_iter();
         let mut left = interruptions.next();
         for _ in 0..64 {
-            let step = next_step(&world.observed, &desired);
-            if is_end(&step) {
-                prop_assert!(world.foundings <= 1);
+            let step = next_step(&world.member, &desired);
+            if is_final_step(&step) {
+                prop_assert!(world.bootstrap_count <= 1);
                 if !matches!(step, Step::Refuse(_)) {
-                    world.forget();
+                    world.reset_run_memory();
                     for _ in 0..8 {
-                        let again = next_step(&world.observed, &desired);
-                        if is_end(&again) {
+                        let again = next_step(&world.member, &desired);
+                        if is_final_step(&again) {
                             // This world counts the others alone, and with few of them there is nothing to ask.
-                            let unsettled = again == Step::Refuse(MemberRefusal::Unsettled) && !world.cluster_has_quorum();
+                            let unsettled = again == Step::Refuse(MemberRefusal::OldPeerUrlStillListed) && !world.cluster_has_quorum();
                             prop_assert!(unsettled || !matches!(again, Step::Refuse(_)));
                             return Ok(());
                         }
-                        prop_assert!(!peer_url_differs || world.url == PeerUrl::OnlyDesired || !world.cluster_has_quorum(), "{:?} is left", world.url);
+                        prop_assert!(!listed_peer_url_may_differ || world.listed_peer_urls == ListedPeerUrls::OnlyDesired || !world.cluster_has_quorum(), "{:?} is left", world.listed_peer_urls);
                         let looks = matches!(again, Step::Perform(Operation::CountStartedInitialMembers) | Step::AwaitHealth | Step::ObserveCluster);
-                        let late = again == Step::Promote;
-                        prop_assert!(looks || late || !verify, "a second run changes something: {again:?}");
+                        let late = again == Step::PromoteToVoter;
+                        prop_assert!(looks || late || !verify_peer_connections, "a second run changes something: {again:?}");
                         world.perform(&again)?;
                     }
                     prop_assert!(false, "the second run has no end");
@@ -395,28 +420,28 @@ proptest! {
             if let Some(steps) = left.as_mut() {
                 *steps -= 1;
                 if *steps == 0 {
-                    world.forget();
+                    world.reset_run_memory();
                     left = interruptions.next();
                 }
             }
         }
-        prop_assert!(false, "no end: {:?}", world.observed);
+        prop_assert!(false, "no end: {:?}", world.member);
     }
 
     /// A member with another server's data is never started, restarted, used for a change, or reported as healthy.
     #[test]
-    fn a_copy_never_runs_by_our_doing(mut world in any_simulation(), is_initial_member in any::<bool>(), verify in any::<bool>(), peer_url_differs in any::<bool>()) {
-        let desired = Desired { is_initial_member, verify, peer_url_differs, ..desired() };
-        world.observed.data = Data::Member;
-        world.observed.permit = None;
+    fn a_member_with_copied_data_is_never_started(mut world in any_simulation(), is_initial_member in any::<bool>(), verify_peer_connections in any::<bool>(), listed_peer_url_may_differ in any::<bool>()) {
+        let desired = DesiredMember { is_initial_member, verify_peer_connections, listed_peer_url_may_differ, ..desired_initial_member() };
+        world.member.data = DataDirState::MemberData;
+        world.member.bootstrap_permit_token = None;
         for _ in 0..16 {
             // It is known as soon as the cluster was looked at, or the member was asked.
-            world.observed.copied = world.observed.cluster.is_some() || world.observed.reported_role.is_some();
-            let step = next_step(&world.observed, &desired);
-            let starts = matches!(step, Step::Install(start) if start != Start::No) || step == Step::Perform(Operation::Adopt);
-            prop_assert!(!starts || world.observed.adoption == Some(Adoption::Begun), "it is started: {step:?}");
-            prop_assert!(!matches!(step, Step::MoveLeader | Step::Verify | Step::Promote), "{step:?}");
-            if is_end(&step) || starts {
+            world.member.has_copied_data = world.member.cluster.is_some() || world.member.reported_role.is_some();
+            let step = next_step(&world.member, &desired);
+            let starts = matches!(step, Step::InstallAndStart(start) if start != StartMode::KeepRunning) || step == Step::Perform(Operation::AdoptFromForeignService);
+            prop_assert!(!starts || world.member.adoption == Some(AdoptionStage::HandoverBegun), "it is started: {step:?}");
+            prop_assert!(!matches!(step, Step::MoveLeader | Step::VerifyPeerConnections | Step::PromoteToVoter), "{step:?}");
+            if is_final_step(&step) || starts {
                 break;
             }
             world.perform(&step)?;
@@ -425,9 +450,9 @@ proptest! {
 
     #[test]
     fn foreign_data_is_never_touched(world in any_simulation(), is_initial_member in any::<bool>()) {
-        let desired = Desired { is_initial_member, ..desired() };
-        let observed = Case { adoption: None, ..world.observed };
-        if observed.data == Data::Other || (observed.data == Data::Member && observed.token.as_deref() != Some("t")) {
+        let desired = DesiredMember { is_initial_member, ..desired_initial_member() };
+        let observed = MemberFixture { adoption: None, ..world.member };
+        if observed.data == DataDirState::ForeignFiles || (observed.data == DataDirState::MemberData && observed.cluster_token.as_deref() != Some("t")) {
             prop_assert!(matches!(next_step(&observed, &desired), Step::Refuse(_)));
         }
     }

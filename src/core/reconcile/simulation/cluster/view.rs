@@ -7,11 +7,11 @@ use async_trait::async_trait;
 
 use super::{Cluster, Places, address, holding, names, went_down};
 use crate::core::membership::k3s::ObservedServer;
-use crate::core::membership::k3s::own_data::recognised;
+use crate::core::membership::k3s::data_ownership::servers_with_recognized_data;
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::preflight::{self, Findings, Outcome, Pair};
-use crate::core::membership::rerouting::NewPath;
-use crate::core::membership::server_location::{self, Misplaced};
+use crate::core::membership::preflight::{self, DialOutcome, DialedPair, PreflightMeasurements};
+use crate::core::membership::rerouting::NewPathTest;
+use crate::core::membership::server_location::{self, LocationError};
 use crate::core::reconcile::cleanup::{Cause, CleanupBackend, CleanupReport, Failure, Members};
 use crate::core::reconcile::cluster::{Backend, Change, Each, Observed, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
@@ -83,16 +83,16 @@ impl View<'_> {
             let machine = &world.machines[server];
             let mut holding = holding(machine, self.ports);
             if machine.port_taken && (!machine.runs() || self.change.moved.contains(&name(server))) {
-                holding.ports_taken.push((2380, "nginx".to_owned()));
+                holding.ports_in_use.push((2380, "nginx".to_owned()));
             }
             Ok(Observed {
                 holding,
                 runs: machine.runs(),
-                machine: server_location::Machine {
-                    system: Some(format!("machine {server}")),
-                    member: machine.files.map(|_| name(server)),
-                    other_token: None,
-                    addresses: BTreeSet::from([address(server)]),
+                machine: server_location::MachineIdentity {
+                    system_id: Some(format!("machine {server}")),
+                    member_name: machine.files.map(|_| name(server)),
+                    other_cluster_token: None,
+                    interface_addresses: BTreeSet::from([address(server)]),
                 },
                 aside: Vec::new(),
             })
@@ -112,13 +112,15 @@ fn recognise(world: &Simulation, token: u32, servers: &mut BTreeMap<String, Obse
         .filter_map(|(server, machine)| Some((name(server), machine.log?.history.to_string())))
         .collect();
     let reached = servers.iter().filter_map(|(name, seen)| match seen {
-        ObservedServer::Reached(holding) => Some((name.as_str(), (holding, authorities.get(name).map(String::as_str)))),
-        ObservedServer::Unreached(_) => None,
+        ObservedServer::Reachable(holding) => {
+            Some((name.as_str(), (holding, authorities.get(name).map(String::as_str))))
+        }
+        ObservedServer::Unreachable(_) => None,
     });
-    let own = recognised(&token.to_string(), servers.len(), &reached.collect());
+    let own = servers_with_recognized_data(&token.to_string(), servers.len(), &reached.collect());
     for name in own.into_iter().map(str::to_owned).collect::<Vec<_>>() {
-        if let Some(ObservedServer::Reached(holding)) = servers.get_mut(&name) {
-            holding.id = Some(token.to_string());
+        if let Some(ObservedServer::Reachable(holding)) = servers.get_mut(&name) {
+            holding.cluster_id = Some(token.to_string());
         }
     }
 }
@@ -138,7 +140,7 @@ impl Backend for View<'_> {
         let (staying, leaving) = tokio::join!(each(&staying), each(leave));
         let mut k3s = self.cluster.simulation.lock().k3s_on_all(self.servers);
         for (name, _) in staying.iter().filter(|(_, seen)| seen.is_err()) {
-            k3s.insert(name.clone(), ObservedServer::Unreached("down".to_owned()));
+            k3s.insert(name.clone(), ObservedServer::Unreachable("down".to_owned()));
         }
         if self.cluster.previous.is_some() {
             recognise(&self.cluster.simulation.lock(), self.cluster.token, &mut k3s);
@@ -147,7 +149,7 @@ impl Backend for View<'_> {
             .values()
             .chain(leaving.values())
             .flatten()
-            .any(|seen| seen.machine.member.is_some());
+            .any(|seen| seen.machine.member_name.is_some());
         self.borrowed.store(lends, Ordering::Relaxed);
         ObservedFleet { staying, leaving, k3s }
     }
@@ -156,7 +158,11 @@ impl Backend for View<'_> {
         look.clone()
     }
 
-    async fn find_misdirected_addresses(&self, _: &Self::Observations, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn find_misdirected_addresses(
+        &self,
+        _: &Self::Observations,
+        _: &Each,
+    ) -> BTreeMap<String, Vec<LocationError>> {
         BTreeMap::new()
     }
 
@@ -165,7 +171,7 @@ impl Backend for View<'_> {
     }
 
     /// Only the paths to [`Places::closed`] are returned: after any other change of an address, the old path is dead.
-    async fn try_new_paths(&self, _: &ObservedFleet, _: &BTreeSet<String>) -> Vec<NewPath> {
+    async fn try_new_paths(&self, _: &ObservedFleet, _: &BTreeSet<String>) -> Vec<NewPathTest> {
         self.cluster.simulation.moment().await;
         let world = self.cluster.simulation.lock();
         let pairs = self
@@ -174,36 +180,36 @@ impl Backend for View<'_> {
             .flat_map(|from| self.places.closed.iter().map(move |to| (*from, *to)));
         let working =
             pairs.filter(|(from, to)| from != to && world.machines[*to].runs() && world.are_connected(*from, *to));
-        let path = |(from, to)| NewPath {
-            pair: Pair {
+        let path = |(from, to)| NewPathTest {
+            pair: DialedPair {
                 from: name(from),
                 to: name(to),
                 address: address(to).to_string(),
                 port: 2380,
-                may_be_apart: false,
-                linked: false,
+                may_be_at_different_sites: false,
+                uses_ssh_link: false,
                 expected_sources: Vec::new(),
-                outcome: Outcome::Closed("no answer".to_owned()),
+                outcome: DialOutcome::PortClosed("no answer".to_owned()),
             },
-            awaits_listener: false,
+            listens_only_after_restart: false,
         };
         working.map(path).collect()
     }
 
-    async fn preflight(&self, look: &ObservedFleet, fresh: &BTreeSet<String>) -> Findings {
+    async fn preflight(&self, look: &ObservedFleet, fresh: &BTreeSet<String>) -> PreflightMeasurements {
         self.cluster.simulation.moment().await;
         let tried = |name: &&String| fresh.contains(*name) || self.change.moved.contains(*name);
         let servers = look.staying.iter().filter(|(name, _)| tried(name));
         let servers = servers.filter_map(|(name, seen)| {
-            let found = preflight::Server {
-                ports_taken: seen.as_ref().ok()?.holding.ports_taken.clone(),
-                ..preflight::Server::default()
+            let found = preflight::ServerMeasurements {
+                ports_in_use: seen.as_ref().ok()?.holding.ports_in_use.clone(),
+                ..preflight::ServerMeasurements::default()
             };
             Some((name.clone(), found))
         });
-        Findings {
+        PreflightMeasurements {
             servers: servers.collect(),
-            ..Findings::default()
+            ..PreflightMeasurements::default()
         }
     }
 

@@ -4,8 +4,12 @@ use super::super::history::voters;
 use super::super::machine::{Server, Servers};
 use super::super::turn::name;
 use super::{Simulation, Survey};
-use crate::core::membership::consistency::{Disagreement, Hash, Reading, Subject, compare};
-use crate::core::membership::older_state::{Known, Shown, evidence, keeps_name};
+use crate::core::membership::consistency::{
+    ComparedCluster, DataDivergence, KeyValueHash, VoterDataSample, find_divergence,
+};
+use crate::core::membership::outdated_state::{
+    KnownTokensAndCas, ServerTokenAndCas, find_outdated_state_evidence, keeps_hosts_file_entry,
+};
 
 impl Simulation {
     /// A member that joins gets the leader's database.
@@ -27,28 +31,28 @@ impl Simulation {
     }
 
     /// `fleet/members/comparison.rs`.
-    pub(crate) fn compare(&self, survey: &Survey) -> Option<Disagreement> {
+    pub(crate) fn compare(&self, survey: &Survey) -> Option<DataDivergence> {
         let answering = voters(&survey.list).filter(|(id, _)| survey.healthy.contains_key(id));
-        let readings = answering.map(|(id, one)| Reading {
-            id: id.into(),
+        let readings = answering.map(|(id, one)| VoterDataSample {
+            member_id: id.into(),
             server: name(one.server),
-            behind: None,
-            hash: self.machines[one.server].running_log().map(|log| Hash {
-                version: survey.healthy[&id].to_string(),
-                compaction: 0,
+            stale_revision: None,
+            hash: self.machines[one.server].running_log().map(|log| KeyValueHash {
+                etcd_version: survey.healthy[&id].to_string(),
+                compact_revision: 0,
                 value: log.damaged.into(),
             }),
         });
-        let subject = Subject {
-            voters: voters(&survey.list).count(),
-            ..Subject::default()
+        let subject = ComparedCluster {
+            voter_count: voters(&survey.list).count(),
+            ..ComparedCluster::default()
         };
-        compare(subject, &readings.collect::<Vec<_>>())
+        find_divergence(subject, &readings.collect::<Vec<_>>())
     }
 
     /// `blocks/resource/cluster/older.rs`.
     pub(crate) fn is_newer_than(&self, token: u32, authority: u32, servers: &Servers) -> bool {
-        let known = Known {
+        let known = KnownTokensAndCas {
             tokens: [token.to_string()].into(),
             cas: [authority.to_string()].into(),
         };
@@ -64,13 +68,13 @@ impl Simulation {
                         .map(|_| machine.ca_generation.to_string())
                         .collect()
                 };
-                let shown = Shown {
+                let shown = ServerTokenAndCas {
                     token: machine.token.map(|token| token.to_string()),
                     trusted_cas: [trusted(), trusted()],
                 };
                 (name(*server), shown)
             });
-        evidence(&known, &reached.collect()).is_some()
+        find_outdated_state_evidence(&known, &reached.collect()).is_some()
     }
 
     /// `backend/etcd/cluster/strangers.rs`: whether the name of this server stays in the views. `known` are the servers of state and plan.
@@ -81,6 +85,6 @@ impl Simulation {
         let list = self
             .survey(known, Server::MAX)
             .map(|survey| survey.to_member_list(known));
-        keeps_name(&name(server), list.as_ref())
+        keeps_hosts_file_entry(&name(server), list.as_ref())
     }
 }

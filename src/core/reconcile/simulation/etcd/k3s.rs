@@ -1,7 +1,7 @@
 //! The things that k3s does by itself: it founds alone, adds itself as a learner, and promotes learners.
 
 use super::*;
-use crate::core::membership::k3s::{Data, Holding, ObservedServer};
+use crate::core::membership::k3s::{DatastoreState, ObservedServer, ServerContents};
 use crate::core::reconcile::simulation::machine::Servers;
 use crate::core::reconcile::simulation::turn::name;
 
@@ -78,20 +78,20 @@ impl Simulation {
     pub(crate) fn k3s_on(&self, server: Server) -> ObservedServer {
         let machine = &self.machines[server];
         if !machine.up {
-            return ObservedServer::Unreached("down".to_owned());
+            return ObservedServer::Unreachable("down".to_owned());
         }
-        ObservedServer::Reached(Holding {
-            id: machine.token.map(|token| token.to_string()),
-            permit: machine.permit.is_some(),
+        ObservedServer::Reachable(ServerContents {
+            cluster_id: machine.token.map(|token| token.to_string()),
+            has_bootstrap_permit: machine.permit.is_some(),
             has_bootstrapped_marker: machine.has_bootstrapped_marker,
-            unmounted: machine.missing_mount(),
+            unmounted_mount_point: machine.missing_mount(),
             data: match machine.log {
-                Some(_) if machine.tombstone => Data::Removed,
-                Some(_) => Data::Etcd,
-                None => Data::Empty,
+                Some(_) if machine.tombstone => DatastoreState::RemovedMemberData,
+                Some(_) => DatastoreState::EtcdData,
+                None => DatastoreState::Empty,
             },
-            runs: machine.runs() || machine.process == Process::Crashed,
-            ..Holding::default()
+            is_running: machine.runs() || machine.process == Process::Crashed,
+            ..ServerContents::default()
         })
     }
 

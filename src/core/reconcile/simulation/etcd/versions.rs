@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::super::call::Why;
 use super::super::machine::{Process, Server};
 use super::Simulation;
-use crate::core::membership::member::{MemberVersionReport, Versions};
+use crate::core::membership::member::{ClusterVersions, MemberVersionReport};
 
 impl Simulation {
     /// The leader sets the cluster's version, and the members that it reaches convert their data.
@@ -50,7 +50,7 @@ impl Simulation {
     }
 
     /// The answers of the members on these servers. A member that has no leader does not answer.
-    pub(crate) fn versions_for(&self, own: Server, servers: &BTreeSet<Server>, from: Option<u64>) -> Versions {
+    pub(crate) fn versions_for(&self, own: Server, servers: &BTreeSet<Server>, from: Option<u64>) -> ClusterVersions {
         let says = |server: &Server| {
             let machine = &self.machines[*server];
             let (Process::Running(files), Some(log), true) = (machine.process, machine.log, machine.knows_leader)
@@ -59,17 +59,18 @@ impl Simulation {
             };
             let tells = files.minor >= 6;
             Some(MemberVersionReport {
-                own: *server == own,
-                runs: files.minor,
-                storage: tells.then_some(log.minor),
-                downgrade: self.histories[log.history].downgrade.filter(|_| tells),
+                is_changing_member: *server == own,
+                running_minor: files.minor,
+                storage_minor: tells.then_some(log.minor),
+                downgrade_target: self.histories[log.history].downgrade.filter(|_| tells),
             })
         };
         let reports: Vec<MemberVersionReport> = servers.iter().filter_map(says).collect();
-        Versions {
-            silent: servers.len() - reports.len(),
+        ClusterVersions {
+            unresponsive_count: servers.len() - reports.len(),
             reports,
-            data_is_newer: from.is_some_and(|from| self.machines[own].log.is_some_and(|log| log.minor >= from)),
+            stopped_member_has_newer_data: from
+                .is_some_and(|from| self.machines[own].log.is_some_and(|log| log.minor >= from)),
         }
     }
 

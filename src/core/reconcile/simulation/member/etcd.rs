@@ -1,7 +1,7 @@
 //! The operations of etcd as a service of its own, on simulated servers.
 
 use super::*;
-use crate::core::membership::member::{Inquiry, Versions};
+use crate::core::membership::member::{ClusterVersions, OwnershipEvidence};
 
 #[async_trait]
 impl member::etcd::Backend for Member<'_> {
@@ -27,7 +27,7 @@ impl member::etcd::Backend for Member<'_> {
         })
     }
 
-    async fn versions(&self, from: Option<u64>) -> Result<Versions, Why> {
+    async fn versions(&self, from: Option<u64>) -> Result<ClusterVersions, Why> {
         self.script(|world| Ok(world.versions_for(self.plan.server, &self.plan.servers, from)))
             .await
     }
@@ -37,11 +37,11 @@ impl member::etcd::Backend for Member<'_> {
         self.script(|world| world.set_downgrade(self.plan.server, target)).await
     }
 
-    async fn inquire(&self, seen: &Machine, survey: Option<&Survey>) -> Result<Inquiry, Why> {
+    async fn inquire(&self, seen: &Machine, survey: Option<&Survey>) -> Result<OwnershipEvidence, Why> {
         self.simulation.moment().await;
-        Ok(Inquiry {
+        Ok(OwnershipEvidence {
             cluster_id: survey.map(|survey| survey.history as u64),
-            runs_elsewhere: seen.runs_elsewhere,
+            member_runs_elsewhere: seen.runs_elsewhere,
         })
     }
 

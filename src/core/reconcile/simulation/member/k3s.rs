@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 
 use super::*;
-use crate::core::membership::k3s::step::Unlisted;
-use crate::core::membership::k3s::{Other, shared};
+use crate::core::membership::k3s::step::UnlistedReason;
+use crate::core::membership::k3s::{OtherServerState, shared_options};
 use crate::core::reconcile::member::k3s::ObservedFleet;
 use crate::core::reconcile::simulation::turn::server;
 
 impl Member<'_> {
     /// `install::start`: files, permit, and a restart.
-    pub(super) fn start_k3s(&self, world: &mut Simulation, start: Start) -> Result<(), Why> {
+    pub(super) fn start_k3s(&self, world: &mut Simulation, start: StartMode) -> Result<(), Why> {
         let server = self.plan.server;
         let machine = &mut world.machines[server];
         (machine.restart_pending, machine.resting) = (true, false);
@@ -20,8 +20,8 @@ impl Member<'_> {
         machine.peers.clone_from(&self.plan.ports);
         machine.give_to(Some(self.plan.object.clone()));
         match start {
-            Start::Bootstrap => (machine.permit, machine.joining) = (Some(self.token), None),
-            Start::Join => (machine.permit, machine.joining) = (None, Some(List::new())),
+            StartMode::Bootstrap => (machine.permit, machine.joining) = (Some(self.token), None),
+            StartMode::Join => (machine.permit, machine.joining) = (None, Some(List::new())),
             _ => {}
         }
         machine.enabled = true;
@@ -29,7 +29,7 @@ impl Member<'_> {
         if let Err(violation) = world.restart(server) {
             world.violated(violation);
         }
-        if start == Start::Restart && !world.machines[server].runs() {
+        if start == StartMode::Restart && !world.machines[server].runs() {
             world.machines[server].lost_by = Some(self.process.number);
             world.note("not back from its restart");
             return Err(Why::NotStarted);
@@ -52,7 +52,7 @@ impl member::k3s::Fleet for Member<'_> {
         }
     }
 
-    async fn others(&self) -> Vec<Other> {
+    async fn others(&self) -> Vec<OtherServerState> {
         self.simulation.moment().await;
         let world = self.simulation.lock();
         let others = self.plan.servers.iter().filter(|other| **other != self.plan.server);
@@ -60,7 +60,13 @@ impl member::k3s::Fleet for Member<'_> {
             .map(|other| &world.machines[*other])
             .filter(|machine| machine.up && machine.files.is_some());
         others
-            .map(|machine| if machine.runs() { Other::Well } else { Other::Stopped })
+            .map(|machine| {
+                if machine.runs() {
+                    OtherServerState::Running
+                } else {
+                    OtherServerState::Stopped
+                }
+            })
             .collect()
     }
 
@@ -80,8 +86,8 @@ impl member::k3s::Backend for Member<'_> {
         self.plan.servers.len()
     }
 
-    fn options(&self) -> shared::Shared {
-        shared::Shared::from_config(&BTreeMap::new())
+    fn options(&self) -> shared_options::SharedOptions {
+        shared_options::SharedOptions::from_config(&BTreeMap::new())
     }
 
     async fn prepare(&self, _: &Machine) -> Result<Machine, Why> {
@@ -92,8 +98,8 @@ impl member::k3s::Backend for Member<'_> {
         Ok(())
     }
 
-    fn unlisted(&self, _: &Survey) -> Unlisted {
-        Unlisted::Removed
+    fn unlisted(&self, _: &Survey) -> UnlistedReason {
+        UnlistedReason::Removed
     }
 
     fn is_in_doubt(&self) -> bool {

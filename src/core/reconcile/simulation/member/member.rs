@@ -49,7 +49,7 @@ impl Member<'_> {
         &self,
         world: &mut Simulation,
         seen: &Machine,
-        start: Start,
+        start: StartMode,
         list: Option<&List>,
     ) -> Result<(), Why> {
         let MemberPlan {
@@ -63,27 +63,30 @@ impl Member<'_> {
             world.violated(format!("s{server} trusts a retired CA again"));
         }
         let machine = &mut world.machines[*server];
-        let starts = matches!(start, Start::Bootstrap | Start::Join | Start::Resume);
+        let starts = matches!(
+            start,
+            StartMode::Bootstrap | StartMode::Join | StartMode::ResumeWithData
+        );
         match start {
-            Start::AsItIs => machine.resting = false,
-            Start::Snapshot => machine.restart_pending = true,
+            StartMode::WithOldFiles => machine.resting = false,
+            StartMode::RestartForRaftSnapshot => machine.restart_pending = true,
             _ => {
                 if machine.permit.is_some() {
                     machine.bootstrap_peers.clone_from(ports);
                 }
-                machine.restart_pending |= start == Start::Restart || (starts && !self.is_installed(seen));
+                machine.restart_pending |= start == StartMode::Restart || (starts && !self.is_installed(seen));
                 machine.files = Some(*settings);
                 machine.give_to(Some(self.plan.object.clone()));
                 machine.peers.clone_from(ports);
                 machine.enabled = true;
                 machine.resting = false;
-                if let (Start::Join, Some(list)) = (start, list) {
+                if let (StartMode::Join, Some(list)) = (start, list) {
                     machine.token = Some(self.token);
                     machine.joining = Some(list.clone());
                 }
             }
         }
-        if start == Start::Bootstrap
+        if start == StartMode::Bootstrap
             && let Err(violation) = world.restore(*server)
         {
             world.violated(violation);
@@ -91,31 +94,35 @@ impl Member<'_> {
         world.survives(*server)?;
         let ran = world.machines[*server].runs();
         let started = match start {
-            Start::No => Ok(()),
-            Start::Snapshot | Start::Restart => world.restart(*server),
+            StartMode::KeepRunning => Ok(()),
+            StartMode::RestartForRaftSnapshot | StartMode::Restart => world.restart(*server),
             // systemd may have started it meanwhile, with the files that there were.
-            Start::Bootstrap | Start::Join | Start::Resume | Start::AsItIs if ran => Ok(()),
-            Start::Bootstrap | Start::Join | Start::Resume | Start::AsItIs => world.start(*server),
+            StartMode::Bootstrap | StartMode::Join | StartMode::ResumeWithData | StartMode::WithOldFiles if ran => {
+                Ok(())
+            }
+            StartMode::Bootstrap | StartMode::Join | StartMode::ResumeWithData | StartMode::WithOldFiles => {
+                world.start(*server)
+            }
         };
         if let Err(violation) = started {
             world.violated(violation);
         }
         let machine = &mut world.machines[*server];
-        if start == Start::Restart || (!ran && starts) {
+        if start == StartMode::Restart || (!ran && starts) {
             machine.restart_pending = false;
         }
-        if start != Start::No && !machine.runs() {
-            if matches!(start, Start::Restart | Start::Snapshot) {
+        if start != StartMode::KeepRunning && !machine.runs() {
+            if matches!(start, StartMode::Restart | StartMode::RestartForRaftSnapshot) {
                 machine.lost_by = Some(self.process.number);
                 world.note("not back from its restart");
             }
             return Err(Why::NotStarted);
         }
-        if let (Start::Snapshot, Some(log)) = (start, &mut machine.log) {
+        if let (StartMode::RestartForRaftSnapshot, Some(log)) = (start, &mut machine.log) {
             log.old_entries = false;
             world.note("snapshot");
         }
-        if start == Start::AsItIs && self.plan.peer_url_differs {
+        if start == StartMode::WithOldFiles && self.plan.peer_url_differs {
             world.note("started at its former port");
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! What each refusal tells its reader to do. Nothing here sees the world. An arm quotes the words that it follows, and has no effect without them.
 
 use crate::core::membership::bootstrap::BootstrapRefusal;
-use crate::core::membership::k3s::NotNow;
+use crate::core::membership::k3s::K3sChangeRefusal;
 use crate::core::membership::leaving::LeavingRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::remedy::Remedy;
@@ -68,7 +68,7 @@ type Quotes = Vec<(&'static str, UserAction)>;
 fn actions_advised_by(refusal: &impl ToString, quotes: Quotes) -> Vec<UserAction> {
     let text = refusal.to_string();
     let found = quotes.into_iter().filter(|(words, _)| text.contains(words));
-    let remedies = [Remedy::PostponeRemoval, Remedy::DeclareMembers].into_iter();
+    let remedies = [Remedy::PostponeRemoval, Remedy::AddMemberResources].into_iter();
     let remedies = remedies.filter(|remedy| text.contains(&remedy.to_string()));
     found
         .map(|(_, deed)| deed)
@@ -83,60 +83,84 @@ fn start_members_advice() -> Quotes {
 fn member_refusal_advice(refusal: &MemberRefusal) -> Quotes {
     use MemberRefusal::*;
     match refusal {
-        NoCluster | Quorum { .. } | TooFewHealthyToAddMember { .. } | Restart { .. } | Unsettled | NoQuorum => {
-            start_members_advice()
-        }
+        NoClusterToJoin
+        | NoQuorumToRemoveOldMember { .. }
+        | TooFewHealthyToAddMember { .. }
+        | RestartWouldLoseQuorum { .. }
+        | OldPeerUrlStillListed
+        | NoQuorum => start_members_advice(),
         DowngradeNotReady => vec![
             ("Bring back", UserAction::StartOthers),
             ("remove it from `servers`", UserAction::DropEmptyServers),
         ],
-        Unrecognised => vec![("bring the other members back", UserAction::StartOthers)],
-        StartedOnly => vec![
+        UnrecognizedData => vec![("bring the other members back", UserAction::StartOthers)],
+        StartedWithOldSettings => vec![
             ("Start the other members", UserAction::StartOthers),
             ("back as they were", UserAction::RevertSettings),
         ],
-        JoinFirst { .. } => vec![
+        OthersMustJoinFirst { .. } => vec![
             ("revert that change", UserAction::RevertVersion),
             ("remove it from `servers`", UserAction::DropEmptyServers),
         ],
-        Version { minor, last } => vec![("Set `version`", UserAction::SetVersion(last + u64::from(minor > last)))],
-        Skew { minor, other } => vec![("Set `version`", UserAction::SetVersion((minor - 1).max(*other)))],
-        JoinsApart { other, .. } => vec![("et `version`", UserAction::SetVersion(*other))],
-        Unlisted => vec![("Stop the member's service", UserAction::Stop)],
-        K3s(NotNow::Apart | NotNow::OtherAddress) => vec![("stop k3s", UserAction::Stop)],
-        K3s(NotNow::UnresponsiveLearner) => vec![
+        DataVersionIncompatible {
+            desired_minor,
+            last_minor,
+        } => vec![(
+            "Set `version`",
+            UserAction::SetVersion(last_minor + u64::from(desired_minor > last_minor)),
+        )],
+        VersionSkew {
+            desired_minor,
+            other_minor,
+        } => vec![(
+            "Set `version`",
+            UserAction::SetVersion((desired_minor - 1).max(*other_minor)),
+        )],
+        JoinVersionMismatch { other_minor, .. } => vec![("et `version`", UserAction::SetVersion(*other_minor))],
+        RunningButNotListed => vec![("Stop the member's service", UserAction::Stop)],
+        K3s(K3sChangeRefusal::SplitBrain | K3sChangeRefusal::ListedAtOtherAddress) => {
+            vec![("stop k3s", UserAction::Stop)]
+        }
+        K3s(K3sChangeRefusal::UnresponsiveLearner) => vec![
             ("Repair that server", UserAction::StartOthers),
             ("remove it from the configuration", UserAction::DropEmptyServers),
         ],
         ForeignServiceStopped => vec![("Start that service", UserAction::StartOthers)],
-        RestartFirst(closed) => vec![(
+        PeersMustRestartFirst(closed) => vec![(
             "If that restart is refused too, remove the new servers",
             UserAction::PostponeJoins(closed.clone()),
         )],
         // No simulated server has such a disk.
-        DiskInData(_) => vec![],
-        Copied => vec![("copied or outdated data", UserAction::MendData)],
+        MountPointInsideData(_) => vec![],
+        CopiedData => vec![("copied or outdated data", UserAction::MendData)],
         // These say to apply again.
-        JoinUnreachable | Rerouted | K3s(NotNow::InDoubt | NotNow::BootstrapInProgress(_)) => vec![],
+        NoPeerToJoinThrough
+        | QuorumLostAtNewAddresses
+        | K3s(K3sChangeRefusal::MemberListUnconfirmed | K3sChangeRefusal::BootstrapInProgress(_)) => vec![],
         // Their causes have ended or are not simulated, so one that lasts is a circle.
-        ForeignData | Unmounted(_) | RunsElsewhere | TokenGone | DataElsewhere(_) | OtherCluster(_) => vec![],
-        PortTaken(..) | ClusterLost | Disagree(_) | CaExpired | NotImported | WalDeleted | UnstartedVoter(_) => {
+        ForeignData
+        | DataDiskUnmounted(_)
+        | RunsOnOtherMachine
+        | TokenAndIdsUnreadable
+        | DataInOtherDirectory(_)
+        | OtherCluster(_) => vec![],
+        PortInUse(..) | AllDataLost | DataDiffers(_) | CaExpired | NotImported | WalDeleted | UnstartedVoter(_) => {
             vec![]
         }
-        K3s(NotNow::Differs(..) | NotNow::InTheWay(..)) => vec![],
+        K3s(K3sChangeRefusal::SharedOptionsDiffer(..) | K3sChangeRefusal::BlockedByServer(..)) => vec![],
     }
 }
 
 fn removal_refusal_advice(refusal: &LeavingRefusal) -> Quotes {
     use LeavingRefusal::*;
     match refusal {
-        Quorum { .. } | NoQuorum => start_members_advice(),
-        LastOne => vec![
+        WouldLoseQuorum { .. } | NoQuorum => start_members_advice(),
+        LastMember => vec![
             ("terraform state rm", UserAction::ForgetDeposed),
             ("remove this member in the next", UserAction::KeepServers),
         ],
-        Awaited { .. } => vec![("If this member is down, put it back", UserAction::KeepIfDown)],
-        LastServer | Disagree(_) => vec![],
+        OthersNotJoinedYet { .. } => vec![("If this member is down, put it back", UserAction::KeepIfDown)],
+        LastRunningServer | DataDiffers(_) => vec![],
     }
 }
 
@@ -147,6 +171,11 @@ fn bootstrap_refusal_advice(refusal: &BootstrapRefusal) -> Quotes {
         // The plan's warning has the recovery that it points to.
         PermitLost => vec![],
         K3s(_) => vec![("use a different server", UserAction::RevertServers)],
-        Unreached(_) | HoldsData(_) | HoldsUnknownData(_) | Unmounted(_) | OtherCluster(_) | PortTaken(..) => vec![],
+        Unreachable(_)
+        | HasMemberData(_)
+        | HasUnknownClusterData(_)
+        | DataDiskUnmounted(_)
+        | OtherCluster(_)
+        | PortInUse(..) => vec![],
     }
 }

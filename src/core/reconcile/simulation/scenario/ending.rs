@@ -1,7 +1,7 @@
 //! How a story ends: all faults go, the user applies until nothing changes any more, and takes the whole cluster down.
 
 use super::{End, SERVERS, Stage, boot, wipe};
-use crate::core::membership::k3s::{K3sRefusal, NotNow};
+use crate::core::membership::k3s::{K3sChangeRefusal, K3sRefusal};
 use crate::core::membership::remedy::Remedy;
 use crate::core::membership::{bootstrap, leaving, member, quorum};
 use crate::core::reconcile::simulation::call::Why;
@@ -84,7 +84,7 @@ impl Stage {
         let waits = |(_, why): &(_, Why)| {
             matches!(
                 why,
-                Why::Late | Why::Member(member::MemberRefusal::K3s(NotNow::BootstrapInProgress(_)))
+                Why::Late | Why::Member(member::MemberRefusal::K3s(K3sChangeRefusal::BootstrapInProgress(_)))
             )
         };
         let world = self.simulation();
@@ -124,12 +124,14 @@ impl Stage {
     pub(super) fn describe_dead_end(&self, last: &End) -> Violation {
         let remedy = self.state.way_to_quorum(&self.simulation());
         let name = match &remedy {
-            Some(Remedy::Connect) if !self.copies().is_empty() => "copy without a leader",
-            Some(Remedy::Connect) if !self.can_live() && self.has_outdated_list() => "outdated member list",
-            Some(Remedy::Restore | Remedy::RestoreDatabase { .. }) if self.has_only_learners() => {
+            Some(Remedy::RepairPeerConnections) if !self.copies().is_empty() => "copy without a leader",
+            Some(Remedy::RepairPeerConnections) if !self.can_live() && self.has_outdated_list() => {
+                "outdated member list"
+            }
+            Some(Remedy::RestoreFromSnapshot | Remedy::RestoreFromDatabaseFile { .. }) if self.has_only_learners() => {
                 "only a learner is whole"
             }
-            Some(Remedy::BringBack { .. }) => "voter without a server",
+            Some(Remedy::BringServersBack { .. }) => "voter without a server",
             None if self.state.members().is_empty() && !self.simulation().listed().is_subset(&self.state.servers()) => {
                 "unknown voter without a warning"
             }
@@ -387,13 +389,13 @@ fn needs_another_configuration(why: &Why) -> bool {
         Why::Join(_) | Why::StillInUse | Why::HoldsData | Why::ServerRemovalRefused(_) => true,
         Why::Member(refusal) => matches!(
             refusal,
-            member::MemberRefusal::Skew { .. }
-                | member::MemberRefusal::JoinsApart { .. }
-                | member::MemberRefusal::JoinFirst { .. }
-                | member::MemberRefusal::Version { .. }
-                | member::MemberRefusal::K3s(NotNow::UnresponsiveLearner)
+            member::MemberRefusal::VersionSkew { .. }
+                | member::MemberRefusal::JoinVersionMismatch { .. }
+                | member::MemberRefusal::OthersMustJoinFirst { .. }
+                | member::MemberRefusal::DataVersionIncompatible { .. }
+                | member::MemberRefusal::K3s(K3sChangeRefusal::UnresponsiveLearner)
         ),
-        Why::Leaving(refusal) => matches!(refusal, leaving::LeavingRefusal::LastOne),
+        Why::Leaving(refusal) => matches!(refusal, leaving::LeavingRefusal::LastMember),
         Why::BootstrapRefused(refusals) => refusals.iter().any(|one| match one {
             // The server was down when a previous cluster was destroyed. That destroy gave the command that clears it.
             bootstrap::BootstrapRefusal::K3s(refusal) => matches!(refusal, K3sRefusal::OtherCluster { .. }),

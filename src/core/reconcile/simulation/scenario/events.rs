@@ -215,11 +215,11 @@ impl Stage {
         let (world, servers) = (self.simulation.clone(), self.state.servers());
         let history = self.simulation().machines[survivor].log.map_or(0, |log| log.history);
         let wanted = recovery::RecoveryRequest {
-            before: self.state.token().unwrap_or_default().to_string(),
-            after: self.token.to_string(),
+            old_token: self.state.token().unwrap_or_default().to_string(),
+            new_token: self.token.to_string(),
             survivor: name(survivor),
-            lost: names(&lost),
-            removed: [].into(),
+            lost_servers: names(&lost),
+            removed_servers: [].into(),
         };
         let backend = Recovering {
             simulation: &world,
@@ -281,11 +281,11 @@ impl Stage {
         };
         self.token += 1;
         let wanted = recovery::RecoveryRequest {
-            before: before.to_string(),
-            after: self.token.to_string(),
+            old_token: before.to_string(),
+            new_token: self.token.to_string(),
             survivor: name(survivor),
-            lost: names(&lost),
-            removed: [].into(),
+            lost_servers: names(&lost),
+            removed_servers: [].into(),
         };
         let backend = Recovering {
             simulation: &world,

@@ -8,7 +8,7 @@
 use super::advice::{self, UserAction};
 use super::{End, Stage, wipe};
 use crate::core::membership::member::MemberRefusal;
-use crate::core::membership::member_state::{Cause, MemberState};
+use crate::core::membership::member_state::{MemberState, StartFailure};
 use crate::core::membership::recovery::RecoveryRefusal;
 use crate::core::membership::remedy::Remedy;
 use crate::core::reconcile::recover::RecoveryError;
@@ -27,7 +27,7 @@ fn is_restart_refused_too(closed: &[String], last: &End, now: &End) -> bool {
     };
     let closed = servers(closed);
     last.iter()
-        .any(|(_, why)| matches!(why, Why::Member(MemberRefusal::RestartFirst(_))))
+        .any(|(_, why)| matches!(why, Why::Member(MemberRefusal::PeersMustRestartFirst(_))))
         && now.iter().any(|(at, _)| at.is_some_and(|at| closed.contains(&at)))
 }
 
@@ -93,10 +93,10 @@ impl Stage {
             return Ok(());
         };
         // `cluster-lost`: "If the configuration has further servers, apply first".
-        if remedy == Remedy::Restore && !self.config.servers.is_subset(&self.state.servers()) {
+        if remedy == Remedy::RestoreFromSnapshot && !self.config.servers.is_subset(&self.state.servers()) {
             return Ok(());
         }
-        if remedy.starts_over() {
+        if remedy.creates_new_cluster() {
             self.judge_recovery()?;
         }
         self.follow(&remedy).await
@@ -217,19 +217,19 @@ impl Stage {
     async fn follow(&mut self, remedy: &Remedy) -> Result<(), Violation> {
         self.log_event(|| format!("the user follows {remedy:?}"));
         match remedy {
-            Remedy::Repair {
+            Remedy::RepairMember {
                 server,
-                cause: Cause::Exits,
+                cause: StartFailure::ExitsForUnknownReason,
             } => servers([server]).into_iter().for_each(|at| self.revert_port(at)),
             // All servers are back and connected, and the configuration has no option that stops a member.
-            Remedy::Apply | Remedy::Connect | Remedy::Repair { .. } => {}
-            Remedy::BringBack { servers: named } => self.recover_if_voters_lost(servers(named)).await?,
-            Remedy::DeclareMembers => self.config.members.clone_from(&self.config.servers),
+            Remedy::ApplyToStartMembers | Remedy::RepairPeerConnections | Remedy::RepairMember { .. } => {}
+            Remedy::BringServersBack { servers: named } => self.recover_if_voters_lost(servers(named)).await?,
+            Remedy::AddMemberResources => self.config.members.clone_from(&self.config.servers),
             Remedy::PostponeRemoval => {
                 self.revert_servers();
                 self.mend_others_first().await?;
             }
-            Remedy::Replace { server, .. } => {
+            Remedy::ReplaceMember { server, .. } => {
                 for server in &servers([server]) & &self.config.members {
                     self.replace(server, "member that can't start replaced").await?;
                 }
@@ -237,7 +237,11 @@ impl Stage {
             Remedy::MoveDataAsideByHand { server, .. } => servers([server])
                 .into_iter()
                 .for_each(|at| wipe(&mut self.simulation(), at)),
-            Remedy::Recover { survivors, lost, .. } => self.recover_by_guide(servers(survivors), servers(lost)).await?,
+            Remedy::RecoverFromSurvivor {
+                survivors,
+                lost_servers,
+                ..
+            } => self.recover_by_guide(servers(survivors), servers(lost_servers)).await?,
             Remedy::RaiseQuota { .. } => {
                 self.simulation().note("quota raised");
                 self.config.member_settings.options += 1;
@@ -262,7 +266,8 @@ impl Stage {
                 (self.config.servers, self.config.members) = (desired.servers, desired.members);
             }
             // The user has no snapshot, and no story raises the alarm.
-            Remedy::Restore | Remedy::RestoreDatabase { .. } | Remedy::StopSuspect { .. } => {}
+            Remedy::RestoreFromSnapshot | Remedy::RestoreFromDatabaseFile { .. } | Remedy::StopCorruptMember { .. } => {
+            }
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! A whole cluster is rolled back to a snapshot. The first attempt meets faults, and may be killed.
 
 use super::*;
-use crate::core::membership::rollback::Rollback;
+use crate::core::membership::rollback::RollbackRequest;
 use crate::core::reconcile::roll_back::roll_back;
 use crate::core::reconcile::simulation::cluster::names;
 use crate::core::reconcile::simulation::recover::Recovering;
@@ -18,11 +18,11 @@ impl Stage {
             return Ok(());
         };
         self.token += 1;
-        let rollback = Rollback {
-            before: before.to_string(),
-            after: self.token.to_string(),
-            lost: names(&lost),
-            ..Rollback::default()
+        let rollback = RollbackRequest {
+            old_token: before.to_string(),
+            new_token: self.token.to_string(),
+            lost_servers: names(&lost),
+            ..RollbackRequest::default()
         };
         let world = self.simulation.clone();
         let backend = RollingBack(Recovering {

@@ -9,9 +9,9 @@ use super::super::leave::{self, Leave};
 use super::super::shared::Shared;
 use super::super::turn::{Process, name};
 use super::{ActiveCall, Delete, Made, Planned, Run};
-use crate::core::membership::incarnation::is_superseded;
 use crate::core::membership::leaving::{ClusterPlan, DeleteReason};
-use crate::core::membership::member_state::Strangers;
+use crate::core::membership::member_state::OtherClusterServers;
+use crate::core::membership::object_id::is_superseded_by_newer_object;
 
 /// Terraform plans so many members at once that it comes to their cluster in time.
 const SEVERAL: usize = 4;
@@ -79,17 +79,17 @@ impl Run {
         let late = self.parallelism < SEVERAL && !self.destroys && world.lock().chance.once_in(2);
         match self.after {
             Some(_) if process.number == self.processes[0].number && !late => ClusterPlan::Stays,
-            None if !late => ClusterPlan::Goes,
+            None if !late => ClusterPlan::MayBeDestroyed,
             _ => ClusterPlan::Unknown,
         }
     }
 }
 
 impl Delete {
-    fn strangers(&self, world: &Shared, token: u32) -> Strangers {
+    fn strangers(&self, world: &Shared, token: u32) -> OtherClusterServers {
         let world = world.lock();
         let standing = |server: &usize| (name(*server), world.machines[*server].member_state(token));
-        Strangers::among(&self.servers.iter().map(standing).collect())
+        OtherClusterServers::from_member_states(&self.servers.iter().map(standing).collect())
     }
 
     /// Whether the member's server says that it belongs to another object. One that is down says nothing.
@@ -100,7 +100,9 @@ impl Delete {
             return newest != self.object;
         }
         let machine = &world.machines[self.server];
-        machine.up && machine.token == Some(token) && is_superseded(Some(&self.object), machine.object.as_ref())
+        machine.up
+            && machine.token == Some(token)
+            && is_superseded_by_newer_object(Some(&self.object), machine.object.as_ref())
     }
 }
 
@@ -115,7 +117,7 @@ async fn make(
     match planned {
         Planned::Delete(delete) => {
             let made = Made::Delete(delete.clone());
-            if delete.delete_reason == DeleteReason::Gone
+            if delete.delete_reason == DeleteReason::PermanentRemoval
                 && (delete.superseded || delete.has_successor(simulation, process, token).await)
             {
                 simulation.lock().note("left to its new object");
@@ -124,7 +126,7 @@ async fn make(
                 }
                 return (made, Outcome::Done);
             }
-            if delete.strangers(simulation, token).are_all {
+            if delete.strangers(simulation, token).no_own_member_is_left {
                 simulation.lock().note("left to another cluster");
                 return (made, Outcome::Done);
             }

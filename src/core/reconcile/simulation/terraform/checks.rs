@@ -1,8 +1,8 @@
 //! The checks of a plan that compare the state with the configuration and with the servers.
 
 use super::{Config, PlanRefused, State};
-use crate::core::membership::member::joins_without_restart;
-use crate::core::membership::ordering::is_deadlock;
+use crate::core::membership::member::can_join_without_restart;
+use crate::core::membership::ordering::joins_and_restarts_deadlock;
 use crate::core::reconcile::simulation::cluster::names;
 use crate::core::reconcile::simulation::etcd::Simulation;
 use crate::core::reconcile::simulation::machine::Servers;
@@ -38,8 +38,8 @@ impl State {
         });
         match upgraded.find(|(server, member)| {
             let staying = world.versions_for(**server, &(&member.servers & &config.servers), None);
-            is_deadlock(&names(&member.servers).iter().collect(), &planned.iter().collect())
-                && !joins_without_restart(config.member_settings.minor, &staying.reports)
+            joins_and_restarts_deadlock(&names(&member.servers).iter().collect(), &planned.iter().collect())
+                && !can_join_without_restart(config.member_settings.minor, &staying.reports)
         }) {
             Some((_, member)) => Err(PlanRefused::TwoApplies {
                 running_minor: member.running_minor,

@@ -1,7 +1,7 @@
 //! The simulated refresh.
 
 use super::state::State;
-use crate::core::membership::incarnation::is_superseded;
+use crate::core::membership::object_id::is_superseded_by_newer_object;
 use crate::core::reconcile::simulation::cluster::refreshed;
 use crate::core::reconcile::simulation::etcd::Simulation;
 use crate::core::reconcile::simulation::history::{initial_member_id, url};
@@ -43,7 +43,7 @@ impl State {
             state.drift |= machine.peers != state.ports || machine.foreign || machine.adopting;
             state.drift |= world.k3s && machine.restart_pending;
             state.drift |= !world.k3s && machine.token.is_none();
-            state.drift |= is_superseded(Some(&state.object), machine.object.as_ref());
+            state.drift |= is_superseded_by_newer_object(Some(&state.object), machine.object.as_ref());
             state.other_url = false;
             state.runs = machine.runs();
             let log = machine.log.as_ref();

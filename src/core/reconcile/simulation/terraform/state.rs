@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Delete, Planned};
-use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::membership::leaving::DeleteReason;
-use crate::core::membership::phase::Phase;
+use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::reconcile::simulation::cluster::Previous;
 use crate::core::reconcile::simulation::machine::{Addresses, MemberSettings, Ports, Server, Servers};
 
@@ -16,7 +16,7 @@ pub(super) struct ClusterState {
     pub ports: Ports,
     pub addresses: Addresses,
     pub initial_members: Servers,
-    pub phase: Phase,
+    pub phase: BootstrapPhase,
     pub tainted: bool,
     /// A server's view is not what it should be.
     pub views_differ: bool,
@@ -26,7 +26,7 @@ pub(super) struct ClusterState {
 
 #[derive(Clone, Debug)]
 pub(super) struct MemberState {
-    pub object: Incarnation,
+    pub object: TerraformObjectId,
     pub servers: Servers,
     pub ports: Ports,
     pub addresses: Addresses,
@@ -54,7 +54,7 @@ impl ClusterState {
             servers: self.servers.clone(),
             initial_members: self.initial_members.clone(),
             is_bootstrapped: founded == Some(true),
-            stranded: self.phase == Phase::Stranded,
+            stranded: self.phase == BootstrapPhase::NeedsNewPermits,
             recovers: self.recovers,
         }
     }
@@ -106,7 +106,7 @@ impl State {
     /// The deletes of the objects that have successors.
     pub(super) fn deletes_of_deposed(&self) -> impl Iterator<Item = Planned> {
         let deposed = self.deposed.iter();
-        deposed.map(|(server, one)| Planned::Delete(one.delete(*server, DeleteReason::Gone)))
+        deposed.map(|(server, one)| Planned::Delete(one.delete(*server, DeleteReason::PermanentRemoval)))
     }
 
     /// The newest of a server's objects that have successors.
@@ -114,7 +114,7 @@ impl State {
         self.deposed.iter().rposition(|(other, _)| *other == server)
     }
 
-    pub(super) fn forget(&mut self, server: Server, object: &Incarnation) {
+    pub(super) fn forget(&mut self, server: Server, object: &TerraformObjectId) {
         self.members
             .retain(|other, one| *other != server || one.object != *object);
         self.deposed
@@ -124,13 +124,13 @@ impl State {
     pub(crate) fn is_bootstrapped(&self) -> bool {
         self.cluster
             .as_ref()
-            .is_some_and(|cluster| cluster.phase == Phase::Bootstrapped)
+            .is_some_and(|cluster| cluster.phase == BootstrapPhase::Bootstrapped)
     }
 
     pub(crate) fn is_stranded(&self) -> bool {
         self.cluster
             .as_ref()
-            .is_some_and(|cluster| cluster.phase == Phase::Stranded)
+            .is_some_and(|cluster| cluster.phase == BootstrapPhase::NeedsNewPermits)
     }
 
     pub(crate) fn token(&self) -> Option<u32> {
@@ -141,7 +141,8 @@ impl State {
     pub(crate) fn recover(&mut self, token: u32, survivor: Server, lost: &Servers) {
         self.members.retain(|server, _| !lost.contains(server));
         if let Some(cluster) = &mut self.cluster {
-            (cluster.token, cluster.initial_members, cluster.phase) = (token, [survivor].into(), Phase::Bootstrapped);
+            (cluster.token, cluster.initial_members, cluster.phase) =
+                (token, [survivor].into(), BootstrapPhase::Bootstrapped);
             (cluster.recovers, cluster.views_differ) = (true, true);
         }
     }

@@ -17,20 +17,20 @@ impl State {
         let token = self.token()?;
         let standing = |server: Server| (name(server), world.machines[server].member_state(token));
         let standings: BTreeMap<_, _> = self.servers().into_iter().map(standing).collect();
-        if standings.values().any(|standing| *standing == MemberState::Serves) {
+        if standings.values().any(|standing| *standing == MemberState::Serving) {
             return None;
         }
         let says = |server: Server| Some((name(server), world.query_membership_report(server)?));
         let said = self.servers().into_iter().filter_map(says).collect();
         let all = || standings.keys().cloned();
-        let with_data = all().filter(|name| standings[name].has_vote()).collect();
-        let voters = voters::count(all().collect(), &with_data, &said)
+        let with_data = all().filter(|name| standings[name].has_data_to_vote_with()).collect();
+        let voters = voters::voters_for_quorum_check(all().collect(), &with_data, &said)
             .into_iter()
             .map(|name| {
                 let standing = standings.get(&name).cloned();
-                (name, standing.unwrap_or(MemberState::NotReached))
+                (name, standing.unwrap_or(MemberState::Unreachable))
             });
-        Some(Remedy::for_quorum("main", "/data", &voters.collect()))
+        Some(Remedy::to_regain_quorum("main", "/data", &voters.collect()))
     }
 
     /// `of_strangers` of `fleet/members/health_checks.rs`: started voters in neither the state nor the configuration, each with its history.
@@ -52,10 +52,17 @@ impl State {
     /// The repair of damaged files on this server, unless the advice is to wait for a quorum.
     pub(crate) fn way_to_data(&self, world: &Simulation, at: Server) -> Option<Remedy> {
         let is_damaged = world.machines[at].member_state(self.token()?).has_damaged_files();
-        let (server, unit, folder) = (name(at), String::new(), String::new());
+        let (server, service_unit, data_dir) = (name(at), String::new(), String::new());
         (is_damaged && self.way_to_quorum(world).is_none()).then(|| match self.members.contains_key(&at) {
-            true => Remedy::Replace { block: "", server },
-            false => Remedy::MoveDataAsideByHand { server, unit, folder },
+            true => Remedy::ReplaceMember {
+                resource_type: "",
+                server,
+            },
+            false => Remedy::MoveDataAsideByHand {
+                server,
+                service_unit,
+                data_dir,
+            },
         })
     }
 }

@@ -8,9 +8,9 @@ use std::fmt;
 
 /// The identity of one object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Incarnation(String);
+pub struct TerraformObjectId(String);
 
-impl Incarnation {
+impl TerraformObjectId {
     /// One as it was written down; none where the text is not one word.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
@@ -19,14 +19,17 @@ impl Incarnation {
     }
 }
 
-impl fmt::Display for Incarnation {
+impl fmt::Display for TerraformObjectId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
 /// Whether the thing belongs to a newer object than `own`. Objects of older versions have no identity, and neither has what they made.
-pub fn is_superseded(own: Option<&Incarnation>, of_the_thing: Option<&Incarnation>) -> bool {
+pub fn is_superseded_by_newer_object(
+    own: Option<&TerraformObjectId>,
+    of_the_thing: Option<&TerraformObjectId>,
+) -> bool {
     of_the_thing.is_some() && of_the_thing != own
 }
 
@@ -36,15 +39,15 @@ mod tests {
 
     #[test]
     fn only_a_different_recorded_owner_supersedes_an_object() {
-        let one = |text| Incarnation::parse(text);
+        let one = |text| TerraformObjectId::parse(text);
         let (old, new) = (one("0a"), one("1b\n"));
-        assert!(is_superseded(old.as_ref(), new.as_ref()));
-        assert!(!is_superseded(new.as_ref(), new.as_ref()));
+        assert!(is_superseded_by_newer_object(old.as_ref(), new.as_ref()));
+        assert!(!is_superseded_by_newer_object(new.as_ref(), new.as_ref()));
         // Made by an older version, and replaced by this one.
-        assert!(is_superseded(None, new.as_ref()));
-        assert!(!is_superseded(None, None));
+        assert!(is_superseded_by_newer_object(None, new.as_ref()));
+        assert!(!is_superseded_by_newer_object(None, None));
         // The machine was set up again, or what is there was made by an older version.
-        assert!(!is_superseded(old.as_ref(), None));
+        assert!(!is_superseded_by_newer_object(old.as_ref(), None));
         for bad in ["", " ", "two words", "a;b"] {
             assert_eq!(one(bad), None);
         }

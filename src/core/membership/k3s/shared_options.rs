@@ -6,11 +6,11 @@ use std::fmt;
 use std::net::Ipv4Addr;
 
 /// Of these options one is the way the cluster was made: addresses and names of services, pods and tokens follow from it.
-const FIXED: [&str; 4] = ["cluster-cidr", "service-cidr", "cluster-dns", "cluster-domain"];
+const IMMUTABLE_OPTIONS: [&str; 4] = ["cluster-cidr", "service-cidr", "cluster-dns", "cluster-domain"];
 /// The one thing of `disable` that k3s compares.
-const DISABLED: (&str, &str) = ("disable", "servicelb");
+const COMPARED_DISABLE_ENTRY: (&str, &str) = ("disable", "servicelb");
 /// The options that are true or false.
-const SWITCHES: [&str; 8] = [
+const BOOLEAN_OPTIONS: [&str; 8] = [
     "disable-cloud-controller",
     "disable-helm-controller",
     "disable-network-policy",
@@ -21,7 +21,7 @@ const SWITCHES: [&str; 8] = [
     "supervisor-metrics",
 ];
 /// The others, and what they are where nothing is said.
-const TEXTS: [(&str, &str); 7] = [
+const STRING_OPTION_DEFAULTS: [(&str, &str); 7] = [
     // k3s compares no paths. But a joining server logs in with its agent token, and the provider gives each token a file of another name.
     ("agent-token-file", ""),
     ("cluster-cidr", "10.42.0.0/16"),
@@ -34,24 +34,28 @@ const TEXTS: [(&str, &str); 7] = [
 
 /// A server's values of these options, with defaults, as k3s compares them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shared(BTreeMap<&'static str, String>);
+pub struct SharedOptions(BTreeMap<&'static str, String>);
 
 /// An option in which two servers differ, or a server before and after.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Difference {
+pub struct OptionDifference {
     pub option: &'static str,
-    pub own: String,
+    pub own_value: String,
     /// The other server's value, or this server's previous one.
-    pub other: String,
+    pub other_value: String,
 }
 
-impl fmt::Display for Difference {
+impl fmt::Display for OptionDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is {:?} and not {:?}", self.option, self.own, self.other)
+        write!(
+            f,
+            "{} is {:?} and not {:?}",
+            self.option, self.own_value, self.other_value
+        )
     }
 }
 
-impl Shared {
+impl SharedOptions {
     #[must_use]
     pub fn from_config(options: &BTreeMap<String, Vec<String>>) -> Self {
         let given = |name: &str| {
@@ -63,13 +67,13 @@ impl Shared {
                 .collect::<Vec<_>>()
         };
         let mut all = BTreeMap::new();
-        for name in SWITCHES {
+        for name in BOOLEAN_OPTIONS {
             let on = given(name)
                 .last()
                 .is_some_and(|value| ["true", "t", "1"].contains(&value.to_ascii_lowercase().as_str()));
             all.insert(name, on.to_string());
         }
-        for (name, default) in TEXTS {
+        for (name, default) in STRING_OPTION_DEFAULTS {
             let values = given(name);
             all.insert(
                 name,
@@ -80,12 +84,12 @@ impl Shared {
                 },
             );
         }
-        let (disable, what) = DISABLED;
+        let (disable, what) = COMPARED_DISABLE_ENTRY;
         let disabled = given(disable).iter().any(|one| one == what);
         all.insert(disable, if disabled { what.to_owned() } else { String::new() });
         let names = given("cluster-dns");
         let names = match names.is_empty() {
-            true => all["service-cidr"].split(',').map(tenth).collect(),
+            true => all["service-cidr"].split(',').map(default_dns_address).collect(),
             false => names,
         };
         all.insert("cluster-dns", names.join(","));
@@ -93,20 +97,20 @@ impl Shared {
     }
 
     #[must_use]
-    pub fn is(&self, option: &str, value: &str) -> bool {
+    pub fn has_value(&self, option: &str, value: &str) -> bool {
         self.0.get(option).is_some_and(|own| own == value)
     }
 
     /// In what it differs from another server's.
     #[must_use]
-    pub fn differences(&self, other: &Self) -> Vec<Difference> {
+    pub fn differences(&self, other: &Self) -> Vec<OptionDifference> {
         let pairs = self.0.iter().zip(other.0.values());
-        let mut all: Vec<Difference> = pairs
+        let mut all: Vec<OptionDifference> = pairs
             .filter(|((_, own), other)| own != other)
-            .map(|((option, own), other)| Difference {
+            .map(|((option, own), other)| OptionDifference {
                 option,
-                own: own.clone(),
-                other: other.clone(),
+                own_value: own.clone(),
+                other_value: other.clone(),
             })
             .collect();
         // It follows from the range, which is named already.
@@ -118,15 +122,15 @@ impl Shared {
 
     /// The differences that need a new cluster: no restart can apply them.
     #[must_use]
-    pub fn impossible(&self, before: &Self) -> Vec<Difference> {
+    pub fn immutable_changes(&self, before: &Self) -> Vec<OptionDifference> {
         let mut all = self.differences(before);
-        all.retain(|one| FIXED.contains(&one.option));
+        all.retain(|one| IMMUTABLE_OPTIONS.contains(&one.option));
         all
     }
 }
 
 /// Where k3s has the DNS of a range of services unless it is told.
-fn tenth(range: &str) -> String {
+fn default_dns_address(range: &str) -> String {
     let first = range
         .split_once('/')
         .and_then(|(first, _)| first.parse::<Ipv4Addr>().ok());
@@ -138,26 +142,30 @@ fn tenth(range: &str) -> String {
 
 /// Whether a server may join now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entry {
-    Open,
+pub enum JoinOptionsCheck {
+    OptionsMatch,
     /// Others are about to be restarted with the same options.
-    Await(String, Vec<Difference>),
+    WaitForRestart(String, Vec<OptionDifference>),
     /// k3s would refuse it: this server has others.
-    Differs(String, Vec<Difference>),
+    OptionsDiffer(String, Vec<OptionDifference>),
 }
 
 /// Decides on joining by comparing these options with those of the cluster's servers. If nothing differs, the server does not wait: a restart may
 /// need its vote.
 #[must_use]
-pub fn entry(own: &Shared, others: &BTreeMap<String, Shared>, restarts_wait: bool) -> Entry {
+pub fn check_join_options(
+    own: &SharedOptions,
+    others: &BTreeMap<String, SharedOptions>,
+    restarts_wait: bool,
+) -> JoinOptionsCheck {
     let differs = others
         .iter()
         .map(|(server, other)| (server.clone(), own.differences(other)))
         .find(|(_, differences)| !differences.is_empty());
     match differs {
-        None => Entry::Open,
-        Some((server, differences)) if restarts_wait => Entry::Await(server, differences),
-        Some((server, differences)) => Entry::Differs(server, differences),
+        None => JoinOptionsCheck::OptionsMatch,
+        Some((server, differences)) if restarts_wait => JoinOptionsCheck::WaitForRestart(server, differences),
+        Some((server, differences)) => JoinOptionsCheck::OptionsDiffer(server, differences),
     }
 }
 
@@ -167,8 +175,8 @@ mod tests {
 
     use super::*;
 
-    fn shared(options: &[(&str, &str)]) -> Shared {
-        Shared::from_config(
+    fn shared_options(options: &[(&str, &str)]) -> SharedOptions {
+        SharedOptions::from_config(
             &options
                 .iter()
                 .map(|(name, value)| ((*name).to_owned(), vec![(*value).to_owned()]))
@@ -178,7 +186,7 @@ mod tests {
 
     #[test]
     fn equal_options_in_other_forms_are_equal() {
-        let none = shared(&[]);
+        let none = shared_options(&[]);
         for same in [
             ("cluster-cidr", "10.42.0.0/16"),
             ("cluster-dns", "10.43.0.10"),
@@ -187,18 +195,21 @@ mod tests {
             ("flannel-backend", "vxlan"),
             ("node-label", "a=b"),
         ] {
-            assert_eq!(shared(&[same]), none, "{same:?}");
+            assert_eq!(shared_options(&[same]), none, "{same:?}");
         }
         let two: BTreeMap<_, _> = [("disable".to_owned(), vec!["traefik".to_owned(), "servicelb".to_owned()])].into();
-        assert_eq!(Shared::from_config(&two), shared(&[("disable", "servicelb")]));
-        assert_ne!(Shared::from_config(&two), none);
+        assert_eq!(
+            SharedOptions::from_config(&two),
+            shared_options(&[("disable", "servicelb")])
+        );
+        assert_ne!(SharedOptions::from_config(&two), none);
     }
 
     #[test]
     fn a_cluster_keeps_its_ranges_and_names_and_may_change_the_rest() {
-        let before = shared(&[]);
-        let changed = |option, value| shared(&[(option, value)]).impossible(&before);
-        let named = |differences: Vec<Difference>| differences.iter().map(|one| one.option).collect::<Vec<_>>();
+        let before = shared_options(&[]);
+        let changed = |option, value| shared_options(&[(option, value)]).immutable_changes(&before);
+        let named = |differences: Vec<OptionDifference>| differences.iter().map(|one| one.option).collect::<Vec<_>>();
         assert_eq!(named(changed("service-cidr", "10.96.0.0/16")), ["service-cidr"]);
         assert_eq!(named(changed("cluster-cidr", "10.52.0.0/16")), ["cluster-cidr"]);
         assert_eq!(named(changed("cluster-dns", "10.43.0.53")), ["cluster-dns"]);
@@ -211,35 +222,45 @@ mod tests {
 
     #[test]
     fn a_join_waits_for_restarts_that_make_the_others_agree() {
-        let (old, new) = (shared(&[]), shared(&[("disable-network-policy", "true")]));
-        let others = |all: &[(&str, &Shared)]| {
+        let (old, new) = (
+            shared_options(&[]),
+            shared_options(&[("disable-network-policy", "true")]),
+        );
+        let others = |all: &[(&str, &SharedOptions)]| {
             all.iter()
                 .map(|(name, one)| ((*name).to_owned(), (*one).clone()))
                 .collect()
         };
-        assert_eq!(entry(&new, &others(&[("a", &new)]), false), Entry::Open);
         assert_eq!(
-            entry(&new, &others(&[("a", &new)]), true),
-            Entry::Open,
+            check_join_options(&new, &others(&[("a", &new)]), false),
+            JoinOptionsCheck::OptionsMatch
+        );
+        assert_eq!(
+            check_join_options(&new, &others(&[("a", &new)]), true),
+            JoinOptionsCheck::OptionsMatch,
             "nothing to wait for"
         );
         let half = others(&[("a", &new), ("b", &old)]);
-        assert!(matches!(entry(&new, &half, true), Entry::Await(server, _) if server == "b"));
-        assert!(matches!(entry(&new, &half, false), Entry::Differs(server, _) if server == "b"));
+        assert!(
+            matches!(check_join_options(&new, &half, true), JoinOptionsCheck::WaitForRestart(server, _) if server == "b")
+        );
+        assert!(
+            matches!(check_join_options(&new, &half, false), JoinOptionsCheck::OptionsDiffer(server, _) if server == "b")
+        );
     }
 
     proptest! {
         /// Differences are symmetric, and no server differs from itself.
         #[test]
-        fn differences_have_two_sides(options in prop::collection::vec((0usize..4, "[a-c,]{0,3}"), 0..6)) {
+        fn differences_are_symmetric(options in prop::collection::vec((0usize..4, "[a-c,]{0,3}"), 0..6)) {
             let names = ["cluster-dns", "flannel-backend", "disable", "service-cidr"];
             let options: Vec<_> = options.iter().map(|(name, value)| (names[*name], value.as_str())).collect();
-            let (one, other) = (shared(&options), shared(&options[options.len() / 2..]));
+            let (one, other) = (shared_options(&options), shared_options(&options[options.len() / 2..]));
             prop_assert!(one.differences(&one).is_empty());
             let (there, back) = (one.differences(&other), other.differences(&one));
             prop_assert_eq!(there.len(), back.len());
             prop_assert_eq!(there.is_empty(), one == other);
-            prop_assert!(one.impossible(&other).iter().all(|found| there.contains(found)));
+            prop_assert!(one.immutable_changes(&other).iter().all(|found| there.contains(found)));
         }
     }
 }

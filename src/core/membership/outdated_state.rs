@@ -8,7 +8,7 @@ use super::member_list::MemberList;
 
 /// The token and the trusted CAs of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Shown {
+pub struct ServerTokenAndCas {
     pub token: Option<String>,
     /// The CAs for peers and those for clients. Each set is empty if its file is missing or unreadable, or all in it have expired.
     pub trusted_cas: [BTreeSet<String>; 2],
@@ -16,44 +16,50 @@ pub struct Shown {
 
 /// The tokens and CAs of state and configuration.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
+pub struct KnownTokensAndCas {
     pub tokens: BTreeSet<String>,
     pub cas: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Evidence {
+pub enum OutdatedStateEvidence {
     /// These servers share a token that is not known.
-    Token(Vec<String>),
+    UnknownToken(Vec<String>),
     /// These servers trust only CAs that are not known.
     UnknownCas(Vec<String>),
 }
 
 /// `servers` has those that were reached. One server that agrees with the state makes the others' differences drift.
-pub fn evidence(known: &Known, servers: &BTreeMap<String, Shown>) -> Option<Evidence> {
-    let names = |has: &dyn Fn(&Shown) -> bool| -> Vec<String> {
+pub fn find_outdated_state_evidence(
+    known: &KnownTokensAndCas,
+    servers: &BTreeMap<String, ServerTokenAndCas>,
+) -> Option<OutdatedStateEvidence> {
+    let names = |has: &dyn Fn(&ServerTokenAndCas) -> bool| -> Vec<String> {
         let having = servers.iter().filter(|(_, shown)| has(shown));
         having.map(|(name, _)| name.clone()).collect()
     };
     let tokens: BTreeSet<&String> = servers.values().filter_map(|shown| shown.token.as_ref()).collect();
     if tokens.len() == 1 && tokens.iter().all(|token| !known.tokens.contains(*token)) {
-        return Some(Evidence::Token(names(&|shown| shown.token.is_some())));
+        return Some(OutdatedStateEvidence::UnknownToken(names(&|shown| {
+            shown.token.is_some()
+        })));
     }
     (0..2).find_map(|kind| {
         let trusting = names(&|shown| !shown.trusted_cas[kind].is_empty());
         let is_unknown = servers
             .values()
             .all(|shown| shown.trusted_cas[kind].is_disjoint(&known.cas));
-        (is_unknown && !trusting.is_empty() && !known.cas.is_empty()).then_some(Evidence::UnknownCas(trusting))
+        (is_unknown && !trusting.is_empty() && !known.cas.is_empty())
+            .then_some(OutdatedStateEvidence::UnknownCas(trusting))
     })
 }
 
 /// Whether the name of a server that neither state nor configuration has stays in the hosts files. Without a member list it may be a voter's.
-pub fn keeps_name(server: &str, list: Option<&MemberList>) -> bool {
+pub fn keeps_hosts_file_entry(server: &str, list: Option<&MemberList>) -> bool {
     list.is_none_or(|list| {
         list.entries
             .iter()
-            .any(|one| one.voter && one.started && one.server.as_deref() == Some(server))
+            .any(|one| one.is_voter && one.has_started && one.server.as_deref() == Some(server))
     })
 }
 
@@ -70,25 +76,25 @@ mod tests {
                 .map(String::from)
                 .collect::<BTreeSet<_>>()
         };
-        let shown = |text: &str| Shown {
+        let shown = |text: &str| ServerTokenAndCas {
             token: set(&text[..1]).pop_first(),
             trusted_cas: [set(&text[1..]), set(&text[1..])],
         };
-        let known = Known {
+        let known = KnownTokensAndCas {
             tokens: set("t"),
             cas: set("A"),
         };
         let servers = (0..)
             .zip(servers.split(' '))
             .map(|(at, text): (u8, _)| (at.to_string(), shown(text)));
-        evidence(&known, &servers.collect()).map(|evidence| match evidence {
-            Evidence::Token(_) => "token",
-            Evidence::UnknownCas(_) => "CAs",
+        find_outdated_state_evidence(&known, &servers.collect()).map(|evidence| match evidence {
+            OutdatedStateEvidence::UnknownToken(_) => "token",
+            OutdatedStateEvidence::UnknownCas(_) => "CAs",
         })
     }
 
     #[test]
-    fn one_server_that_agrees_with_the_state_is_enough() {
+    fn a_state_is_not_outdated_if_one_server_agrees_with_it() {
         for (servers, wanted) in [
             ("tA tA tA", None),
             ("tAB tAB tB", None),

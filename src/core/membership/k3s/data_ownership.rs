@@ -3,21 +3,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Data, Holding};
+use super::{DatastoreState, ServerContents};
 
 /// A server that was reached, and the authority of the etcd in its data.
-pub type Witness<'a> = (&'a Holding, Option<&'a str>);
+pub type ServerWithEtcdCa<'a> = (&'a ServerContents, Option<&'a str>);
 
 /// The servers without an ID whose data is that of the existing cluster with this one. `servers`: how many the cluster has, reached or not.
-pub fn recognised<'a>(id: &str, servers: usize, reached: &BTreeMap<&'a str, Witness<'_>>) -> BTreeSet<&'a str> {
+pub fn servers_with_recognized_data<'a>(
+    id: &str,
+    servers: usize,
+    reached: &BTreeMap<&'a str, ServerWithEtcdCa<'_>>,
+) -> BTreeSet<&'a str> {
     let with_data = || {
-        reached
-            .iter()
-            .filter(|(_, (holding, _))| matches!(holding.data, Data::Etcd | Data::Removed))
+        reached.iter().filter(|(_, (holding, _))| {
+            matches!(
+                holding.data,
+                DatastoreState::EtcdData | DatastoreState::RemovedMemberData
+            )
+        })
     };
-    let is_marked = |holding: &Holding| {
+    let is_marked = |holding: &ServerContents| {
         holding
-            .id
+            .cluster_id
             .as_deref()
             .map_or(holding.has_bootstrapped_marker, |own| own == id)
     };
@@ -28,7 +35,7 @@ pub fn recognised<'a>(id: &str, servers: usize, reached: &BTreeMap<&'a str, Witn
         authorities = with_data().map(|(_, (_, authority))| *authority).collect();
     }
     let is_ours = |authority: Option<&str>| authority.is_some() && authorities.iter().eq([&authority]);
-    let own = with_data().filter(|(_, (holding, authority))| holding.id.is_none() && is_ours(*authority));
+    let own = with_data().filter(|(_, (holding, authority))| holding.cluster_id.is_none() && is_ours(*authority));
     own.map(|(name, _)| *name).collect()
 }
 
@@ -38,15 +45,15 @@ mod tests {
 
     /// Of three servers. Each that was reached has an ID or none, and the data of an authority.
     fn recognized_among(reached: &[(Option<&str>, &str)]) -> Vec<&'static str> {
-        let holding = |id: Option<&str>| Holding {
-            id: id.map(str::to_owned),
-            data: Data::Etcd,
-            ..Holding::default()
+        let holding = |id: Option<&str>| ServerContents {
+            cluster_id: id.map(str::to_owned),
+            data: DatastoreState::EtcdData,
+            ..ServerContents::default()
         };
         let holdings: Vec<_> = reached.iter().map(|(id, ca)| (holding(*id), Some(*ca))).collect();
         let named = ["a", "b", "c"].into_iter().zip(&holdings);
         let named = named.map(|(name, (holding, ca))| (name, (holding, *ca))).collect();
-        recognised("own", 3, &named).into_iter().collect()
+        servers_with_recognized_data("own", 3, &named).into_iter().collect()
     }
 
     #[test]
@@ -56,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn without_such_a_server_all_have_to_agree() {
+    fn without_a_known_server_all_must_have_the_same_ca() {
         assert_eq!(
             recognized_among(&[(None, "x"), (None, "x"), (None, "x")]),
             ["a", "b", "c"]

@@ -1,0 +1,203 @@
+//! What the state remembers of a cluster's founding. The marks on the servers go with their machines, so the state has to outlive them: a cluster
+//! that had a quorum is never founded again.
+//!
+//! The create of a cluster ends before its members start. So `Prepared` does not say that there never was a quorum. It only stays while enough
+//! servers can testify to that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::bootstrap::{self, BootstrapDecision};
+use super::{k3s, quorum};
+
+/// The attribute `founding`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BootstrapPhase {
+    /// The permits were issued. Members may have used them since.
+    PermitsIssued,
+    /// There never was a quorum, and new permits are needed.
+    NeedsNewPermits,
+    /// There was a quorum, or nothing can show that there was none.
+    Bootstrapped,
+}
+
+/// What a refresh concludes from the state and the servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RefreshedBootstrapState {
+    pub phase: BootstrapPhase,
+    /// Whether the cluster was founded. `None` if servers that were not reached could make the difference.
+    pub is_bootstrapped: Option<bool>,
+    /// It was founded, all servers were reached, and none has data.
+    pub all_data_is_lost: bool,
+}
+
+impl BootstrapPhase {
+    /// The refresh of an etcd cluster.
+    #[must_use]
+    pub fn refresh_etcd(
+        self,
+        token: &str,
+        founders: &BTreeSet<String>,
+        servers: &BTreeMap<String, bootstrap::ObservedServer>,
+    ) -> RefreshedBootstrapState {
+        let forgotten = self == Self::PermitsIssued && may_have_had_quorum(token, founders, servers.iter());
+        let founded = forgotten
+            .then_some(true)
+            .or_else(|| bootstrap::is_bootstrapped(token, founders, servers));
+        let again = bootstrap::decide_resumed_bootstrap(token, founders, servers, &BTreeMap::new(), false);
+        let empty = |seen: &bootstrap::ObservedServer| matches!(seen, bootstrap::ObservedServer::Reachable(one) if one.member_data_dir.is_none() && one.unmounted_mount_point.is_none());
+        self.advance(
+            founded,
+            matches!(again, BootstrapDecision::IssuePermits(_)),
+            servers.values().all(empty),
+        )
+    }
+
+    /// The refresh of a k3s cluster. Any one server may have founded it.
+    #[must_use]
+    pub fn refresh_k3s(self, id: &str, servers: &BTreeMap<String, k3s::ObservedServer>) -> RefreshedBootstrapState {
+        let stranded = k3s::bootstrap_permit_is_lost(servers);
+        let blank = |seen: &k3s::ObservedServer| matches!(seen, k3s::ObservedServer::Reachable(one) if one.cluster_id.as_deref() != Some(id));
+        // The next update gives a new machine the ID. So this can't wait until all servers are reached.
+        let has_permit = |seen: &k3s::ObservedServer| matches!(seen, k3s::ObservedServer::Reachable(one) if one.has_bootstrap_permit);
+        let is_unreached = |seen: &k3s::ObservedServer| !matches!(seen, k3s::ObservedServer::Reachable(_));
+        let may_be_used = stranded || (servers.values().any(is_unreached) && !servers.values().any(has_permit));
+        let forgotten = self == Self::PermitsIssued && may_be_used && servers.values().any(blank);
+        let founded = forgotten.then_some(true).or_else(|| k3s::is_bootstrapped(servers));
+        let empty = |seen: &k3s::ObservedServer| matches!(seen, k3s::ObservedServer::Reachable(one) if one.data == k3s::DatastoreState::Empty && one.unmounted_mount_point.is_none());
+        self.advance(founded, stranded, servers.values().all(empty))
+    }
+
+    fn advance(self, founded: Option<bool>, needs_permits: bool, no_data: bool) -> RefreshedBootstrapState {
+        let phase = match (self, founded) {
+            (Self::Bootstrapped, _) | (_, Some(true)) => Self::Bootstrapped,
+            _ if needs_permits => Self::NeedsNewPermits,
+            (phase, None) => phase,
+            (_, Some(false)) => Self::PermitsIssued,
+        };
+        let is_founded = phase == Self::Bootstrapped;
+        RefreshedBootstrapState {
+            phase,
+            is_bootstrapped: is_founded.then_some(true).or(founded),
+            all_data_is_lost: is_founded && no_data,
+        }
+    }
+}
+
+/// Whether a quorum of the founders, who all got a permit, has data or has forgotten the cluster. A machine that was installed again may have had data.
+pub fn may_have_had_quorum<'a>(
+    token: &str,
+    founders: &BTreeSet<String>,
+    servers: impl Iterator<Item = (&'a String, &'a bootstrap::ObservedServer)>,
+) -> bool {
+    let may_have_voted = servers.filter(|(name, seen)| match seen {
+        bootstrap::ObservedServer::Reachable(one) if founders.contains(*name) => {
+            // An empty token is a damaged file, which a new machine does not have.
+            let remembers = one.cluster_token.as_deref() == Some(token) || one.token_file_is_damaged;
+            one.member_data_dir.is_some() || !(remembers || one.has_bootstrap_permit)
+        }
+        _ => false,
+    });
+    may_have_voted.count() >= quorum(founders.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bootstrap::{ObservedServer, ServerContents};
+
+    fn reachable_server(token: bool, has_bootstrap_permit: bool, data: bool) -> ObservedServer {
+        ObservedServer::Reachable(ServerContents {
+            cluster_token: token.then(|| "t".to_owned()),
+            has_bootstrap_permit,
+            member_data_dir: data.then(|| "/var/lib/etcd/main".to_owned()),
+            ..ServerContents::default()
+        })
+    }
+
+    fn phase_and_loss_after_refresh(phase: BootstrapPhase, seen: [&ObservedServer; 3]) -> (BootstrapPhase, bool) {
+        let servers: BTreeMap<String, ObservedServer> = ["a", "b", "c"]
+            .map(str::to_owned)
+            .into_iter()
+            .zip(seen.map(ObservedServer::clone))
+            .collect();
+        let refreshed = phase.refresh_etcd("t", &servers.keys().cloned().collect(), &servers);
+        (refreshed.phase, refreshed.all_data_is_lost)
+    }
+
+    #[test]
+    fn a_cluster_that_had_a_quorum_stays_bootstrapped() {
+        let (member, blank) = (
+            &reachable_server(true, false, true),
+            &reachable_server(false, false, false),
+        );
+        let gone = &ObservedServer::Unreachable("gone".to_owned());
+        assert_eq!(
+            phase_and_loss_after_refresh(BootstrapPhase::PermitsIssued, [member, member, gone]),
+            (BootstrapPhase::Bootstrapped, false)
+        );
+        assert_eq!(
+            phase_and_loss_after_refresh(BootstrapPhase::Bootstrapped, [blank, blank, gone]),
+            (BootstrapPhase::Bootstrapped, false)
+        );
+        assert_eq!(
+            phase_and_loss_after_refresh(BootstrapPhase::Bootstrapped, [blank; 3]),
+            (BootstrapPhase::Bootstrapped, true)
+        );
+    }
+
+    #[test]
+    fn new_machines_do_not_show_that_there_was_no_quorum() {
+        let (blank, waiting) = (
+            &reachable_server(false, false, false),
+            &reachable_server(true, true, false),
+        );
+        assert_eq!(
+            phase_and_loss_after_refresh(BootstrapPhase::PermitsIssued, [blank; 3]),
+            (BootstrapPhase::Bootstrapped, true)
+        );
+        assert_eq!(
+            phase_and_loss_after_refresh(BootstrapPhase::PermitsIssued, [blank, blank, waiting]),
+            (BootstrapPhase::Bootstrapped, true)
+        );
+        assert_eq!(
+            phase_and_loss_after_refresh(BootstrapPhase::PermitsIssued, [blank, waiting, waiting]),
+            (BootstrapPhase::NeedsNewPermits, false)
+        );
+        assert_eq!(
+            phase_and_loss_after_refresh(BootstrapPhase::NeedsNewPermits, [blank; 3]),
+            (BootstrapPhase::NeedsNewPermits, false)
+        );
+        let without_permit = &reachable_server(true, false, false);
+        assert_eq!(
+            phase_and_loss_after_refresh(BootstrapPhase::PermitsIssued, [without_permit; 3]),
+            (BootstrapPhase::NeedsNewPermits, false)
+        );
+    }
+
+    #[test]
+    fn one_new_machine_may_have_been_a_whole_k3s_cluster() {
+        let server = |id: Option<&str>, has_bootstrap_permit| {
+            k3s::ObservedServer::Reachable(k3s::ServerContents {
+                cluster_id: id.map(str::to_owned),
+                has_bootstrap_permit,
+                ..k3s::ServerContents::default()
+            })
+        };
+        let refresh = |one, other| {
+            let servers = BTreeMap::from([("a".to_owned(), one), ("b".to_owned(), other)]);
+            BootstrapPhase::PermitsIssued.refresh_k3s("t", &servers).phase
+        };
+        assert_eq!(
+            refresh(server(None, false), server(Some("t"), false)),
+            BootstrapPhase::Bootstrapped
+        );
+        assert_eq!(
+            refresh(server(None, false), server(Some("t"), true)),
+            BootstrapPhase::PermitsIssued
+        );
+        assert_eq!(
+            refresh(server(Some("t"), false), server(Some("t"), false)),
+            BootstrapPhase::NeedsNewPermits
+        );
+    }
+}

@@ -1,0 +1,46 @@
+//! When k3s is restarted for its certificates. It renews them only at a start in their last 90 days (120 in later releases).
+
+const RENEW_BEFORE_EXPIRY_SECONDS: i64 = 60 * 24 * 60 * 60;
+
+/// Certificates that expire soon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExpiringCertificates {
+    /// The first expiry among them, as a Unix time.
+    pub earliest_expiry: i64,
+    /// Whether a restart has left them as they were. Another one would not help.
+    pub restart_did_not_renew: bool,
+}
+
+/// `restarted_with` is the first expiry at the last start that was to renew them.
+pub fn find_expiring_certificates(
+    ends: impl Iterator<Item = i64>,
+    restarted_with: Option<i64>,
+    now: i64,
+) -> Option<ExpiringCertificates> {
+    let earliest_expiry = ends
+        .min()
+        .filter(|earliest_expiry| earliest_expiry.saturating_sub(now) < RENEW_BEFORE_EXPIRY_SECONDS)?;
+    let restart_did_not_renew = restarted_with == Some(earliest_expiry);
+    Some(ExpiringCertificates {
+        earliest_expiry,
+        restart_did_not_renew,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_certificate_gets_one_restart_in_its_last_sixty_days() {
+        let day = 24 * 60 * 60;
+        let restarted = |days: i64, with| {
+            find_expiring_certificates([365 * day, days * day].into_iter(), with, 0)
+                .map(|one| one.restart_did_not_renew)
+        };
+        assert_eq!(restarted(61, None), None);
+        assert_eq!(restarted(59, None), Some(false));
+        assert_eq!(restarted(59, Some(59 * day)), Some(true));
+        assert_eq!(restarted(59, Some(-300 * day)), Some(false));
+    }
+}

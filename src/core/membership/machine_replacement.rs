@@ -1,0 +1,165 @@
+//! Whether a plan that replaces machines leaves a quorum. Terraform destroys instances without asking the provider, so only the plan can tell.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::quorum;
+
+/// What a plan says about the machine of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MachinePlan {
+    Stays,
+    /// The server leaves the cluster, which the provider guards by itself.
+    LeavesCluster,
+    /// Values that go with a machine are not known yet. That has harmless causes too.
+    MayBeReplaced,
+    /// Its `instance_id` changes.
+    Replaced,
+}
+
+/// What a refresh has found missing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnavailableServers {
+    pub without_data: BTreeSet<String>,
+    pub unreachable: BTreeSet<String>,
+    /// Servers that were reached, and whose members are stopped, can't start, or do not answer.
+    pub with_member_down: BTreeSet<String>,
+}
+
+/// A plan after which too few members may be left.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuorumRisk {
+    /// The servers whose machines are, or may be, replaced.
+    pub replaced_servers: Vec<String>,
+    /// The other servers that can't be counted on.
+    pub unavailable_servers: Vec<String>,
+    /// Those of them whose members are down.
+    pub servers_with_member_down: Vec<String>,
+    pub server_count: usize,
+    /// Whether changed instance IDs, missing data and members that are down alone leave no quorum.
+    pub quorum_loss_is_certain: bool,
+}
+
+/// `machines` has all servers of the state.
+pub fn find_quorum_risk(machines: &BTreeMap<String, MachinePlan>, absent: &UnavailableServers) -> Option<QuorumRisk> {
+    let (mut replaced_servers, mut others, mut certain) = (Vec::new(), Vec::new(), 0);
+    for (name, machine) in machines {
+        let empty = absent.without_data.contains(name);
+        let servers_with_member_down = absent.with_member_down.contains(name);
+        certain += usize::from(empty || servers_with_member_down || *machine == MachinePlan::Replaced);
+        match machine {
+            // A machine without data takes no vote with it.
+            MachinePlan::Replaced | MachinePlan::MayBeReplaced if !empty => replaced_servers.push(name.clone()),
+            MachinePlan::Stays if !empty && !servers_with_member_down && !absent.unreachable.contains(name) => {}
+            _ => others.push(name.clone()),
+        }
+    }
+    let spare = machines.len().saturating_sub(quorum(machines.len()));
+    // To replace the machine of a broken member is the repair.
+    let is_repair = replaced_servers.len() <= spare.max(1)
+        && replaced_servers
+            .iter()
+            .all(|name| absent.with_member_down.contains(name));
+    let named = !is_repair
+        && replaced_servers
+            .iter()
+            .any(|name| machines[name] == MachinePlan::Replaced);
+    let servers_with_member_down = others
+        .iter()
+        .filter(|name| absent.with_member_down.contains(*name))
+        .cloned()
+        .collect();
+    (!replaced_servers.is_empty() && replaced_servers.len() + others.len() > spare).then_some(QuorumRisk {
+        replaced_servers,
+        unavailable_servers: others,
+        servers_with_member_down,
+        server_count: machines.len(),
+        quorum_loss_is_certain: named && certain > spare,
+    })
+}
+
+/// The voters of a cluster whose servers get the addresses of empty machines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VotersAfterRelocation {
+    pub total: usize,
+    /// How many have their data at their planned addresses.
+    pub with_data: usize,
+    pub unreachable: usize,
+}
+
+impl VotersAfterRelocation {
+    pub fn keeps_quorum(self) -> bool {
+        self.with_data >= quorum(self.total)
+    }
+
+    /// Whether the change would give up a quorum that `old_machines` with data still complete. Otherwise a recovery or a restore needs the new addresses.
+    pub fn abandons_quorum_on_old_machines(self, old_machines: usize) -> bool {
+        !self.keeps_quorum()
+            && old_machines > 0
+            && self.with_data + self.unreachable + old_machines >= quorum(self.total)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::MachinePlan::{LeavesCluster, MayBeReplaced, Replaced, Stays};
+    use super::*;
+
+    fn quorum_loss_certainty(machines: [MachinePlan; 3], without_data: &[&str], unreached: &[&str]) -> Option<bool> {
+        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        let absent = UnavailableServers {
+            without_data: names(without_data),
+            unreachable: names(unreached),
+            ..UnavailableServers::default()
+        };
+        let machines = ["a", "b", "c"].map(str::to_owned).into_iter().zip(machines).collect();
+        find_quorum_risk(&machines, &absent).map(|risk| risk.quorum_loss_is_certain)
+    }
+
+    #[test]
+    fn one_of_three_machines_may_be_replaced_if_the_others_are_up() {
+        assert_eq!(quorum_loss_certainty([Replaced, Stays, Stays], &[], &[]), None);
+        assert_eq!(quorum_loss_certainty([Replaced, Stays, Stays], &["a"], &[]), None);
+        assert_eq!(quorum_loss_certainty([Replaced, Stays, Stays], &[], &["a"]), None);
+        assert_eq!(quorum_loss_certainty([Replaced, Stays, Stays], &["b"], &[]), Some(true));
+        assert_eq!(
+            quorum_loss_certainty([Replaced, Stays, Stays], &[], &["b"]),
+            Some(false)
+        );
+        assert_eq!(
+            quorum_loss_certainty([Replaced, LeavesCluster, Stays], &[], &[]),
+            Some(false)
+        );
+    }
+
+    #[test]
+    fn a_member_that_is_down_is_repaired_first() {
+        let with = |machines: [MachinePlan; 3], down: &[&str]| {
+            let absent = UnavailableServers {
+                with_member_down: down.iter().map(|name| (*name).to_owned()).collect(),
+                ..UnavailableServers::default()
+            };
+            let machines = ["a", "b", "c"].map(str::to_owned).into_iter().zip(machines).collect();
+            find_quorum_risk(&machines, &absent).map(|risk| risk.quorum_loss_is_certain)
+        };
+        assert_eq!(with([Stays, Replaced, Stays], &["c"]), Some(true));
+        assert_eq!(with([Stays, Stays, Replaced], &["c"]), None);
+        assert_eq!(with([Stays, Stays, Replaced], &["b", "c"]), Some(false));
+        assert_eq!(with([Stays, Replaced, Replaced], &["b", "c"]), Some(true));
+    }
+
+    #[test]
+    fn only_changed_instance_ids_make_a_quorum_loss_certain() {
+        assert_eq!(quorum_loss_certainty([MayBeReplaced; 3], &[], &[]), Some(false));
+        assert_eq!(
+            quorum_loss_certainty([Replaced, MayBeReplaced, Stays], &[], &[]),
+            Some(false)
+        );
+        assert_eq!(quorum_loss_certainty([Replaced, Replaced, Stays], &[], &[]), Some(true));
+    }
+
+    #[test]
+    fn a_plan_that_takes_no_data_away_is_no_risk() {
+        assert_eq!(quorum_loss_certainty([Stays; 3], &["a", "b"], &[]), None);
+        assert_eq!(quorum_loss_certainty([Replaced; 3], &["a", "b", "c"], &[]), None);
+    }
+}

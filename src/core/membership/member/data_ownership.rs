@@ -1,0 +1,220 @@
+//! Whether data is a member's own, if the file with the cluster's token does not say: a new machine got the old data volume, or a power cut
+//! emptied the file. The IDs in the write-ahead log decide then.
+
+use super::{
+    DataDirState, DesiredMember, MemberListStatus, MemberRefusal, MemberServiceState, ObservedCluster, ObservedMember,
+    Operation, RunMemory, Step,
+};
+use crate::core::membership::quorum;
+
+/// The IDs of a member and its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterAndMemberId {
+    pub cluster_id: u64,
+    pub member_id: u64,
+}
+
+/// What other machines say about the member whose data a server has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OwnershipEvidence {
+    /// The ID of the cluster, if it has a quorum.
+    pub cluster_id: Option<u64>,
+    /// Other members are connected to this one, or its previous machine still runs it.
+    pub member_runs_elsewhere: bool,
+}
+
+/// Whether the text of a file is what a write that was cut off leaves of `token`. `has_line_end`: a whole file has one.
+pub fn is_damaged_token(text: &str, has_line_end: bool, token: &str) -> bool {
+    text.is_empty() || (!has_line_end && text != token && token.starts_with(text))
+}
+
+/// The step that comes before the server counts as this member's. `None` if it has the token, or needs none yet.
+pub(super) fn step_for_missing_token(
+    observed: &ObservedMember,
+    memory: &RunMemory,
+    desired: &DesiredMember,
+) -> Option<Step> {
+    let write_token = Step::Perform(Operation::WriteClusterToken);
+    if observed.cluster_token.is_some() {
+        return None;
+    }
+    if observed.data != DataDirState::MemberData {
+        return observed.token_file_is_damaged.then_some(write_token);
+    }
+    let Some(ids) = observed.ids_in_data else {
+        return Some(Step::Refuse(MemberRefusal::TokenAndIdsUnreadable));
+    };
+    let (expected, runs) = (
+        desired.expected_ids == Some(ids),
+        observed.service == MemberServiceState::Running,
+    );
+    if expected && runs {
+        return Some(write_token);
+    }
+    let (Some(cluster), Some(inquiry)) = (memory.cluster, memory.ownership_evidence) else {
+        return Some(Step::Perform(Operation::QueryDataOwnership));
+    };
+    Some(match cluster {
+        ObservedCluster::HasLeader(_) if inquiry.cluster_id != Some(ids.cluster_id) => {
+            Step::Refuse(MemberRefusal::ForeignData)
+        }
+        _ if memory.copied_data_damage.is_some() => Step::Refuse(MemberRefusal::CopiedData),
+        ObservedCluster::HasLeader(lives) if lives.own_status == MemberListStatus::NotListed => Step::MoveDataAside,
+        ObservedCluster::NoQuorum if !expected => Step::Refuse(MemberRefusal::UnrecognizedData),
+        // Two processes would have one ID, and vote twice.
+        _ if inquiry.member_runs_elsewhere && !runs => Step::Refuse(MemberRefusal::RunsOnOtherMachine),
+        _ => write_token,
+    })
+}
+
+/// The leader has found that the data lacks entries which the member had acknowledged. It may have forgotten votes too, so its ID has to go.
+pub(super) fn step_for_stale_data(memory: &RunMemory) -> Step {
+    match memory.cluster {
+        None => Step::ObserveCluster,
+        Some(ObservedCluster::NoQuorum) => Step::Refuse(MemberRefusal::NoQuorum),
+        Some(ObservedCluster::HasLeader(lives)) if lives.own_status == MemberListStatus::NotListed => {
+            Step::MoveDataAside
+        }
+        Some(ObservedCluster::HasLeader(lives)) if lives.healthy_other_voters < quorum(lives.other_voters) => {
+            Step::Refuse(MemberRefusal::NoQuorumToRemoveOldMember {
+                other_voters: lives.other_voters,
+                healthy: lives.healthy_other_voters,
+            })
+        }
+        Some(ObservedCluster::HasLeader(_)) => Step::RemoveOldMember,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{ClusterWithLeader, ListedPeerUrls, next_step};
+    use super::*;
+
+    const OWN_IDS: ClusterAndMemberId = ClusterAndMemberId {
+        cluster_id: 7,
+        member_id: 1,
+    };
+    const WRITE_TOKEN_STEP: Step = Step::Perform(Operation::WriteClusterToken);
+
+    fn stopped_without_token(ids: ClusterAndMemberId) -> ObservedMember {
+        ObservedMember {
+            cluster_token: None,
+            ids_in_data: Some(ids),
+            service: MemberServiceState::Stopped,
+            ..ObservedMember::needing_restart("t")
+        }
+    }
+
+    fn cluster_with_leader(own_status: MemberListStatus, healthy_other_voters: usize) -> ObservedCluster {
+        ObservedCluster::HasLeader(ClusterWithLeader {
+            own_status,
+            other_voters: 2,
+            healthy_other_voters,
+            this_member_leads: false,
+            minor_version_range: None,
+            other_learner: None,
+            has_abandoned_voter: false,
+            no_peer_url_names_a_server: false,
+            unstarted_voter_id: None,
+            listed_peer_urls: ListedPeerUrls::OnlyDesired,
+        })
+    }
+
+    fn memory_with_evidence(cluster: ObservedCluster, member_runs_elsewhere: bool) -> RunMemory {
+        let cluster_id = (cluster != ObservedCluster::NoQuorum).then_some(OWN_IDS.cluster_id);
+        RunMemory {
+            cluster: Some(cluster),
+            ownership_evidence: Some(OwnershipEvidence {
+                cluster_id,
+                member_runs_elsewhere,
+            }),
+            ..RunMemory::default()
+        }
+    }
+
+    fn step_with_own_ids(observed: &ObservedMember, memory: &RunMemory) -> Step {
+        let desired = DesiredMember {
+            cluster_token: "t".into(),
+            expected_ids: Some(OWN_IDS),
+            ..DesiredMember::default()
+        };
+        next_step(observed, memory, &desired)
+    }
+
+    #[test]
+    fn the_states_ids_are_accepted_if_the_member_runs_nowhere_else() {
+        let own = stopped_without_token(OWN_IDS);
+        assert_eq!(
+            step_with_own_ids(&own, &RunMemory::default()),
+            Step::Perform(Operation::QueryDataOwnership)
+        );
+        for cluster in [
+            ObservedCluster::NoQuorum,
+            cluster_with_leader(MemberListStatus::Voter, 2),
+        ] {
+            assert_eq!(
+                step_with_own_ids(&own, &memory_with_evidence(cluster, false)),
+                WRITE_TOKEN_STEP
+            );
+            let twice = Step::Refuse(MemberRefusal::RunsOnOtherMachine);
+            assert_eq!(step_with_own_ids(&own, &memory_with_evidence(cluster, true)), twice);
+        }
+    }
+
+    #[test]
+    fn other_ids_need_the_confirmation_of_a_quorum() {
+        let other_member = stopped_without_token(ClusterAndMemberId {
+            member_id: 2,
+            ..OWN_IDS
+        });
+        let other_cluster = stopped_without_token(ClusterAndMemberId {
+            cluster_id: 8,
+            ..OWN_IDS
+        });
+        for other in [&other_member, &other_cluster] {
+            let alone = step_with_own_ids(other, &memory_with_evidence(ObservedCluster::NoQuorum, false));
+            assert_eq!(alone, Step::Refuse(MemberRefusal::UnrecognizedData));
+        }
+        let (listed, removed) = (
+            memory_with_evidence(cluster_with_leader(MemberListStatus::Voter, 2), false),
+            memory_with_evidence(cluster_with_leader(MemberListStatus::NotListed, 2), false),
+        );
+        assert_eq!(step_with_own_ids(&other_member, &listed), WRITE_TOKEN_STEP);
+        assert_eq!(step_with_own_ids(&other_member, &removed), Step::MoveDataAside);
+        assert_eq!(
+            step_with_own_ids(&other_cluster, &removed),
+            Step::Refuse(MemberRefusal::ForeignData)
+        );
+    }
+
+    #[test]
+    fn a_stale_member_is_removed_before_its_data_is_moved_aside() {
+        let stale = |cluster| {
+            let memory = RunMemory {
+                data_is_stale: true,
+                ..memory_with_evidence(cluster, false)
+            };
+            step_with_own_ids(&ObservedMember::needing_restart("t"), &memory)
+        };
+        assert_eq!(
+            stale(cluster_with_leader(MemberListStatus::Voter, 2)),
+            Step::RemoveOldMember
+        );
+        assert_eq!(
+            stale(cluster_with_leader(MemberListStatus::NotListed, 2)),
+            Step::MoveDataAside
+        );
+        assert!(matches!(
+            stale(cluster_with_leader(MemberListStatus::Voter, 1)),
+            Step::Refuse(_)
+        ));
+        assert!(matches!(stale(ObservedCluster::NoQuorum), Step::Refuse(_)));
+    }
+
+    #[test]
+    fn a_truncated_token_does_not_count_as_another_clusters() {
+        assert!(is_damaged_token("", false, "prod2") && is_damaged_token("prod", false, "prod2"));
+        assert!(!is_damaged_token("prod", true, "prod2"));
+        assert!(!is_damaged_token("test", false, "prod2") && !is_damaged_token("prod2", false, "prod2"));
+    }
+}
