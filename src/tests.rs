@@ -30,7 +30,7 @@ const CODES: &[&[&str]] = &[
     core::membership::server_removal::ServerRemovalRefusal::VARIANTS,
     plugin::diagnostics::ProtocolCode::VARIANTS,
     core::reconcile::member::ReconcileMemberError::<()>::VARIANTS,
-    core::reconcile::cleanup::Untouched::VARIANTS,
+    core::reconcile::cleanup::CleanupSkipReason::VARIANTS,
     core::reconcile::cluster::ReconcileClusterError::VARIANTS,
     core::reconcile::leave::RemoveMemberError::<()>::VARIANTS,
     core::reconcile::recover::RecoveryError::VARIANTS,

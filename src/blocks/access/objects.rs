@@ -94,7 +94,10 @@ impl AccessEntity {
             .and_then(|newest| newest.is_superseded(&self.known_as, own));
         // Both take a note of the plan.
         let (here, elsewhere) = (
-            connections.session(token).plans.note_object(&self.known_as, goes),
+            connections
+                .session(token)
+                .plans
+                .record_create_or_delete(&self.known_as, goes),
             run_notes::note_and_find_opposite(&self.subject(), Event::planned(goes)).is_some(),
         );
         known.is_none() && (here || elsewhere)

@@ -101,7 +101,7 @@ fn declare(connections: &Connections, (kind, entity): (&str, &AccessEntity), pla
     if connections
         .session(&cluster_identifier(planned)?)
         .plans
-        .declare(entity.key())
+        .declare_entity(entity.key())
     {
         return None;
     }
@@ -158,7 +158,7 @@ pub async fn plan_destroy(
 ) -> (Vec<u8>, Diagnostics) {
     // A saved plan may be applied on another machine, where only the private state can tell that the cluster stays.
     if let Some(token) = prior.known(AUTH.cluster().token()).filter(|_| !command::is_destroy()) {
-        connections.session(token).plans.await_cluster_plan().await;
+        connections.session(token).plans.wait_for_cluster_plan().await;
     }
     let own = lasting(PrivateState::read(private));
     let own = cluster_destroy_notes::remember(connections, prior.get(AUTH.cluster()), own);

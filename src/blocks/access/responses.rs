@@ -62,7 +62,7 @@ pub async fn looked(
 
 fn is_first_to_report(connections: &Connections, block: &Value, message: &str) -> bool {
     let token = block.known(AUTH.cluster().token()).unwrap_or_default();
-    connections.session(token).once.claim_message(message)
+    connections.session(token).once_per_run.should_report(message)
 }
 
 /// An error, if no server of this block's cluster is reached.

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use super::invocation::{self, Invocation, Members};
 use crate::config::refusals::Code;
 use crate::core::membership::maintenance::{HistoryToKeep, compaction_revision};
-use crate::core::reconcile::maintenance::take_turn;
+use crate::core::reconcile::maintenance::take_turn_and_survey;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};
@@ -44,7 +44,7 @@ impl Compact {
         let history = parse_history_to_keep(config)?;
         let physical = config.known(COMPACT.physical()) == Some(true);
         let backend = invocation.members(progress).await?;
-        let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
+        let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
         let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
         let outcome = compact(&backend, &seen, history, physical).await;
         turn.end().await;

@@ -47,7 +47,7 @@ impl Defragment {
 
 #[async_trait]
 impl Backend for Members<'_> {
-    fn members(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
+    fn members_and_leader(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
         (members(survey), survey.leader)
     }
 
@@ -64,7 +64,7 @@ impl Backend for Members<'_> {
         }
     }
 
-    async fn space(&self, survey: &Survey, id: u64) -> Option<(String, u64, u64)> {
+    async fn disk_usage(&self, survey: &Survey, id: u64) -> Option<(String, u64, u64)> {
         let name = server_name_or_id(survey, id);
         let host = self.etcd_client.host(&name, QUERY_TIMEOUT).await.ok()?;
         let free = free_space::free(&host, &survey.servers.cluster).await?;

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use super::invocation::{self, COMMON, Invocation, Members, server_name_or_id};
 use crate::config::refusals::Code;
 use crate::core::membership::maintenance::{UNKNOWN_CORRUPT_MEMBER_ID, check_db_is_below_quota};
-use crate::core::reconcile::maintenance::take_turn;
+use crate::core::reconcile::maintenance::take_turn_and_survey;
 use crate::etcd::api::Alarm;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
@@ -47,7 +47,7 @@ impl DisarmAlarms {
         if alarms.is_empty() || alarms.iter().any(|(_, alarm)| *alarm == Alarm::Corrupt) {
             return disarm(&backend, &seen, &alarms, corrupt).await;
         }
-        let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
+        let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
         let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
         // Another run may have disarmed them while this one waited.
         let outcome = match raised(&invocation, &seen).await {

@@ -113,37 +113,37 @@ impl<'a> Invocation<'a> {
                 "No member of a quorum answers, so this step changed nothing. `data \"etcd_cluster_status\"` shows the state of each member. Bring a majority \
                  of the members back, and invoke the action again.",
             ),
-            MaintenanceError::Late(error) => self.busy(&error),
+            MaintenanceError::TurnTimedOut(error) => self.busy(&error),
             MaintenanceError::Timeout => self.timed_out("The action was asking the members"),
-            MaintenanceError::Stopped => self.stopped(),
-            MaintenanceError::Refused { server, refusal, down } => {
+            MaintenanceError::Interrupted => self.stopped(),
+            MaintenanceError::RestartRefused { server, refusal, unhealthy_servers } => {
                 let mut detail = format!("The member on {server} was not restarted: {refusal}.");
-                if !down.is_empty() {
+                if !unhealthy_servers.is_empty() {
                     detail += &format!("\n\nThe members on these servers are down: {}. Bring these members back, and invoke the action \
-                        again.", down.join(", "));
+                        again.", unhealthy_servers.join(", "));
                 }
                 self.trouble("was not restarted completely", detail)
             }
-            MaintenanceError::Unfinished(name) => {
+            MaintenanceError::MembershipChangePending(name) => {
                 let detail = format!(
                     "An earlier change of the cluster was interrupted, and has to be finished before {name} is restarted. Run `terraform apply`, and \
                      then this action."
                 );
                 self.trouble("was not restarted completely", detail)
             }
-            MaintenanceError::Unsafe(why) => self.trouble("was not defragmented completely", format!("{why}.")),
-            MaintenanceError::NotEnoughFreeSpace { server, free, needed } => {
+            MaintenanceError::DefragmentRefused(why) => self.trouble("was not defragmented completely", format!("{why}.")),
+            MaintenanceError::NotEnoughFreeSpace { server, free_bytes, needed_bytes } => {
                 let detail = format!(
                     "The member on {server} was not defragmented: its disk has {} free, but needs {}, for a new copy of the database and a \
                      reserve of 61 MiB for the next WAL file. etcd would exit \
                      on a full disk. Free space on that disk or enlarge it, and run this action again. To defragment only the other members, name \
                      them in `servers`.",
-                    size(free),
-                    size(needed)
+                    size(free_bytes),
+                    size(needed_bytes)
                 );
                 self.trouble("was not defragmented completely", detail)
             }
-            MaintenanceError::Step(error) => error,
+            MaintenanceError::StepFailed(error) => error,
         };
         error.coded(Some(code))
     }
@@ -183,6 +183,6 @@ impl<'a> Invocation<'a> {
             "has an unfinished action",
             "The action was stopped on request. Completed steps are not undone. Invoke the action again.",
         )
-        .coded(Some(MaintenanceError::<Diagnostic>::Stopped.code()))
+        .coded(Some(MaintenanceError::<Diagnostic>::Interrupted.code()))
     }
 }

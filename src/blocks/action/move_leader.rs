@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use super::invocation::{self, COMMON, Invocation, Members, members, server_name_or_id};
 use crate::config::refusals::Code;
 use crate::core::membership::maintenance::{choose_next_leader, exclude_disconnected_followers};
-use crate::core::reconcile::maintenance::take_turn;
+use crate::core::reconcile::maintenance::take_turn_and_survey;
 use crate::etcd::metrics::lost_peers;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
@@ -39,7 +39,7 @@ impl MoveLeader {
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let backend = invocation.members(progress).await?;
-        let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
+        let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
         let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
         let outcome = to(&backend, &seen, config.known(MOVE.server())).await;
         turn.end().await;

@@ -16,10 +16,10 @@ use crate::core::membership::consistency::DataDivergence;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::pairs;
-use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::limits::CallLimits;
 use crate::core::reconcile::maintenance::MaintenanceError;
-use crate::core::reconcile::maintenance::restart::{Backend, restart};
-use crate::core::reconcile::ports::{Admin, Fleet};
+use crate::core::reconcile::maintenance::restart::{Backend, rolling_restart};
+use crate::core::reconcile::ports::{EtcdAdmin, Fleet};
 use crate::core::topology::DialResult;
 use crate::etcd::layout::unit_name;
 use crate::etcd::lock::Lock;
@@ -77,7 +77,7 @@ impl Restart {
             members: &members,
             reboots,
         };
-        let restarted = restart(
+        let restarted = rolling_restart(
             &backend,
             &members.session,
             invocation.selected_servers(config),
@@ -111,7 +111,7 @@ impl Restarting<'_> {
 }
 
 #[async_trait]
-impl Admin for Restarting<'_> {
+impl EtcdAdmin for Restarting<'_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = Diagnostic;
@@ -120,15 +120,15 @@ impl Admin for Restarting<'_> {
         self.members.survey(own).await
     }
 
-    fn list(&self, survey: &Survey) -> MemberList {
-        self.members.list(survey)
+    fn member_list(&self, survey: &Survey) -> MemberList {
+        self.members.member_list(survey)
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, Diagnostic> {
-        self.members.lock(survey, limits).await
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, Diagnostic> {
+        self.members.acquire_cluster_lock(survey, limits).await
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<DataDivergence> {
+    async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
         comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
     }
 
@@ -153,9 +153,9 @@ impl Fleet for Restarting<'_> {
 
 #[async_trait]
 impl Backend for Restarting<'_> {
-    type Missing = String;
+    type NotReadyReason = String;
 
-    fn servers(&self) -> usize {
+    fn server_count(&self) -> usize {
         self.members.invocation.topology.servers().len()
     }
 
@@ -175,10 +175,10 @@ impl Backend for Restarting<'_> {
         .await;
         let sight = seen.map_err(|error| failed(invocation, name, &error))?.member;
         if sight.is_running && !sight.has_data {
-            return Err(invocation.explain(MaintenanceError::Refused {
+            return Err(invocation.explain(MaintenanceError::RestartRefused {
                 server: name.to_owned(),
                 refusal: MemberRefusal::WalDeleted,
-                down: Vec::new(),
+                unhealthy_servers: Vec::new(),
             }));
         }
         if let Some(reboots) = &self.reboots {
@@ -195,7 +195,7 @@ impl Backend for Restarting<'_> {
         })
     }
 
-    async fn is_back(&self, name: &str, before: &Survey) -> Result<(), String> {
+    async fn check_ready_after_restart(&self, name: &str, before: &Survey) -> Result<(), String> {
         let etcd_client = &self.members.etcd_client;
         let (api, status) = etcd_client
             .query_status(name, QUERY_TIMEOUT)
@@ -225,7 +225,7 @@ impl Backend for Restarting<'_> {
         closed.first().map_or(Ok(()), |one| Err(one.to_string()))
     }
 
-    async fn check_ports(&self, name: &str, before: &Survey) -> Result<(), Diagnostic> {
+    async fn check_peer_ports(&self, name: &str, before: &Survey) -> Result<(), Diagnostic> {
         let (mut closed, answer) = tokio::join!(
             self.closed(name, before),
             self.members.etcd_client.query_status(name, QUERY_TIMEOUT)
@@ -243,13 +243,13 @@ impl Backend for Restarting<'_> {
         Err(self.members.invocation.trouble("has a closed peer port", detail))
     }
 
-    fn report_back(&self, name: &str, after: Duration) {
+    fn report_restarted(&self, name: &str, after: Duration) {
         self.members
             .progress
             .report(format!("{name} is back after {:.1} s", after.as_secs_f64()));
     }
 
-    fn not_back_error(&self, name: &str, last: String) -> Diagnostic {
+    fn restart_timeout_error(&self, name: &str, last: String) -> Diagnostic {
         self.members.invocation.timed_out(&format!(
             "The member on {name} was restarted, and did not become healthy: {last}. No further member was restarted"
         ))

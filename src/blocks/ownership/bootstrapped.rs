@@ -23,7 +23,7 @@ pub fn note_refresh(
     if let Some(founded) = refreshed.is_bootstrapped {
         session.observations.record_bootstrapped(founded);
     }
-    session.observations.note_all_data_gone(refreshed.all_data_is_lost);
+    session.observations.record_all_data_lost(refreshed.all_data_is_lost);
     let name = state.known(CLUSTER.name()).unwrap_or_default();
     let warning = refreshed
         .all_data_is_lost
@@ -34,7 +34,7 @@ pub fn note_refresh(
 /// Whether this run's refresh found no data of the cluster on any server. A new cluster may then take its place.
 pub fn is_lost(connections: &Connections, cluster: &Value, identity: Field<String>) -> bool {
     let session = cluster.known(identity).map(|token| connections.session(token));
-    session.is_some_and(|session| session.observations.is_all_data_gone())
+    session.is_some_and(|session| session.observations.is_all_data_lost())
 }
 
 /// Whether the cluster of a state was founded, as far as this run has seen its servers. `identity` is the attribute that tells it from others.

@@ -55,7 +55,11 @@ impl<'a> Request<'a> {
 
     /// The warning for a change that waits for its server, unless the cluster's update has given one.
     pub fn postponement(&self, (token, server): (&str, &str), warning: Diagnostic) -> Diagnostics {
-        let is_first = self.connections.session(token).once.claim_message(&not_written(server));
+        let is_first = self
+            .connections
+            .session(token)
+            .once_per_run
+            .should_report(&not_written(server));
         is_first.then_some(warning).into_iter().collect()
     }
 

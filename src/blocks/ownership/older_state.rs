@@ -47,6 +47,6 @@ pub(crate) fn note_servers(session: &Session, prior: &Value, planned: &Value) {
     if let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) {
         session
             .observations
-            .note_servers(before.keys().chain(after.keys()).cloned().collect());
+            .record_cluster_servers(before.keys().chain(after.keys()).cloned().collect());
     }
 }

@@ -47,7 +47,7 @@ pub(crate) fn leaves_too_few(prior: &Value, planned: &Value) -> bool {
 /// Refuses to swap servers of a small cluster while `change` restarts its members, if new members can join only after that. Once for a cluster.
 pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, change: &str) -> Option<Diagnostic> {
     let (before, after) = (servers(prior), servers(planned));
-    if !joins_and_restarts_deadlock(&before, &after) || !session.once.claim_message("two applies") {
+    if !joins_and_restarts_deadlock(&before, &after) || !session.once_per_run.should_report("two applies") {
         return None;
     }
     let list = |one: &BTreeSet<&String>, other| {
@@ -77,7 +77,10 @@ pub(crate) fn refuse_join(session: &Session, prior: &Value, planned: &Value, cha
         "A new member joins on {coming}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. This step \
          changed nothing. Revert {change} and apply, so that {coming} joins. Then make the change in the next apply."
     );
-    session.once.claim_message("two applies").then(|| two_applies(detail))
+    session
+        .once_per_run
+        .should_report("two applies")
+        .then(|| two_applies(detail))
 }
 
 /// Refuses to replace a member by one of a minor version that none of the `others` runs, if they can't restart without it.

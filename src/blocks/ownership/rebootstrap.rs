@@ -95,7 +95,7 @@ pub fn goes(connections: &Connections, kind: ClusterResourceTypes, prior: &Value
         diagnostics.extend(new.flatten().or(elsewhere).map(|new| refusal(kind, &cluster, &new)));
     }
     if let Some(token) = prior.known(kind.token) {
-        connections.session(token).plans.end_cluster();
+        connections.session(token).plans.record_cluster_destroyed();
     }
     diagnostics
 }

@@ -36,7 +36,7 @@ pub async fn judge_plan(
         .collect();
     let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
     let protected = planned.known(CLUSTER.deletion_protection()) == Some(true);
-    let mut absent = session.observations.absent();
+    let mut absent = session.observations.unavailable_servers();
     let replaces = machines
         .values()
         .any(|one| matches!(one, MachinePlan::Replaced | MachinePlan::MayBeReplaced));
@@ -115,8 +115,8 @@ pub fn note_machines<'a>(
             servers.push(name);
         }
     }
-    session.observations.note_absent(absent);
-    if servers.is_empty() || !is_bootstrapped_in_state(state) || session.observations.is_all_data_gone() {
+    session.observations.record_unavailable_servers(absent);
+    if servers.is_empty() || !is_bootstrapped_in_state(state) || session.observations.is_all_data_lost() {
         return Diagnostics::new();
     }
     let cluster = state.known(CLUSTER.name()).unwrap_or_default();

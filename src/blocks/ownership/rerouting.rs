@@ -23,7 +23,7 @@ pub(crate) fn refusal(
             format!("The members of cluster {cluster} would not reach each other"),
             closed_paths(kind, verdict),
         ),
-        ReconcileClusterError::ListenersFirst(late) => (
+        ReconcileClusterError::NotListeningOnNewAddress(late) => (
             format!("The new addresses of cluster {cluster} need more than one apply"),
             listeners_first(late, after),
         ),

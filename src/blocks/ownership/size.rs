@@ -26,7 +26,11 @@ pub(crate) fn check_plan(prior: &Value, planned: &Value) -> Option<Diagnostic> {
 
 /// Adds both numbers to the errors of a step that has left the cluster with fewer voters than `servers`.
 pub(crate) fn add_to_errors(diagnostics: Diagnostics, session: &Session, servers: usize) -> Diagnostics {
-    let Some(voters) = session.observations.voters().filter(|voters| *voters < servers) else {
+    let Some(voters) = session
+        .observations
+        .voter_count_at_failure()
+        .filter(|voters| *voters < servers)
+    else {
         return diagnostics;
     };
     let members = if voters == 1 { "member" } else { "members" };

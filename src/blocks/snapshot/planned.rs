@@ -1,7 +1,7 @@
 //! The snapshot that a plan founds a cluster from. The plans of its members follow in the same process, and check their settings against it.
 
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::reconcile::session::Restore;
+use crate::core::reconcile::session::PlannedRestore;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::value::Value;
 
@@ -15,12 +15,12 @@ fn key(cluster: &Value) -> Option<String> {
     ))
 }
 
-pub fn note_restore(connections: &Connections, cluster: &Value, restore: Option<Restore>) {
+pub fn note_restore(connections: &Connections, cluster: &Value, restore: Option<PlannedRestore>) {
     if let Some(key) = key(cluster) {
-        connections.session(&key).plans.note_restore(restore);
+        connections.session(&key).plans.record_planned_restore(restore);
     }
 }
 
-pub fn planned_restore(connections: &Connections, cluster: &Value) -> Option<Restore> {
-    connections.session(&key(cluster)?).plans.restore()
+pub fn planned_restore(connections: &Connections, cluster: &Value) -> Option<PlannedRestore> {
+    connections.session(&key(cluster)?).plans.planned_restore()
 }

@@ -140,7 +140,7 @@ impl Taking<'_> {
             .connections
             .session(self.cluster.token())
             .observations
-            .disagreement();
+            .data_divergence();
         let is_suspect = |status: &Status| {
             [&found, &earlier]
                 .into_iter()

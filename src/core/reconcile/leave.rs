@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::limits::{Limits, Stopped};
-use super::ports::{Compared, Fleet, RemoveMember, UnusedServers, compare_once, survey_under_lock};
-use super::session::{Removing, Session};
-use super::turn::{Late, Turn};
+use super::limits::{CallLimits, Interrupted};
+use super::ports::{DataComparison, Fleet, RemoveMember, UnusedServers, compare_data_once, survey_under_lock};
+use super::session::{RemovalGuard, Session};
+use super::turn::{Turn, TurnTimeout};
 use crate::core::membership::leaving::{
     ClusterPlan, DeleteReason, LeaveDecision, LeavingRefusal, PlannedMembership, decide_leave,
 };
@@ -17,15 +17,15 @@ use crate::core::membership::member_list::MemberList;
 
 /// How long to wait for other members of the cluster that are to be destroyed in the same run, before this one begins to leave alone. Terraform asks
 /// for them at the same time unless it may do only one thing at once. Later deletes count too: the wait only saves changes of the member list.
-const TOGETHER: Duration = Duration::from_millis(300);
-/// How long creates may come after the deletes of all members. It is less than [`TOGETHER`], after which a member leaves alone.
-const CREATES: Duration = Duration::from_millis(200);
+const OTHER_DELETES_WAIT: Duration = Duration::from_millis(300);
+/// How long creates may come after the deletes of all members. It is less than [`OTHER_DELETES_WAIT`], after which a member leaves alone.
+const SUCCESSOR_CREATES_WAIT: Duration = Duration::from_millis(200);
 /// How long to wait for a quorum that is not there at first: the member that left last may have led.
-const PATIENCE: Duration = Duration::from_secs(20);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for another server that is being replaced: k3s takes half a minute to be ready. With `-parallelism=1` it does not come meanwhile.
-const REPLACING: Duration = Duration::from_secs(60);
+const OTHER_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to look again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Performs the steps for one member.
 #[async_trait]
@@ -47,13 +47,13 @@ pub trait Backend: RemoveMember + Fleet {
 
 /// The member that leaves, and the plans for it and its cluster.
 #[derive(Clone, Debug)]
-pub struct DesiredState {
+pub struct RemovalRequest {
     pub server: String,
     /// The servers of its cluster, as its state has them.
-    pub servers: BTreeSet<String>,
+    pub cluster_servers: BTreeSet<String>,
     /// Whether another member is to come in its place.
     pub delete_reason: DeleteReason,
-    pub cluster: ClusterPlan,
+    pub cluster_plan: ClusterPlan,
 }
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
@@ -62,13 +62,13 @@ pub enum RemoveMemberError<E> {
     Refused(LeavingRefusal),
     /// Its turn did not come.
     #[strum(serialize = "turn-timeout")]
-    Late(Late),
+    TurnTimedOut(TurnTimeout),
     #[strum(serialize = "interrupted")]
-    Stopped,
+    Interrupted,
     /// The member belongs to another object of Terraform's, and stays as it is.
     Superseded,
     #[strum(serialize = "step-failed")]
-    Step(E),
+    StepFailed(E),
 }
 
 impl<E> RemoveMemberError<E> {
@@ -81,9 +81,9 @@ impl<E> RemoveMemberError<E> {
     }
 }
 
-impl<E> From<Stopped> for RemoveMemberError<E> {
-    fn from(_: Stopped) -> Self {
-        Self::Stopped
+impl<E> From<Interrupted> for RemoveMemberError<E> {
+    fn from(_: Interrupted) -> Self {
+        Self::Interrupted
     }
 }
 
@@ -91,16 +91,16 @@ impl<E> From<Stopped> for RemoveMemberError<E> {
 ///
 /// # Errors
 /// [`RemoveMemberError`]; another try goes on from there.
-pub async fn leave<B: Backend>(
+pub async fn remove_member<B: Backend>(
     backend: &B,
     session: &Session,
-    desired: &DesiredState,
-    limits: &Limits,
+    request: &RemovalRequest,
+    limits: &CallLimits,
 ) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
-    let departure = Departure {
+    let departure = MemberRemover {
         backend,
         session,
-        desired,
+        request,
         limits,
     };
     departure.run().await
@@ -110,36 +110,42 @@ pub async fn leave<B: Backend>(
 ///
 /// # Errors
 /// [`RemoveMemberError`]; another try goes on from there.
-pub async fn leave_without_etcd<B: Backend>(
+pub async fn remove_node_without_etcd<B: Backend>(
     backend: &B,
     session: &Session,
-    desired: &DesiredState,
-    limits: &Limits,
+    desired: &RemovalRequest,
+    limits: &CallLimits,
 ) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
     if desired.delete_reason == DeleteReason::PermanentRemoval {
-        session.departures.announce_leaving(&desired.server);
+        session.member_changes.announce_leaving(&desired.server);
     }
-    backend.connect().await.map_err(RemoveMemberError::Step)?;
+    backend.connect().await.map_err(RemoveMemberError::StepFailed)?;
     if desired.delete_reason == DeleteReason::PermanentRemoval {
-        limits.pause(CREATES).await?;
+        limits.pause(SUCCESSOR_CREATES_WAIT).await?;
     }
-    let _removing = session.departures.begin_removal(&desired.server);
+    let _removing = session.member_changes.begin_removal(&desired.server);
     if desired.delete_reason == DeleteReason::PermanentRemoval
-        && backend.has_successor(None).await.map_err(RemoveMemberError::Step)?
+        && backend
+            .has_successor(None)
+            .await
+            .map_err(RemoveMemberError::StepFailed)?
     {
         return Err(RemoveMemberError::Superseded);
     }
     let turn = match desired.delete_reason {
         DeleteReason::PermanentRemoval => None,
-        DeleteReason::Replacement => Some(turn_with_others(backend, session, desired, limits).await?),
+        DeleteReason::Replacement => Some(take_turn_when_another_runs(backend, session, desired, limits).await?),
     };
-    let is_last =
-        desired.delete_reason == DeleteReason::PermanentRemoval && session.departures.all_leave(&desired.servers);
-    let how = match desired.cluster {
+    let is_last = desired.delete_reason == DeleteReason::PermanentRemoval
+        && session.member_changes.are_all_leaving(&desired.cluster_servers);
+    let how = match desired.cluster_plan {
         ClusterPlan::Unknown if is_last => LeaveDecision::LeaveRunning,
         _ => LeaveDecision::AlreadyRemoved,
     };
-    let outcome = backend.remove_from_server(&how).await.map_err(RemoveMemberError::Step);
+    let outcome = backend
+        .remove_from_server(&how)
+        .await
+        .map_err(RemoveMemberError::StepFailed);
     if let Some(turn) = turn {
         turn.end().await;
     }
@@ -148,64 +154,64 @@ pub async fn leave_without_etcd<B: Backend>(
 
 /// The turn for taking something off a server that is to be replaced. It waits a while for another server of its cluster to run. All successors may come
 /// after all deletes, and then only a pause is at stake.
-async fn turn_with_others<B: Backend>(
+async fn take_turn_when_another_runs<B: Backend>(
     backend: &B,
     session: &Session,
-    desired: &DesiredState,
-    limits: &Limits,
+    desired: &RemovalRequest,
+    limits: &CallLimits,
 ) -> Result<Turn<B::Lock>, RemoveMemberError<B::Error>> {
-    let others = desired.servers.iter().filter(|name| **name != desired.server);
+    let others = desired.cluster_servers.iter().filter(|name| **name != desired.server);
     let others: BTreeSet<String> = others.cloned().collect();
-    let until = tokio::time::Instant::now() + REPLACING;
+    let until = tokio::time::Instant::now() + OTHER_REPLACEMENT_TIMEOUT;
     loop {
         let turn = Turn::take(session, limits.deadline)
             .await
-            .map_err(RemoveMemberError::Late)?;
-        let without = backend.unused_servers(&desired.servers).await.servers;
+            .map_err(RemoveMemberError::TurnTimedOut)?;
+        let without = backend.unused_servers(&desired.cluster_servers).await.servers;
         // If this one does not run either, there is nothing to keep.
         let is_last = !others.is_empty() && without.is_superset(&others) && !without.contains(&desired.server);
-        if !is_last || tokio::time::Instant::now() + AGAIN >= until.min(limits.deadline) {
+        if !is_last || tokio::time::Instant::now() + RETRY_INTERVAL >= until.min(limits.deadline) {
             return Ok(turn);
         }
         turn.end().await;
         backend.report_wait(&LeavingRefusal::LastRunningServer);
-        limits.pause(AGAIN).await?;
+        limits.pause(RETRY_INTERVAL).await?;
     }
 }
 
-struct Departure<'a, B> {
+struct MemberRemover<'a, B> {
     backend: &'a B,
     session: &'a Session,
-    desired: &'a DesiredState,
-    limits: &'a Limits,
+    request: &'a RemovalRequest,
+    limits: &'a CallLimits,
 }
 
 /// How a member begins to leave.
-enum Way<L> {
+enum RemovalMode<L> {
     /// All members of the cluster leave: there is nothing to wait for.
-    Together,
+    WithAllMembers,
     /// It has its turn.
-    Alone(Turn<L>),
+    Individually(Turn<L>),
 }
 
-impl<B: Backend> Departure<'_, B> {
+impl<B: Backend> MemberRemover<'_, B> {
     async fn run(&self) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
         // Said before the server is reached, which takes some servers longer than others. No other call may take this member for one that
         // stays.
-        if self.desired.delete_reason == DeleteReason::PermanentRemoval {
-            self.session.departures.announce_leaving(&self.desired.server);
+        if self.request.delete_reason == DeleteReason::PermanentRemoval {
+            self.session.member_changes.announce_leaving(&self.request.server);
         }
-        self.backend.connect().await.map_err(RemoveMemberError::Step)?;
+        self.backend.connect().await.map_err(RemoveMemberError::StepFailed)?;
         let mut removing = None;
         let (mut how, turn) = self.remove_from_cluster(&mut removing).await?;
-        if how == LeaveDecision::StopAndKeepData && self.desired.cluster == ClusterPlan::Unknown {
+        if how == LeaveDecision::StopAndKeepData && self.request.cluster_plan == ClusterPlan::Unknown {
             how = LeaveDecision::LeaveRunning;
         }
         let outcome = self
             .backend
             .remove_from_server(&how)
             .await
-            .map_err(RemoveMemberError::Step);
+            .map_err(RemoveMemberError::StepFailed);
         if let Some(turn) = turn {
             turn.end().await;
         }
@@ -216,40 +222,40 @@ impl<B: Backend> Departure<'_, B> {
     /// off its server: another process may want a member there.
     async fn remove_from_cluster<'s>(
         &'s self,
-        removing: &mut Option<Removing<'s>>,
+        removing: &mut Option<RemovalGuard<'s>>,
     ) -> Result<(LeaveDecision, Option<Turn<B::Lock>>), RemoveMemberError<B::Error>> {
-        let mut wait = Wait::default();
+        let mut wait = RefusalWait::default();
         loop {
-            let mut turn = match self.way().await? {
-                Way::Together => {
-                    *removing = Some(self.session.departures.begin_removal(&self.desired.server));
+            let mut turn = match self.choose_removal_mode().await? {
+                RemovalMode::WithAllMembers => {
+                    *removing = Some(self.session.member_changes.begin_removal(&self.request.server));
                     if self
                         .backend
                         .has_successor(None)
                         .await
-                        .map_err(RemoveMemberError::Step)?
+                        .map_err(RemoveMemberError::StepFailed)?
                     {
                         return Err(RemoveMemberError::Superseded);
                     }
                     return Ok((LeaveDecision::StopAndKeepData, None));
                 }
-                Way::Alone(turn) => turn,
+                RemovalMode::Individually(turn) => turn,
             };
             // Said before it is asked whether the member has a successor: a create that comes later waits.
-            *removing = Some(self.session.departures.begin_removal(&self.desired.server));
-            match self.alone(&mut turn).await {
+            *removing = Some(self.session.member_changes.begin_removal(&self.request.server));
+            match self.remove_individually(&mut turn).await {
                 Ok(Some(LeaveDecision::Refuse(refusal))) => {
                     turn.end().await;
-                    if !refusal.is_transient() || !wait.continues(&refusal, self.limits) {
+                    if !refusal.is_transient() || !wait.should_keep_waiting(&refusal, self.limits) {
                         return Err(RemoveMemberError::Refused(refusal));
                     }
                     *removing = None;
                     self.backend.report_wait(&refusal);
-                    self.limits.pause(AGAIN).await?;
+                    self.limits.pause(RETRY_INTERVAL).await?;
                 }
                 // The lock has to be given back while there is a quorum. The next one of this process looks when this member is stopped.
                 Ok(Some(LeaveDecision::StopAndKeepData)) => {
-                    turn.unlock().await;
+                    turn.release_cluster_lock().await;
                     return Ok((LeaveDecision::StopAndKeepData, Some(turn)));
                 }
                 // The cluster has changed, so it is decided again.
@@ -265,8 +271,12 @@ impl<B: Backend> Departure<'_, B> {
                 Err(obstacle) => {
                     turn.end().await;
                     // The others may have been told to leave meanwhile, and what needs a quorum gets none any more.
-                    if self.may_go_together()
-                        && (self.session.departures.all_leave(&self.desired.servers) || self.rests_with_others())
+                    if self.may_stop_with_all_members()
+                        && (self
+                            .session
+                            .member_changes
+                            .are_all_leaving(&self.request.cluster_servers)
+                            || self.follows_teardown())
                     {
                         return Ok((LeaveDecision::StopAndKeepData, None));
                     }
@@ -277,24 +287,32 @@ impl<B: Backend> Departure<'_, B> {
     }
 
     /// Waits for this member's turn, or for all others to leave too.
-    async fn way(&self) -> Result<Way<B::Lock>, RemoveMemberError<B::Error>> {
+    async fn choose_removal_mode(&self) -> Result<RemovalMode<B::Lock>, RemoveMemberError<B::Error>> {
         let alone = async {
-            if self.desired.delete_reason == DeleteReason::PermanentRemoval {
-                self.limits.pause(TOGETHER).await?;
+            if self.request.delete_reason == DeleteReason::PermanentRemoval {
+                self.limits.pause(OTHER_DELETES_WAIT).await?;
             }
             let turn = Turn::take(self.session, self.limits.deadline).await;
-            turn.map_err(RemoveMemberError::Late)
+            turn.map_err(RemoveMemberError::TurnTimedOut)
         };
         let together = async {
-            match self.may_go_together() {
+            match self.may_stop_with_all_members() {
                 true => loop {
-                    self.session.departures.until_all_leave(&self.desired.servers).await;
+                    self.session
+                        .member_changes
+                        .wait_until_all_are_leaving(&self.request.cluster_servers)
+                        .await;
                     // Creates of the same members begin at the same time, if only their resource has another name.
-                    tokio::time::sleep(CREATES).await;
-                    if self.may_go_together() && self.session.departures.all_leave(&self.desired.servers) {
+                    tokio::time::sleep(SUCCESSOR_CREATES_WAIT).await;
+                    if self.may_stop_with_all_members()
+                        && self
+                            .session
+                            .member_changes
+                            .are_all_leaving(&self.request.cluster_servers)
+                    {
                         break;
                     }
-                    if !self.may_go_together() {
+                    if !self.may_stop_with_all_members() {
                         std::future::pending::<()>().await;
                     }
                 },
@@ -303,74 +321,78 @@ impl<B: Backend> Departure<'_, B> {
         };
         let way = tokio::select! {
             biased;
-            () = together => Way::Together,
-            turn = alone => Way::Alone(turn?),
+            () = together => RemovalMode::WithAllMembers,
+            turn = alone => RemovalMode::Individually(turn?),
         };
-        if self.limits.stopped() {
-            return Err(RemoveMemberError::Stopped);
+        if self.limits.is_interrupted() {
+            return Err(RemoveMemberError::Interrupted);
         }
         Ok(way)
     }
 
-    fn may_go_together(&self) -> bool {
-        self.desired.delete_reason == DeleteReason::PermanentRemoval && !self.stays()
+    fn may_stop_with_all_members(&self) -> bool {
+        self.request.delete_reason == DeleteReason::PermanentRemoval && !self.cluster_stays()
     }
 
     /// Whether the cluster stays, by the plan, or by what this process was asked for since.
-    fn stays(&self) -> bool {
-        self.desired.cluster == ClusterPlan::Stays || self.session.plans.cluster_stays()
+    fn cluster_stays(&self) -> bool {
+        self.request.cluster_plan == ClusterPlan::Stays || self.session.plans.cluster_stays()
     }
 
-    async fn alone(&self, turn: &mut Turn<B::Lock>) -> Result<Option<LeaveDecision>, RemoveMemberError<B::Error>> {
-        let own = Some(self.desired.server.as_str());
+    async fn remove_individually(
+        &self,
+        turn: &mut Turn<B::Lock>,
+    ) -> Result<Option<LeaveDecision>, RemoveMemberError<B::Error>> {
+        let own = Some(self.request.server.as_str());
         let survey = survey_under_lock(self.backend, turn, own, self.limits, ready(Ok(()))).await;
-        let survey = survey.map_err(RemoveMemberError::Step)?;
-        if self.desired.delete_reason == DeleteReason::PermanentRemoval {
+        let survey = survey.map_err(RemoveMemberError::StepFailed)?;
+        if self.request.delete_reason == DeleteReason::PermanentRemoval {
             let successor = self.backend.has_successor(survey.as_ref()).await;
-            if successor.map_err(RemoveMemberError::Step)? {
+            if successor.map_err(RemoveMemberError::StepFailed)? {
                 return Err(RemoveMemberError::Superseded);
             }
         }
-        let list = survey.as_ref().map(|survey| self.backend.list(survey));
-        let decision = match self.decide(list.as_ref()).await {
-            LeaveDecision::Refuse(LeavingRefusal::NoQuorum) if self.rests_with_others() => {
+        let list = survey.as_ref().map(|survey| self.backend.member_list(survey));
+        let decision = match self.decide_leave(list.as_ref()).await {
+            LeaveDecision::Refuse(LeavingRefusal::NoQuorum) if self.follows_teardown() => {
                 LeaveDecision::StopAndKeepData
             }
             decision => decision,
         };
-        tracing::debug!(server = self.desired.server, ?decision, "leaving");
+        tracing::debug!(server = self.request.server, ?decision, "leaving");
         let (Some(survey), Some(list)) = (&survey, &list) else {
             return Ok(Some(decision));
         };
         match &decision {
-            LeaveDecision::StopAndKeepData => self.session.departures.note_ending(list),
+            LeaveDecision::StopAndKeepData => self.session.member_changes.record_teardown_member_list(list),
             LeaveDecision::RemoveAbandonedMemberFirst => {
                 if let Some(other) = list.abandoned_voter() {
-                    self.remove(survey, other.id).await?;
+                    self.remove_from_member_list(survey, other.id).await?;
                 }
             }
             LeaveDecision::RemoveAndStop => {
                 // A destroy needs no data, and a member that is down outvotes no damage.
                 let running = list.own_entry().filter(|own| own.is_voter && own.is_healthy);
                 // The delete of a replacement is told nothing of the cluster's plan.
-                let is_destroyed = self.desired.cluster == ClusterPlan::MayBeDestroyed && self.may_go_together();
+                let is_destroyed =
+                    self.request.cluster_plan == ClusterPlan::MayBeDestroyed && self.may_stop_with_all_members();
                 if let Some(own) = running.filter(|_| !is_destroyed) {
-                    match compare_once(self.backend, self.session, survey).await {
-                        Compared::Different(found) if !found.allows_removal(own.id) => {
+                    match compare_data_once(self.backend, self.session, survey).await {
+                        DataComparison::Different(found) if !found.allows_removal(own.id) => {
                             return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::DataDiffers(found))));
                         }
-                        Compared::SurveyOutdated => return Ok(None),
-                        Compared::Same | Compared::Different(_) => {}
+                        DataComparison::SurveyOutdated => return Ok(None),
+                        DataComparison::Same | DataComparison::Different(_) => {}
                     }
                 }
-                let removable = self.backend.check_removable(!self.may_go_together()).await;
-                removable.map_err(RemoveMemberError::Step)?;
+                let removable = self.backend.check_removable(!self.may_stop_with_all_members()).await;
+                removable.map_err(RemoveMemberError::StepFailed)?;
                 self.backend.move_leader(survey).await;
                 // The others were seen to reach this leader. They may not reach each other.
                 if list.own_member_is_leader() {
-                    let now = self.backend.survey(own).await.map_err(RemoveMemberError::Step)?;
-                    let now = now.map(|survey| self.backend.list(&survey));
-                    match self.decide(now.as_ref()).await {
+                    let now = self.backend.survey(own).await.map_err(RemoveMemberError::StepFailed)?;
+                    let now = now.map(|survey| self.backend.member_list(&survey));
+                    match self.decide_leave(now.as_ref()).await {
                         LeaveDecision::RemoveAndStop => {}
                         refusal @ LeaveDecision::Refuse(_) => return Ok(Some(refusal)),
                         _ => return Ok(None),
@@ -378,7 +400,7 @@ impl<B: Backend> Departure<'_, B> {
                 }
                 self.backend.disconnect_member(survey).await;
                 if let Some(id) = list.own_id {
-                    self.remove(survey, id).await?;
+                    self.remove_from_member_list(survey, id).await?;
                 }
             }
             _ => {}
@@ -387,27 +409,28 @@ impl<B: Backend> Departure<'_, B> {
     }
 
     /// Whether others of this run rest already, which took the quorum. A quorum had confirmed the list by which they do.
-    fn rests_with_others(&self) -> bool {
-        let ending = self.session.departures.ending();
-        ending
-            .is_some_and(|list| self.decided(Some(&list), &UnusedServers::default()) == LeaveDecision::StopAndKeepData)
+    fn follows_teardown(&self) -> bool {
+        let ending = self.session.member_changes.member_list_at_teardown();
+        ending.is_some_and(|list| {
+            self.decide_with_unused_servers(Some(&list), &UnusedServers::default()) == LeaveDecision::StopAndKeepData
+        })
     }
 
-    fn decided(&self, list: Option<&MemberList>, without: &UnusedServers) -> LeaveDecision {
-        let leaving = self.session.departures.leaving();
+    fn decide_with_unused_servers(&self, list: Option<&MemberList>, without: &UnusedServers) -> LeaveDecision {
+        let leaving = self.session.member_changes.leaving_members();
         let run = PlannedMembership {
-            cluster_stays: self.stays(),
+            cluster_stays: self.cluster_stays(),
             leaving_servers: &leaving,
-            incoming_servers: &self.session.departures.coming(),
+            incoming_servers: &self.session.member_changes.incoming_members(),
             servers_without_member: &without.servers,
-            teardown_has_begun: without.rests,
+            teardown_has_begun: without.has_stopped_member,
         };
-        let mut others = self.desired.servers.difference(&leaving);
-        let others_run = others.any(|name| *name != self.desired.server && !without.servers.contains(name));
+        let mut others = self.request.cluster_servers.difference(&leaving);
+        let others_run = others.any(|name| *name != self.request.server && !without.servers.contains(name));
         let peers = list.map(MemberList::listed_members);
         decide_leave(
-            &self.desired.server,
-            self.desired.delete_reason,
+            &self.request.server,
+            self.request.delete_reason,
             &run,
             peers.as_deref(),
             others_run,
@@ -415,36 +438,39 @@ impl<B: Backend> Departure<'_, B> {
     }
 
     /// The servers are looked at only if the decision needs more than the member list.
-    async fn decide(&self, list: Option<&MemberList>) -> LeaveDecision {
-        let decision = self.decided(list, &UnusedServers::default());
+    async fn decide_leave(&self, list: Option<&MemberList>) -> LeaveDecision {
+        let decision = self.decide_with_unused_servers(list, &UnusedServers::default());
         if !matches!(
             decision,
             LeaveDecision::Refuse(LeavingRefusal::WouldLoseQuorum { .. } | LeavingRefusal::NoQuorum)
         ) {
             return decision;
         }
-        self.decided(list, &self.backend.unused_servers(&self.desired.servers).await)
+        self.decide_with_unused_servers(list, &self.backend.unused_servers(&self.request.cluster_servers).await)
     }
 
-    async fn remove(&self, survey: &B::Survey, id: u64) -> Result<(), RemoveMemberError<B::Error>> {
-        self.backend.remove(survey, id).await.map_err(RemoveMemberError::Step)
+    async fn remove_from_member_list(&self, survey: &B::Survey, id: u64) -> Result<(), RemoveMemberError<B::Error>> {
+        self.backend
+            .remove(survey, id)
+            .await
+            .map_err(RemoveMemberError::StepFailed)
     }
 }
 
 /// How long a refusal is waited for that may pass by itself.
 #[derive(Default)]
-struct Wait {
-    until: Option<tokio::time::Instant>,
+struct RefusalWait {
+    deadline: Option<tokio::time::Instant>,
 }
 
-impl Wait {
-    fn continues(&mut self, refusal: &LeavingRefusal, limits: &Limits) -> bool {
+impl RefusalWait {
+    fn should_keep_waiting(&mut self, refusal: &LeavingRefusal, limits: &CallLimits) -> bool {
         let now = tokio::time::Instant::now();
-        let until = *self.until.get_or_insert(now + PATIENCE);
+        let until = *self.deadline.get_or_insert(now + QUORUM_TIMEOUT);
         match refusal {
             // The members that are to join need turns of their own for that, and time.
-            LeavingRefusal::OthersNotJoinedYet { .. } => now + AGAIN < limits.deadline,
-            _ => now + AGAIN < until.min(limits.deadline),
+            LeavingRefusal::OthersNotJoinedYet { .. } => now + RETRY_INTERVAL < limits.deadline,
+            _ => now + RETRY_INTERVAL < until.min(limits.deadline),
         }
     }
 }

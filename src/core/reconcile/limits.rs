@@ -6,61 +6,61 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// How long to wait for members that are not healthy, if a step needs them.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long members that do not get well are left alone, before stale connections are closed, and between two times. A leader is elected
 /// within two seconds.
-const CLOSE_STALE_AFTER: Duration = Duration::from_secs(10);
+const CLOSE_STALE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("stopped on request")]
-pub struct Stopped;
+pub struct Interrupted;
 
 /// The time of one call.
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub struct CallLimits {
     /// The call must be done by then.
     pub deadline: Instant,
     /// Cancelled if Terraform asks to stop.
-    pub stop: CancellationToken,
+    pub stop_token: CancellationToken,
 }
 
-impl Limits {
+impl CallLimits {
     /// Waits.
     ///
     /// # Errors
-    /// [`Stopped`], as soon as Terraform asks for that.
-    pub async fn pause(&self, time: Duration) -> Result<(), Stopped> {
+    /// [`Interrupted`], as soon as Terraform asks for that.
+    pub async fn pause(&self, time: Duration) -> Result<(), Interrupted> {
         tokio::select! {
             biased;
-            () = self.stop.cancelled() => Err(Stopped),
+            () = self.stop_token.cancelled() => Err(Interrupted),
             () = tokio::time::sleep(time) => Ok(()),
         }
     }
 
-    pub fn stopped(&self) -> bool {
-        self.stop.is_cancelled()
+    pub fn is_interrupted(&self) -> bool {
+        self.stop_token.is_cancelled()
     }
 
-    pub fn remaining(&self) -> Duration {
+    pub fn time_remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 }
 
 /// Since when members have been waited for, or stale connections were last closed.
 #[derive(Clone, Copy)]
-pub struct Waited(Instant);
+pub struct StaleConnectionTimer(Instant);
 
-impl Waited {
-    pub fn from_now() -> Self {
+impl StaleConnectionTimer {
+    pub fn start() -> Self {
         Self(Instant::now())
     }
 
     /// Closes stale connections, if the wait has been long enough.
     pub async fn run_if_due(&mut self, close_stale: impl Future<Output = ()>) {
-        if self.0.elapsed() >= CLOSE_STALE_AFTER {
+        if self.0.elapsed() >= CLOSE_STALE_INTERVAL {
             close_stale.await;
-            *self = Self::from_now();
+            *self = Self::start();
         }
     }
 }

@@ -6,15 +6,15 @@ pub mod restart;
 use std::future::ready;
 use std::time::Duration;
 
-use super::limits::{Limits, Stopped};
-use super::ports::{Admin, survey_under_lock};
+use super::limits::{CallLimits, Interrupted};
+use super::ports::{EtcdAdmin, survey_under_lock};
 use super::session::Session;
-use super::turn::{Late, Turn};
+use super::turn::{Turn, TurnTimeout};
 use crate::core::membership::maintenance::MaintenanceRefusal;
 use crate::core::membership::member::MemberRefusal;
 
 /// How long after the deadline the wait for the lock may take to name its holder.
-const GRACE: Duration = Duration::from_secs(5);
+const LOCK_ERROR_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Why an action ends early. Its completed steps stay.
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
@@ -24,45 +24,49 @@ pub enum MaintenanceError<E> {
     NoQuorum,
     /// The turn did not come.
     #[strum(serialize = "turn-timeout")]
-    Late(Late),
+    TurnTimedOut(TurnTimeout),
     /// Its time ended before the next step.
     Timeout,
     #[strum(serialize = "interrupted")]
-    Stopped,
+    Interrupted,
     /// A rule forbids the restart of this server's member.
     #[strum(serialize = "refused")]
-    Refused {
+    RestartRefused {
         server: String,
         refusal: MemberRefusal,
         /// The servers whose members are not healthy.
-        down: Vec<String>,
+        unhealthy_servers: Vec<String>,
     },
     /// An apply has to finish a change of the member list before this server's member restarts.
     #[strum(serialize = "change-unfinished")]
-    Unfinished(String),
+    MembershipChangePending(String),
     /// A rule forbids the next defragmentation.
     #[strum(serialize = "defragment-unsafe")]
-    Unsafe(MaintenanceRefusal),
+    DefragmentRefused(MaintenanceRefusal),
     /// The disk of this server has fewer bytes free than a defragmentation needs.
     #[strum(serialize = "defragment-no-room")]
-    NotEnoughFreeSpace { server: String, free: u64, needed: u64 },
+    NotEnoughFreeSpace {
+        server: String,
+        free_bytes: u64,
+        needed_bytes: u64,
+    },
     #[strum(serialize = "step-failed")]
-    Step(E),
+    StepFailed(E),
 }
 
 impl<E> MaintenanceError<E> {
     /// A refusal has the more exact code.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::Refused { refusal, .. } => refusal.into(),
+            Self::RestartRefused { refusal, .. } => refusal.into(),
             other => other.into(),
         }
     }
 }
 
-impl<E> From<Stopped> for MaintenanceError<E> {
-    fn from(_: Stopped) -> Self {
-        Self::Stopped
+impl<E> From<Interrupted> for MaintenanceError<E> {
+    fn from(_: Interrupted) -> Self {
+        Self::Interrupted
     }
 }
 
@@ -70,18 +74,18 @@ impl<E> From<Stopped> for MaintenanceError<E> {
 ///
 /// # Errors
 /// If there is no quorum, or the turn does not come in time.
-pub async fn take_turn<B: Admin>(
+pub async fn take_turn_and_survey<B: EtcdAdmin>(
     backend: &B,
     session: &Session,
     own: Option<&str>,
-    limits: &Limits,
+    limits: &CallLimits,
 ) -> Result<(Turn<B::Lock>, B::Survey), MaintenanceError<B::Error>> {
     let taken = async {
         let mut turn = Turn::take(session, limits.deadline)
             .await
-            .map_err(MaintenanceError::Late)?;
+            .map_err(MaintenanceError::TurnTimedOut)?;
         let survey = survey_under_lock(backend, &mut turn, own, limits, ready(Ok(()))).await;
-        let Some(survey) = survey.map_err(MaintenanceError::Step)? else {
+        let Some(survey) = survey.map_err(MaintenanceError::StepFailed)? else {
             turn.end().await;
             return Err(MaintenanceError::NoQuorum);
         };
@@ -89,7 +93,7 @@ pub async fn take_turn<B: Admin>(
     };
     tokio::select! {
         biased;
-        paused = limits.pause(limits.remaining() + GRACE) => Err(paused.map_or(MaintenanceError::Stopped, |()| MaintenanceError::Timeout)),
+        paused = limits.pause(limits.time_remaining() + LOCK_ERROR_GRACE_PERIOD) => Err(paused.map_or(MaintenanceError::Interrupted, |()| MaintenanceError::Timeout)),
         taken = taken => taken,
     }
 }
@@ -102,13 +106,13 @@ mod tests {
 
     use super::*;
     use crate::core::membership::member_list::MemberList;
-    use crate::core::reconcile::turn::Lock;
+    use crate::core::reconcile::turn::ClusterLock;
 
     /// A cluster whose members never answer.
-    struct Silent;
+    struct UnresponsiveCluster;
 
     #[async_trait]
-    impl Lock for Silent {
+    impl ClusterLock for UnresponsiveCluster {
         fn is_lost(&self) -> bool {
             false
         }
@@ -117,7 +121,7 @@ mod tests {
     }
 
     #[async_trait]
-    impl Admin for Silent {
+    impl EtcdAdmin for UnresponsiveCluster {
         type Survey = MemberList;
         type Lock = Self;
         type Error = ();
@@ -126,11 +130,11 @@ mod tests {
             std::future::pending().await
         }
 
-        fn list(&self, survey: &MemberList) -> MemberList {
+        fn member_list(&self, survey: &MemberList) -> MemberList {
             survey.clone()
         }
 
-        async fn lock(&self, _: &MemberList, _: &Limits) -> Result<Self, ()> {
+        async fn acquire_cluster_lock(&self, _: &MemberList, _: &CallLimits) -> Result<Self, ()> {
             Ok(Self)
         }
 
@@ -139,19 +143,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_expired_deadline_is_reported_as_a_timeout_not_an_interruption() {
-        let limits = Limits {
+        let limits = CallLimits {
             deadline: Instant::now() + Duration::from_secs(60),
-            stop: CancellationToken::new(),
+            stop_token: CancellationToken::new(),
         };
         let session = Session::default();
         let code = async || {
-            take_turn(&Silent, &session, None, &limits)
+            take_turn_and_survey(&UnresponsiveCluster, &session, None, &limits)
                 .await
                 .err()
                 .map(|why| why.code())
         };
         assert_eq!(code().await, Some("action-timeout"));
-        limits.stop.cancel();
+        limits.stop_token.cancel();
         assert_eq!(code().await, Some("action-interrupted"));
     }
 }

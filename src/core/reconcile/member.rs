@@ -4,7 +4,7 @@
 mod backend;
 pub mod etcd;
 pub mod k3s;
-mod order;
+mod ordering;
 mod waiting;
 
 use std::collections::BTreeSet;
@@ -15,33 +15,33 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-pub use backend::{Backend, Pairs};
+pub use backend::{Backend, PeerConnectivity};
 
-use super::limits::{Limits, PATIENCE, Waited};
+use super::limits::{CallLimits, HEALTH_TIMEOUT, StaleConnectionTimer};
 use super::ports::survey_under_lock;
-use super::session::{Joining, Restarting, Session};
-use super::turn::{Late, Turn};
+use super::session::{JoinGuard, RestartGuard, Session};
+use super::turn::{Turn, TurnTimeout};
 use crate::core::membership::damage::DataDamage;
 use crate::core::membership::member::{
     DataDirState, DesiredMember, MemberRefusal, MemberServiceState, ObservedCluster, RunMemory, StartMode, Step,
 };
 
-/// Replaces [`PATIENCE`] if the members that are not healthy do not run, or their servers are unreachable.
-const SHORT_PATIENCE: Duration = Duration::from_secs(10);
+/// Replaces [`HEALTH_TIMEOUT`] if the members that are not healthy do not run, or their servers are unreachable.
+const SHORT_HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to look again at members that are not healthy.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to look whether others were restarted, or the member answers.
-const SOON: Duration = Duration::from_millis(100);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the directed pairs may take to connect once the member answers.
-const VERIFY: Duration = Duration::from_secs(60);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first and the longest pause between two looks at the directed pairs. Each look is a connection to every member, and many clusters may be
 /// looked at at once.
 const VERIFY_BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// How often one run writes the files of a running member. A server that never reports them as right would keep the loop going.
-pub const MOST_INSTALLS: u8 = 3;
+pub const MAX_INSTALL_ATTEMPTS: u8 = 3;
 /// How often one run starts a member with its data. A process that keeps exiting would keep the loop going.
-const MOST_RESUMES: u8 = 2;
+const MAX_RESUME_ATTEMPTS: u8 = 2;
 
 /// A member that is to be there.
 #[derive(Clone, Debug)]
@@ -50,13 +50,13 @@ pub struct DesiredState {
     pub member: DesiredMember,
 }
 
-pub struct Up<B: Backend> {
+pub struct ReconciledMember<B: Backend> {
     /// The last observed state of its server.
     pub observation: B::ServerObservation,
     /// Its own status, if it was asked.
     pub status: Option<B::Status>,
     /// The result of its verification, if this run verified it.
-    pub verified: Option<B::Verified>,
+    pub verification: Option<B::Verification>,
 }
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
@@ -66,15 +66,15 @@ pub enum ReconcileMemberError<E> {
     Refused(MemberRefusal, Option<DataDamage>),
     /// The member of this server did not come back from its restart.
     #[strum(serialize = "restarts-halted")]
-    Halted(String),
+    EarlierRestartFailed(String),
     /// Its turn did not come.
     #[strum(serialize = "turn-timeout")]
-    Late(Late),
+    TurnTimedOut(TurnTimeout),
     /// Terraform asked to stop. `runs`: the member's process has been started.
     #[strum(serialize = "interrupted")]
-    Stopped { runs: bool },
+    Interrupted { is_running: bool },
     #[strum(serialize = "step-failed")]
-    Step(E),
+    StepFailed(E),
 }
 
 impl<E> ReconcileMemberError<E> {
@@ -89,104 +89,109 @@ impl<E> ReconcileMemberError<E> {
 
 impl<E> From<E> for ReconcileMemberError<E> {
     fn from(error: E) -> Self {
-        Self::Step(error)
+        Self::StepFailed(error)
     }
 }
 
 /// The ways in which a step can spread the damage of one member.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
+enum DisruptiveEffect {
     Restart,
     Join,
 }
 
 /// The decisions and operations in which etcd and k3s differ.
 #[async_trait]
-trait Kind<B: Backend>: Send {
+trait MemberKind<B: Backend>: Send {
     type Operation: Debug + Send;
     /// Whether a connection between members may be missing until another member was restarted.
-    const RESTARTS_RECONNECT: bool;
+    const PEERS_RECONNECT_ON_RESTART: bool;
     /// Whether Terraform gets a state for a running member if it asks to stop.
-    const HAS_STATE_IF_STOPPED: bool;
+    const SAVES_STATE_IF_INTERRUPTED: bool;
     /// Whether a sound member may exit during its start, and be started again.
-    const MAY_END_WHILE_STARTING: bool;
+    const MAY_EXIT_WHILE_STARTING: bool;
 
     /// The effect of an operation on the other members, if it has one.
-    fn effect(operation: &Self::Operation) -> Option<Effect>;
+    fn disruptive_effect(operation: &Self::Operation) -> Option<DisruptiveEffect>;
 
     /// Completes the observed state, and asks [`crate::core::membership`] for the next step.
-    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step<Self::Operation>, ReconcileMemberError<B::Error>>;
+    async fn decide(
+        &mut self,
+        run: &mut MemberReconciler<'_, B>,
+    ) -> Result<Step<Self::Operation>, ReconcileMemberError<B::Error>>;
     async fn perform(
         &mut self,
-        run: &mut Run<'_, B>,
+        run: &mut MemberReconciler<'_, B>,
         operation: Self::Operation,
     ) -> Result<(), ReconcileMemberError<B::Error>>;
 }
 
-async fn reconcile_member<B: Backend, K: Kind<B>>(
+async fn reconcile_member<B: Backend, K: MemberKind<B>>(
     kind: K,
     backend: &B,
     session: &Arc<Session>,
     desired: &DesiredState,
-    limits: &Limits,
-) -> Result<Up<B>, ReconcileMemberError<B::Error>> {
+    limits: &CallLimits,
+) -> Result<ReconciledMember<B>, ReconcileMemberError<B::Error>> {
     let mut observation = backend.observe().await?;
     // The delete of another object may be at work on it: it began before this one was known.
-    if session.departures.until_not_removing(&desired.server).await {
+    if session.member_changes.wait_for_removal_to_end(&desired.server).await {
         observation = backend.observe().await?;
     }
-    let owner = backend.owner(&observation);
-    let there = backend.observed(&observation);
+    let owner = backend.owning_object(&observation);
+    let there = backend.decision_input(&observation);
     let ours = !there.was_never_installed && there.cluster_token.as_ref() == Some(&desired.member.cluster_token);
-    let claimed = ours && backend.claim(owner.as_ref()).await?;
-    let memory = RunMemory {
-        copied_data_damage: backend.copied(&observation, None),
+    let claimed = ours && backend.claim_ownership(owner.as_ref()).await?;
+    let run_memory = RunMemory {
+        copied_data_damage: backend.detect_copied_data(&observation, None),
         ..RunMemory::default()
     };
-    let mut run = Run {
+    let mut run = MemberReconciler {
         backend,
         session,
         desired,
         limits,
         observation,
-        memory,
+        run_memory,
         status: None,
         survey: None,
-        scope: None,
+        servers_to_verify: None,
         turn: None,
-        restarting: None,
-        joining: (there.data != DataDirState::MemberData && there.adoption.is_none())
+        pending_restart: None,
+        pending_join: (there.data != DataDirState::MemberData && there.adoption.is_none())
             .then(|| session.joins.begin(&desired.server)),
-        last_hope: None,
-        restarted: false,
-        began_empty: false,
-        installs: 0,
-        resumes: 0,
-        may_resume: !K::MAY_END_WHILE_STARTING,
-        others_checked: None,
-        patience: None,
+        last_peer_activity_at: None,
+        has_restarted: false,
+        started_without_data: false,
+        install_attempts: 0,
+        resume_attempts: 0,
+        may_start_after_exit: !K::MAY_EXIT_WHILE_STARTING,
+        quorum_checked_at: None,
+        refusal_wait: None,
     };
     let outcome = run.reconcile(kind).await;
-    if let (Err(_), true, Some(restarting)) = (&outcome, run.restarted, &run.restarting) {
-        restarting.fail();
+    if let (Err(_), true, Some(restarting)) = (&outcome, run.has_restarted, &run.pending_restart) {
+        restarting.record_failure();
     }
-    session.member_failures.note_end(&desired.server, outcome.is_ok());
+    session
+        .member_failures
+        .record_reconcile_result(&desired.server, outcome.is_ok());
     run.end_turn().await;
     // The old member may have left in this run, so the error says how small the cluster is now.
     if outcome.is_err()
         && there.data != DataDirState::MemberData
         && there.bootstrap_permit_token.is_none()
-        && !limits.stopped()
+        && !limits.is_interrupted()
     {
         let survey = backend.survey(None).await.ok().flatten();
         session
             .observations
-            .note_voters(survey.map(|survey| backend.list(&survey).voter_count()));
+            .record_voter_count_at_failure(survey.map(|survey| backend.member_list(&survey).voter_count()));
     }
     let stays = match &outcome {
         Ok(_) => true,
-        Err(ReconcileMemberError::Stopped { runs: true }) => K::HAS_STATE_IF_STOPPED,
-        Err(ReconcileMemberError::Step(error)) => backend.left_running(error),
+        Err(ReconcileMemberError::Interrupted { is_running: true }) => K::SAVES_STATE_IF_INTERRUPTED,
+        Err(ReconcileMemberError::StepFailed(error)) => backend.was_interrupted_while_running(error),
         Err(_) => false,
     };
     if !stays {
@@ -195,94 +200,101 @@ async fn reconcile_member<B: Backend, K: Kind<B>>(
         // Also if Terraform asked to stop: the delete of the object before it may come when the server is down.
         backend.record_owner_in_cluster(run.status.as_ref()).await;
     }
-    let verified = outcome?;
-    Ok(Up {
+    let verification = outcome?;
+    Ok(ReconciledMember {
         observation: run.observation,
         status: run.status,
-        verified,
+        verification,
     })
 }
 
 /// One run, with what it has and remembers.
-struct Run<'a, B: Backend> {
+struct MemberReconciler<'a, B: Backend> {
     backend: &'a B,
     session: &'a Arc<Session>,
     desired: &'a DesiredState,
-    limits: &'a Limits,
+    limits: &'a CallLimits,
     observation: B::ServerObservation,
-    memory: RunMemory,
+    run_memory: RunMemory,
     status: Option<B::Status>,
     /// The survey from this member's turn. It is valid for one change of the member list.
     survey: Option<B::Survey>,
     /// The servers whose members answered before: those are to be connected afterwards.
-    scope: Option<BTreeSet<String>>,
+    servers_to_verify: Option<BTreeSet<String>>,
     /// Held from the first look that a change rests on to the end of that change.
     turn: Option<Turn<B::Lock>>,
     /// Says to the others of this process that the member waits to be restarted.
-    restarting: Option<Restarting>,
+    pending_restart: Option<RestartGuard>,
     /// Says to them that it is to join.
-    joining: Option<Joining>,
+    pending_join: Option<JoinGuard>,
     /// When the run last saw another call at work that it waits for.
-    last_hope: Option<Instant>,
-    restarted: bool,
+    last_peer_activity_at: Option<Instant>,
+    has_restarted: bool,
     /// The run started it without data, so it has no other member's.
-    began_empty: bool,
-    installs: u8,
-    resumes: u8,
+    started_without_data: bool,
+    install_attempts: u8,
+    resume_attempts: u8,
     /// Whether an exit of the member leads to a start. A process that keeps exiting may have run at the first look.
-    may_resume: bool,
+    may_start_after_exit: bool,
     /// When the run began to wait for a quorum, or last looked whether one can come about.
-    others_checked: Option<Instant>,
-    patience: Option<Patience>,
+    quorum_checked_at: Option<Instant>,
+    refusal_wait: Option<RefusalWait>,
 }
 
 /// Until when a refusal that may pass is waited for.
-struct Patience {
-    until: Instant,
-    waited: Waited,
+struct RefusalWait {
+    deadline: Instant,
+    stale_timer: StaleConnectionTimer,
 }
 
-impl<B: Backend> Run<'_, B> {
-    async fn reconcile<K: Kind<B>>(
+impl<B: Backend> MemberReconciler<'_, B> {
+    async fn reconcile<K: MemberKind<B>>(
         &mut self,
         mut kind: K,
-    ) -> Result<Option<B::Verified>, ReconcileMemberError<B::Error>> {
+    ) -> Result<Option<B::Verification>, ReconcileMemberError<B::Error>> {
         let backend = self.backend;
         loop {
-            if self.limits.stopped() {
-                return Err(self.stopped());
+            if self.limits.is_interrupted() {
+                return Err(self.interrupted_error());
             }
             let step = kind.decide(self).await?;
             tracing::debug!(server = self.desired.server, ?step, "next step");
-            let Some(step) = self.unless_data_differs::<K>(step).await else {
+            let Some(step) = self.refuse_if_data_differs::<K>(step).await else {
                 continue;
             };
             match step {
-                Step::VerifyPeerConnections => return self.verify(K::RESTARTS_RECONNECT).await.map(Some),
+                Step::VerifyPeerConnections => {
+                    return self
+                        .verify_peer_connections(K::PEERS_RECONNECT_ON_RESTART)
+                        .await
+                        .map(Some);
+                }
                 Step::LeaveRunning | Step::Done => return Ok(None),
                 Step::Refuse(refusal @ MemberRefusal::OthersMustJoinFirst { .. }) => {
-                    self.let_joins_first(refusal).await?
+                    self.wait_for_pending_joins(refusal).await?
                 }
                 Step::Refuse(
                     refusal @ (MemberRefusal::JoinVersionMismatch { .. } | MemberRefusal::PeersMustRestartFirst(_)),
-                ) => self.let_restarts_first(refusal).await?,
-                Step::Refuse(refusal) => self.wait_or_refuse(refusal).await?,
+                ) => self.wait_for_pending_restarts(refusal).await?,
+                Step::Refuse(refusal) => self.wait_out_refusal(refusal).await?,
                 Step::ObserveCluster => self.take_turn_and_survey().await?,
-                Step::LetOthersRestartFirst => self.let_others_first().await?,
+                Step::LetOthersRestartFirst => self.let_others_restart_first().await?,
                 Step::AwaitHealth => {
-                    let answered = self.await_health().await;
-                    self.unless_stale(answered).await?;
+                    let answered = self.wait_until_healthy().await;
+                    self.tolerate_stale_data_exit(answered).await?;
                 }
                 Step::Perform(operation) => kind.perform(self, operation).await?,
                 // It has ended after its restart. Another start would give the turn to the next member, as if this one were well.
-                Step::InstallAndStart(StartMode::ResumeWithData) if self.restarted && !K::MAY_END_WHILE_STARTING => {
+                Step::InstallAndStart(StartMode::ResumeWithData)
+                    if self.has_restarted && !K::MAY_EXIT_WHILE_STARTING =>
+                {
                     return Err(backend.exited_error().await.into());
                 }
                 Step::InstallAndStart(StartMode::ResumeWithData | StartMode::WithOldFiles)
-                    if self.resumes >= MOST_RESUMES && !K::MAY_END_WHILE_STARTING =>
+                    if self.resume_attempts >= MAX_RESUME_ATTEMPTS && !K::MAY_EXIT_WHILE_STARTING =>
                 {
                     let exited = backend.exited_error().await;
-                    self.unless_stale(Err(exited.into())).await?;
+                    self.tolerate_stale_data_exit(Err(exited.into())).await?;
                 }
                 Step::InstallAndStart(start) => {
                     // It changes no list, and others that are to make the quorum may wait for their turn.
@@ -290,33 +302,33 @@ impl<B: Backend> Run<'_, B> {
                         self.end_turn().await;
                     }
                     if start == StartMode::Join {
-                        self.await_lists().await?;
+                        self.wait_for_current_member_lists().await?;
                     }
-                    let started = self.install(start).await;
-                    self.unless_stale(started).await?;
+                    let started = self.install_and_start(start).await;
+                    self.tolerate_stale_data_exit(started).await?;
                 }
                 Step::MoveDataAside => {
-                    backend.set_aside().await?;
+                    backend.move_data_aside().await?;
                     self.observation = backend.observe().await?;
                     (
-                        self.memory.cluster,
-                        self.memory.accepted_moved_data,
-                        self.memory.data_is_stale,
+                        self.run_memory.cluster,
+                        self.run_memory.accepted_moved_data,
+                        self.run_memory.data_is_stale,
                     ) = (None, false, false);
                 }
                 Step::MoveLeader => {
-                    if let Some(survey) = self.use_survey() {
+                    if let Some(survey) = self.take_survey() {
                         backend.move_leader(&survey).await;
                     }
-                    self.memory.leader_move_attempts += 1;
+                    self.run_memory.leader_move_attempts += 1;
                 }
                 Step::RemoveOldMember | Step::PromoteOtherLearner | Step::RemoveLeftoverMember => {
-                    self.change_list(step).await?
+                    self.change_member_list(step).await?
                 }
                 Step::PromoteToVoter => {
                     self.take_turn_and_survey().await?;
-                    self.change_list(step).await?;
-                    self.memory.reported_role = None;
+                    self.change_member_list(step).await?;
+                    self.run_memory.reported_role = None;
                 }
             }
         }
@@ -324,52 +336,59 @@ impl<B: Backend> Run<'_, B> {
 
     /// Only the leader knows how much of the log a member has acknowledged. If data from another machine has less, etcd ends at the leader's
     /// first heartbeat. That is no failure of the run: the member joins again.
-    async fn unless_stale(
+    async fn tolerate_stale_data_exit(
         &mut self,
         outcome: Result<(), ReconcileMemberError<B::Error>>,
     ) -> Result<(), ReconcileMemberError<B::Error>> {
-        if !matches!(outcome, Err(ReconcileMemberError::Step(_)))
-            || !self.memory.accepted_moved_data
-            || !self.backend.was_set_back().await
+        if !matches!(outcome, Err(ReconcileMemberError::StepFailed(_)))
+            || !self.run_memory.accepted_moved_data
+            || !self.backend.exited_with_stale_log().await
         {
             return outcome;
         }
-        (self.memory.cluster, self.memory.data_is_stale) = (None, true);
+        (self.run_memory.cluster, self.run_memory.data_is_stale) = (None, true);
         Ok(())
     }
 
     /// The survey for one change. The next change needs a new one.
-    fn use_survey(&mut self) -> Option<B::Survey> {
-        self.memory.cluster = None;
+    fn take_survey(&mut self) -> Option<B::Survey> {
+        self.run_memory.cluster = None;
         self.survey.take()
     }
 
     /// Tells the other members of this process that this one waits for its restart.
     fn announce_restart(&mut self) {
-        if self.restarting.is_none() {
-            self.restarting = Some(self.session.restarts.begin_waiting(&self.desired.server));
+        if self.pending_restart.is_none() {
+            self.pending_restart = Some(self.session.restarts.begin_waiting(&self.desired.server));
         }
     }
 
-    fn others_wait(&self) -> bool {
-        self.restarting.as_ref().is_some_and(Restarting::others_wait)
+    fn others_await_restart(&self) -> bool {
+        self.pending_restart
+            .as_ref()
+            .is_some_and(RestartGuard::others_await_restart)
     }
 
-    async fn install(&mut self, start: StartMode) -> Result<(), ReconcileMemberError<B::Error>> {
-        self.installs += u8::from(matches!(start, StartMode::KeepRunning | StartMode::Restart));
-        if self.installs > MOST_INSTALLS {
-            return Err(self.backend.still_differs_error(&self.observation).into());
+    async fn install_and_start(&mut self, start: StartMode) -> Result<(), ReconcileMemberError<B::Error>> {
+        self.install_attempts += u8::from(matches!(start, StartMode::KeepRunning | StartMode::Restart));
+        if self.install_attempts > MAX_INSTALL_ATTEMPTS {
+            return Err(self.backend.persistent_drift_error(&self.observation).into());
         }
         match start {
-            StartMode::Restart | StartMode::RestartForRaftSnapshot => self.may_restart()?,
-            StartMode::Bootstrap | StartMode::Join => self.began_empty = true,
-            StartMode::ResumeWithData | StartMode::WithOldFiles => self.resumes = self.resumes.saturating_add(1),
+            StartMode::Restart | StartMode::RestartForRaftSnapshot => self.begin_restart()?,
+            StartMode::Bootstrap | StartMode::Join => self.started_without_data = true,
+            StartMode::ResumeWithData | StartMode::WithOldFiles => {
+                self.resume_attempts = self.resume_attempts.saturating_add(1)
+            }
             StartMode::KeepRunning => {}
         }
-        self.may_resume &= start == StartMode::KeepRunning;
+        self.may_start_after_exit &= start == StartMode::KeepRunning;
         let survey = self.survey.take();
-        self.observation = self.backend.install(&self.observation, start, survey.as_ref()).await?;
-        let memory = &mut self.memory;
+        self.observation = self
+            .backend
+            .install_and_start(&self.observation, start, survey.as_ref())
+            .await?;
+        let memory = &mut self.run_memory;
         match start {
             // The same entries are looked for again, now that it can be made to write a snapshot.
             StartMode::WithOldFiles => {
@@ -390,22 +409,22 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// After a member that did not come back no other one is restarted.
-    fn may_restart(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+    fn begin_restart(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.check_no_restart_failed()?;
-        self.restarted = true;
+        self.has_restarted = true;
         Ok(())
     }
 
     fn check_no_restart_failed(&self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let failed = self.restarting.as_ref().and_then(Restarting::failed);
-        failed.map_or(Ok(()), |failed| Err(ReconcileMemberError::Halted(failed)))
+        let failed = self.pending_restart.as_ref().and_then(RestartGuard::failed_member);
+        failed.map_or(Ok(()), |failed| Err(ReconcileMemberError::EarlierRestartFailed(failed)))
     }
 
-    async fn change_list<O: Send>(&mut self, step: Step<O>) -> Result<(), ReconcileMemberError<B::Error>> {
-        let Some(survey) = &self.use_survey() else {
+    async fn change_member_list<O: Send>(&mut self, step: Step<O>) -> Result<(), ReconcileMemberError<B::Error>> {
+        let Some(survey) = &self.take_survey() else {
             return Ok(());
         };
-        let (backend, list) = (self.backend, self.backend.list(survey));
+        let (backend, list) = (self.backend, self.backend.member_list(survey));
         match (
             step,
             list.own_id,
@@ -417,8 +436,8 @@ impl<B: Backend> Run<'_, B> {
                 backend.remove(survey, own).await?;
             }
             (Step::RemoveLeftoverMember, _, Some(other), _) => backend.remove(survey, other.id).await?,
-            (Step::PromoteOtherLearner, .., Some(other)) => backend.promote(survey, other.id).await?,
-            (Step::PromoteToVoter, Some(own), ..) => backend.promote(survey, own).await?,
+            (Step::PromoteOtherLearner, .., Some(other)) => backend.promote_to_voter(survey, other.id).await?,
+            (Step::PromoteToVoter, Some(own), ..) => backend.promote_to_voter(survey, own).await?,
             _ => {}
         }
         Ok(())

@@ -4,25 +4,29 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 
-use super::cleanup::Failure;
+use super::cleanup::ServerFailure;
 use crate::core::membership::recovery::{self, ObservedServer, RecoveryDecision, RecoveryRefusal, RecoveryRequest};
 
 /// Performs the steps. It decides nothing. An error says why a step failed on the survivor.
 #[async_trait]
 pub trait Backend: Sync {
     /// The process that has read the survivor's log.
-    type Reader: Send;
+    type LogReplayProcess: Send;
 
     /// Observes all servers that the cluster had.
     async fn observe(&self, wanted: &RecoveryRequest) -> BTreeMap<String, ObservedServer>;
     /// Stops these members for good, and renames their data. Returns the servers on which that failed.
-    async fn fence(&self, wanted: &RecoveryRequest, servers: &BTreeSet<String>) -> BTreeMap<String, Failure>;
+    async fn fence(&self, wanted: &RecoveryRequest, servers: &BTreeSet<String>) -> BTreeMap<String, ServerFailure>;
     /// Has the survivor apply its log to its database. After a crash, acknowledged writes may be in the log alone.
-    async fn read_log(&self, wanted: &RecoveryRequest) -> Result<Self::Reader, String>;
+    async fn replay_survivor_log(&self, wanted: &RecoveryRequest) -> Result<Self::LogReplayProcess, String>;
     /// Makes a cluster of one from the survivor's database, and starts it.
-    async fn remake(&self, wanted: &RecoveryRequest, reader: Self::Reader) -> Result<(), String>;
+    async fn rebuild_from_survivor(
+        &self,
+        wanted: &RecoveryRequest,
+        reader: Self::LogReplayProcess,
+    ) -> Result<(), String>;
     /// Waits until the survivor is the leader.
-    async fn until_it_leads(&self, wanted: &RecoveryRequest) -> Result<(), String>;
+    async fn wait_until_survivor_leads(&self, wanted: &RecoveryRequest) -> Result<(), String>;
 }
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
@@ -32,13 +36,13 @@ pub enum RecoveryError {
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
     /// These members may still run. The survivor's data was not touched.
     #[strum(serialize = "not-fenced")]
-    NotFenced(BTreeMap<String, Failure>),
+    FencingFailed(BTreeMap<String, ServerFailure>),
     /// The snapshot of a rollback could not be restored. No member was stopped.
     #[strum(serialize = "snapshot-not-restored")]
-    NotRestored(String),
+    RestoreFailed(String),
     /// A step failed on the survivor, or on the first server of a rollback.
     #[strum(serialize = "survivor-failed")]
-    Survivor(String),
+    SurvivorStepFailed(String),
 }
 
 /// Recovers a cluster. The other members stop before the survivor goes on: with lost servers that come back, they could make a quorum of the old cluster.
@@ -50,11 +54,20 @@ pub async fn recover<B: Backend>(backend: &B, wanted: &RecoveryRequest) -> Resul
         RecoveryDecision::Proceed(others) => others,
         RecoveryDecision::Refused(reasons) => return Err(RecoveryError::Refused(reasons)),
     };
-    let reader = backend.read_log(wanted).await.map_err(RecoveryError::Survivor)?;
+    let reader = backend
+        .replay_survivor_log(wanted)
+        .await
+        .map_err(RecoveryError::SurvivorStepFailed)?;
     let failed = backend.fence(wanted, &others).await;
     if !failed.is_empty() {
-        return Err(RecoveryError::NotFenced(failed));
+        return Err(RecoveryError::FencingFailed(failed));
     }
-    backend.remake(wanted, reader).await.map_err(RecoveryError::Survivor)?;
-    backend.until_it_leads(wanted).await.map_err(RecoveryError::Survivor)
+    backend
+        .rebuild_from_survivor(wanted, reader)
+        .await
+        .map_err(RecoveryError::SurvivorStepFailed)?;
+    backend
+        .wait_until_survivor_leads(wanted)
+        .await
+        .map_err(RecoveryError::SurvivorStepFailed)
 }

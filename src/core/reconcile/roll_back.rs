@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 
-use super::cleanup::Failure;
+use super::cleanup::ServerFailure;
 use super::recover::RecoveryError;
 use crate::core::membership::rollback::{
     self, FirstMemberStatus, ObservedServers, RollbackRecord, RollbackRequest, RollbackSteps,
@@ -15,15 +15,15 @@ use crate::core::membership::rollback::{
 pub trait Backend: Sync {
     async fn observe(&self, rollback: &RollbackRequest) -> ObservedServers;
     /// Brings the snapshot to the first server.
-    async fn upload(&self, record: &RollbackRecord) -> Result<(), String>;
+    async fn upload_snapshot(&self, record: &RollbackRecord) -> Result<(), String>;
     /// Restores the snapshot next to the data of the first member, which keeps running.
-    async fn restore(&self, record: &RollbackRecord) -> Result<(), String>;
+    async fn restore_snapshot(&self, record: &RollbackRecord) -> Result<(), String>;
     /// Writes the record, stops the members for good, and renames their data. Returns the servers on which that failed.
-    async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, Failure>;
+    async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, ServerFailure>;
     /// Starts the first member with the restored data, and waits until it has a leader.
-    async fn start(&self, record: &RollbackRecord) -> Result<(), String>;
+    async fn start_first_member(&self, record: &RollbackRecord) -> Result<(), String>;
     /// Permits the first server to bootstrap alone from the snapshot.
-    async fn permit(&self, record: &RollbackRecord) -> Result<(), String>;
+    async fn issue_bootstrap_permit(&self, record: &RollbackRecord) -> Result<(), String>;
 }
 
 /// Rolls a cluster back, and returns what was recorded on its servers.
@@ -35,20 +35,32 @@ pub async fn roll_back<B: Backend>(backend: &B, rollback: &RollbackRequest) -> R
         rollback::decide_rollback(rollback, &backend.observe(rollback).await).map_err(RecoveryError::Refused)?;
     let record = &steps.record;
     if steps.first_member != FirstMemberStatus::AlreadyRestored {
-        backend.upload(record).await.map_err(RecoveryError::NotRestored)?;
+        backend
+            .upload_snapshot(record)
+            .await
+            .map_err(RecoveryError::RestoreFailed)?;
     }
     if steps.first_member == FirstMemberStatus::AlreadyInstalled {
-        backend.restore(record).await.map_err(RecoveryError::NotRestored)?;
+        backend
+            .restore_snapshot(record)
+            .await
+            .map_err(RecoveryError::RestoreFailed)?;
     }
     let failed = backend.fence(&steps).await;
     if !failed.is_empty() {
-        return Err(RecoveryError::NotFenced(failed));
+        return Err(RecoveryError::FencingFailed(failed));
     }
     match steps.first_member {
-        FirstMemberStatus::AlreadyInstalled => backend.start(record).await.map_err(RecoveryError::Survivor)?,
-        FirstMemberStatus::NotYetInstalled => backend.permit(record).await.map_err(RecoveryError::Survivor)?,
+        FirstMemberStatus::AlreadyInstalled => backend
+            .start_first_member(record)
+            .await
+            .map_err(RecoveryError::SurvivorStepFailed)?,
+        FirstMemberStatus::NotYetInstalled => backend
+            .issue_bootstrap_permit(record)
+            .await
+            .map_err(RecoveryError::SurvivorStepFailed)?,
         // The member's own apply comes next. Only that can repair what keeps it from starting, and it reports a failure.
-        FirstMemberStatus::AlreadyRestored => drop(backend.start(record).await),
+        FirstMemberStatus::AlreadyRestored => drop(backend.start_first_member(record).await),
     }
     Ok(steps.record)
 }

@@ -1,12 +1,12 @@
 //! This process's memory of one cluster between calls of Terraform. Terraform creates, changes and deletes members by separate calls, in any order,
 //! and at the same time.
 
-mod departures;
 mod joins;
 mod measurements;
+mod member_changes;
 mod member_failures;
 mod observations;
-mod once;
+mod once_per_run;
 mod plans;
 mod restarts;
 
@@ -14,53 +14,53 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::OwnedMutexGuard;
 
-pub use departures::{Departures, Removing};
-pub use joins::{Joining, Joins};
+pub use joins::{JoinGuard, PendingJoins};
 pub use measurements::Measurements;
+pub use member_changes::{MemberChanges, RemovalGuard};
 pub use member_failures::MemberFailures;
 pub use observations::RunObservations;
-pub use once::Once;
-pub use plans::{Plans, Restore};
-pub use restarts::Fetching;
-pub use restarts::{Restarting, Restarts};
+pub use once_per_run::OncePerRun;
+pub use plans::{PlannedRestore, SharedPlanInfo};
+pub use restarts::BinaryFetchGuard;
+pub use restarts::{PendingRestarts, RestartGuard};
 
 #[derive(Default)]
 pub struct Session {
-    line: Arc<tokio::sync::Mutex<()>>,
-    pub departures: Departures,
-    pub plans: Plans,
-    pub restarts: Arc<Restarts>,
-    pub joins: Arc<Joins>,
+    turn_queue: Arc<tokio::sync::Mutex<()>>,
+    pub member_changes: MemberChanges,
+    pub plans: SharedPlanInfo,
+    pub restarts: Arc<PendingRestarts>,
+    pub joins: Arc<PendingJoins>,
     pub member_failures: MemberFailures,
     pub observations: RunObservations,
-    pub measured: Measurements,
-    pub once: Once,
+    pub measurements: Measurements,
+    pub once_per_run: OncePerRun,
 }
 
 impl Session {
     /// Begins another run of Terraform in this process. Forgets the last run's announcements, and keeps its measurements.
     pub fn begin_run(&self) {
-        self.departures.clear();
+        self.member_changes.clear();
         self.plans.clear();
-        self.restarts.forget_failure();
+        self.restarts.clear_failed_member();
         self.member_failures.clear();
         self.observations.clear();
-        self.once.clear();
+        self.once_per_run.clear();
     }
 
     /// Waits for the place in line: its holder may change the cluster's members.
-    pub async fn line_up(&self) -> OwnedMutexGuard<()> {
-        Arc::clone(&self.line).lock_owned().await
+    pub async fn wait_for_turn(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.turn_queue).lock_owned().await
     }
 
     /// Takes the place in line, if it is free.
     #[cfg(test)]
-    pub fn try_line_up(&self) -> Option<OwnedMutexGuard<()>> {
-        Arc::clone(&self.line).try_lock_owned().ok()
+    pub fn try_take_turn(&self) -> Option<OwnedMutexGuard<()>> {
+        Arc::clone(&self.turn_queue).try_lock_owned().ok()
     }
 }
 
-fn locked<T>(facts: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(facts: &Mutex<T>) -> MutexGuard<'_, T> {
     facts.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -70,7 +70,7 @@ impl ClusterHealthChecks<'_> {
         self.connections
             .session(self.cluster.token())
             .observations
-            .note_no_quorum();
+            .record_no_quorum();
         let (voters, well) = standing.voters();
         let runs = |server: &str| {
             standing
@@ -164,7 +164,9 @@ impl ClusterHealthChecks<'_> {
     /// A warning if this member and one that was refreshed before have different revisions for the same log. Once for a cluster and run.
     async fn diverging_data_warning(&self, server: &str, status: &Status) -> Option<Diagnostic> {
         let session = self.connections.session(self.cluster.token());
-        let positions = session.observations.note_position(server, comparison::position(status));
+        let positions = session
+            .observations
+            .record_member_progress(server, comparison::position(status));
         if !progress_suggests_divergence(&positions) {
             return None;
         }
@@ -177,7 +179,11 @@ impl ClusterHealthChecks<'_> {
 
     /// A warning if voters or learners are in no `servers`. Once for a cluster and run.
     pub fn unknown_members_warning(&self, members: &[Member]) -> Option<Diagnostic> {
-        let servers = self.connections.session(self.cluster.token()).observations.servers()?;
+        let servers = self
+            .connections
+            .session(self.cluster.token())
+            .observations
+            .cluster_servers()?;
         let known = self.etcd_client.servers_by_member_id(members);
         let domain = self.etcd_client.topology().domain().as_ref();
         let mut unstarted = members.iter().filter(|one| !one.is_learner && !one.has_started());
@@ -349,6 +355,9 @@ impl ClusterHealthChecks<'_> {
     }
 
     fn claim_message(&self, what: &'static str) -> bool {
-        self.connections.session(self.cluster.token()).once.claim_message(what)
+        self.connections
+            .session(self.cluster.token())
+            .once_per_run
+            .should_report(what)
     }
 }

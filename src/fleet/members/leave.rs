@@ -22,9 +22,9 @@ use crate::core::membership::leaving::{ClusterPlan, DeleteReason, LeaveDecision,
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::quorum;
-use crate::core::reconcile::leave::{self, Backend, DesiredState, RemoveMemberError};
-use crate::core::reconcile::limits::Limits;
-use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember, UnusedServers};
+use crate::core::reconcile::leave::{self, Backend, RemovalRequest, RemoveMemberError};
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember, UnusedServers};
 use crate::core::topology::Topology;
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
@@ -107,11 +107,11 @@ impl Delete {
             return Diagnostics::new();
         }
         let session = leaver.connections.session(cluster.token());
-        let desired = DesiredState {
+        let desired = RemovalRequest {
             server: server.to_owned(),
-            servers: cluster.servers.keys().cloned().collect(),
+            cluster_servers: cluster.servers.keys().cloned().collect(),
             delete_reason: self.reason,
-            cluster: self.plan,
+            cluster_plan: self.plan,
         };
         let backend = Performer {
             steps,
@@ -129,8 +129,8 @@ impl Delete {
             return refusal.into();
         }
         let outcome = match backend.leaver.has_etcd {
-            true => leave::leave(&backend, &session, &desired, &backend.limits).await,
-            false => leave::leave_without_etcd(&backend, &session, &desired, &backend.limits).await,
+            true => leave::remove_member(&backend, &session, &desired, &backend.limits).await,
+            false => leave::remove_node_without_etcd(&backend, &session, &desired, &backend.limits).await,
         };
         match outcome {
             Ok(Departed::Runs) => still_runs(&session, kind.program(), server, name).into_iter().collect(),
@@ -148,13 +148,13 @@ struct Performer<'a> {
     steps: &'a dyn Steps,
     leaver: Leaver<'a>,
     object: Option<TerraformObjectId>,
-    limits: Limits,
+    limits: CallLimits,
     reached: OnceLock<Result<Host, ConnectionError>>,
     etcd_client: Mutex<Option<Arc<EtcdClient<'a>>>>,
 }
 
 #[async_trait]
-impl Admin for Performer<'_> {
+impl EtcdAdmin for Performer<'_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = StepError;
@@ -166,17 +166,17 @@ impl Admin for Performer<'_> {
         Ok(survey_as(&etcd_client, own.unwrap_or_default(), leaver.id, leaver.topology).await)
     }
 
-    fn list(&self, survey: &Survey) -> MemberList {
+    fn member_list(&self, survey: &Survey) -> MemberList {
         survey.list.clone()
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, StepError> {
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, StepError> {
         take_lock(survey, limits.deadline, self.leaver.distribution)
             .await
             .map_err(StepError::Turn)
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<DataDivergence> {
+    async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
         comparison::compare_surveyed_voters(survey, self.leaver.distribution).await
     }
 
@@ -228,7 +228,7 @@ impl Fleet for Performer<'_> {
         let (servers, rest): (_, Vec<bool>) = join_all(asked).await.into_iter().flatten().unzip();
         UnusedServers {
             servers,
-            rests: rest.contains(&true),
+            has_stopped_member: rest.contains(&true),
         }
     }
 }
@@ -241,7 +241,7 @@ impl Backend for Performer<'_> {
         let Some(server) = self.leaver.cluster.servers.get(self.leaver.server) else {
             return Ok(());
         };
-        let (connections, within) = (self.leaver.connections, self.limits.remaining().min(REACH));
+        let (connections, within) = (self.leaver.connections, self.limits.time_remaining().min(REACH));
         match connections.connect(server, within, false).await {
             Err(error) if connections.stopped() || !matches!(error, ConnectionError::Connect(_)) => {
                 Err(StepError::Connections(error))

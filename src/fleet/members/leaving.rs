@@ -114,7 +114,7 @@ pub fn imported(object: &str) -> Option<TerraformObjectId> {
 
 /// A warning that `what` still runs on `server` since its cluster may stay. None if this process gave it for the cluster before.
 pub fn still_runs(session: &Session, what: &str, server: &str, cluster: &str) -> Option<Diagnostic> {
-    let first = session.once.claim_message("members still run");
+    let first = session.once_per_run.should_report("members still run");
     first.then(|| Warning::MembersStillRun { what, server, cluster }.into())
 }
 
@@ -149,8 +149,8 @@ pub async fn in_time(
 /// The code for the text of [`explain`].
 pub fn code(obstacle: &RemoveMemberError<StepError>) -> &'static str {
     match obstacle {
-        RemoveMemberError::Step(StepError::Mounted(_) | StepError::DiskInData(_)) => Code::ServerHasMounts.into(),
-        RemoveMemberError::Step(StepError::Unmounted(_)) => Code::ServerDiskNotMounted.into(),
+        RemoveMemberError::StepFailed(StepError::Mounted(_) | StepError::DiskInData(_)) => Code::ServerHasMounts.into(),
+        RemoveMemberError::StepFailed(StepError::Unmounted(_)) => Code::ServerDiskNotMounted.into(),
         other => other.code(),
     }
 }
@@ -162,31 +162,31 @@ pub fn explain(obstacle: &RemoveMemberError<StepError>) -> String {
     };
     match obstacle {
         RemoveMemberError::Refused(refusal) => format!("This step changed nothing: {refusal}."),
-        RemoveMemberError::Late(late) => turn(late),
-        RemoveMemberError::Stopped => ConnectionError::Stopped.to_string(),
+        RemoveMemberError::TurnTimedOut(late) => turn(late),
+        RemoveMemberError::Interrupted => ConnectionError::Stopped.to_string(),
         RemoveMemberError::Superseded => {
             "This step changed nothing: the member is owned by a different Terraform resource.".to_owned()
         }
-        RemoveMemberError::Step(StepError::Turn(error)) => turn(error),
-        RemoveMemberError::Step(StepError::Connections(error)) => error.to_string(),
-        RemoveMemberError::Step(StepError::Mounted(detail)) => detail.clone(),
-        RemoveMemberError::Step(StepError::DiskInData(point)) => {
+        RemoveMemberError::StepFailed(StepError::Turn(error)) => turn(error),
+        RemoveMemberError::StepFailed(StepError::Connections(error)) => error.to_string(),
+        RemoveMemberError::StepFailed(StepError::Mounted(detail)) => detail.clone(),
+        RemoveMemberError::StepFailed(StepError::DiskInData(point)) => {
             format!(
                 "This step changed nothing: {}.",
                 crate::core::membership::nested_mount::advice(point)
             )
         }
-        RemoveMemberError::Step(StepError::Unmounted(point)) => {
+        RemoveMemberError::StepFailed(StepError::Unmounted(point)) => {
             format!("This step changed nothing: {}.", unmounted_disk::advice(point))
         }
-        RemoveMemberError::Step(StepError::Unlisted(unlisted)) => unlisted.removal_error_message(),
-        RemoveMemberError::Step(StepError::Owner(error)) => {
+        RemoveMemberError::StepFailed(StepError::Unlisted(unlisted)) => unlisted.removal_error_message(),
+        RemoveMemberError::StepFailed(StepError::Owner(error)) => {
             format!(
                 "This step changed nothing. The ownership record, which says which Terraform resource owns the member, could not be read from the cluster \
                  ({error}). Apply again."
             )
         }
-        RemoveMemberError::Step(StepError::Run(error)) => error.to_string(),
+        RemoveMemberError::StepFailed(StepError::Run(error)) => error.to_string(),
     }
 }
 
@@ -196,9 +196,9 @@ mod tests {
 
     #[test]
     fn mounts_have_one_code_before_and_after_the_removal() {
-        let before = code(&RemoveMemberError::Step(StepError::Mounted(String::new())));
+        let before = code(&RemoveMemberError::StepFailed(StepError::Mounted(String::new())));
         assert_eq!(before, "server-has-mounts");
         assert_eq!(mounted::coded(Diagnostic::error("", "")).code, Some(before));
-        assert_eq!(code(&RemoveMemberError::Stopped), "leaving-interrupted");
+        assert_eq!(code(&RemoveMemberError::Interrupted), "leaving-interrupted");
     }
 }

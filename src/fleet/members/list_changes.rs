@@ -1,23 +1,23 @@
 //! Repeats a change of the member list until a quorum confirms it.
 
 use super::survey::QUERY_TIMEOUT;
-use crate::core::reconcile::limits::Stopped;
-use crate::core::reconcile::list_change::{Unconfirmed, until_confirmed};
+use crate::core::reconcile::limits::Interrupted;
+use crate::core::reconcile::member_list_change::{UnconfirmedChange, retry_until_confirmed};
 use crate::etcd::api::{Api, ApiError, Member};
 use crate::fleet::servers::connections::Connections;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 /// Why the member list does not show a change.
-pub type Unlisted = Unconfirmed<ApiError>;
+pub type Unlisted = UnconfirmedChange<ApiError>;
 
 impl Unlisted {
     /// Why a member that was to leave is in the list still, and what to do.
     pub fn removal_error_message(&self) -> String {
         let seen = match self {
-            Self::Stopped => return Stopped.to_string(),
-            Self::Late(Some(error)) => format!("The cluster did not remove the member: {error}."),
-            Self::Late(None) => "The member is still in the member list.".to_owned(),
+            Self::Interrupted => return Interrupted.to_string(),
+            Self::TimedOut(Some(error)) => format!("The cluster did not remove the member: {error}."),
+            Self::TimedOut(None) => "The member is still in the member list.".to_owned(),
         };
         format!(
             "{seen} Only a quorum of the voting members can change the member list. Check that all members run and reach each other, and apply again."
@@ -58,7 +58,7 @@ pub(crate) async fn until_listed<F: Future<Output = Result<(), ApiError>>, M: Fu
     ask: impl Fn() -> F,
     close_stale: impl Fn() -> M,
 ) -> Result<(), Unlisted> {
-    let limits = connections.limits(deadline).map_err(|_| Unlisted::Stopped)?;
+    let limits = connections.limits(deadline).map_err(|_| Unlisted::Interrupted)?;
     let done = &done;
     let confirmed = |accepted| async move {
         match voters {
@@ -67,5 +67,5 @@ pub(crate) async fn until_listed<F: Future<Output = Result<(), ApiError>>, M: Fu
             _ => is_listed(voters, done).await,
         }
     };
-    until_confirmed(&limits, ask, confirmed, close_stale).await
+    retry_until_confirmed(&limits, ask, confirmed, close_stale).await
 }

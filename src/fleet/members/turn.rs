@@ -9,7 +9,7 @@ use super::survey::{QUERY_TIMEOUT, Survey};
 use crate::config::distribution::Distribution;
 use crate::core::membership::maintenance::{UNKNOWN_CORRUPT_MEMBER_ID, blocking_corrupt_members};
 use crate::core::reconcile::session::Session;
-use crate::core::reconcile::turn::{self, Late};
+use crate::core::reconcile::turn::{self, TurnTimeout};
 use crate::etcd::api::Alarm;
 use crate::etcd::lock::{Lock, LockError};
 use crate::fleet::servers::connections::ConnectionError;
@@ -19,7 +19,7 @@ use crate::fleet::servers::connections::ConnectionError;
 pub enum TurnError {
     /// Other members of this run took all the time.
     #[error(transparent)]
-    Late(#[from] Late),
+    Late(#[from] TurnTimeout),
     /// The member of this server kept the turn, and did not come up.
     #[error(
         "it waited for the member of {0}, which has not become healthy. Fix the error that is reported for {0}, and apply again"
@@ -56,7 +56,10 @@ pub enum TurnError {
 impl TurnError {
     /// Why the turn did not come in time in this run.
     pub fn late(session: &Session) -> Self {
-        session.member_failures.overdue().map_or(Self::Late(Late), Self::Behind)
+        session
+            .member_failures
+            .overdue_member()
+            .map_or(Self::Late(TurnTimeout), Self::Behind)
     }
 
     /// A further sentence, if more time may help.
@@ -82,7 +85,7 @@ static HOLDER: LazyLock<String> = LazyLock::new(|| {
 });
 
 #[async_trait]
-impl turn::Lock for Lock {
+impl turn::ClusterLock for Lock {
     fn is_lost(&self) -> bool {
         Lock::is_lost(self)
     }

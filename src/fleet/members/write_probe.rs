@@ -70,7 +70,7 @@ pub struct Probing(AbortOnDropHandle<Option<Failure>>);
 impl Probing {
     /// `None` if this run has begun one for the cluster already. The member that is connected first is the nearest, and has time to spare.
     pub fn begin(session: &Session, api: &Api) -> Option<Self> {
-        session.once.claim_message("write probe").then(|| {
+        session.once_per_run.should_report("write probe").then(|| {
             let api = api.clone();
             let probing = tokio::spawn(async move { probe(&api, QUERY_TIMEOUT).await.err() });
             Self(AbortOnDropHandle::new(probing))

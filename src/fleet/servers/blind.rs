@@ -171,7 +171,7 @@ pub async fn member_unreachable_diagnostics(
     error: &ConnectionError,
 ) -> Diagnostics {
     // The cluster's state may have new machines already, which its own refresh has reached.
-    if connections.session(token).observations.absent().is_none()
+    if connections.session(token).observations.unavailable_servers().is_none()
         && let Some(blind) = refuse_alone(connections, cluster, servers, REACH).await
     {
         return blind.into();

@@ -6,12 +6,12 @@ use crate::host::{Output, missing_mount, remote_text};
 
 pub fn read(output: &Output) -> CleanupReport {
     CleanupReport {
-        runs: output.value("runs").is_some(),
-        holds: output.value("holds").map(str::to_owned),
-        other: output.value("other").map(str::to_owned),
-        anothers: output.value("anothers").map(remote_text::name),
-        data_left_at: output.value("kept").map(str::to_owned),
-        mounted: mounted::read(output),
-        unmounted: missing_mount::read(output),
+        member_is_running: output.value("runs").is_some(),
+        retained_data_dir: output.value("holds").map(str::to_owned),
+        other_cluster_token: output.value("other").map(str::to_owned),
+        other_member_name: output.value("anothers").map(remote_text::name),
+        kept_data_dir: output.value("kept").map(str::to_owned),
+        blocking_mounts: mounted::read(output),
+        missing_mount: missing_mount::read(output),
     }
 }

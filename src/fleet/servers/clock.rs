@@ -59,8 +59,8 @@ pub async fn warning(connections: &Connections, token: &str, host: &Host, server
     let far_off = FarOff::on(host, server).await?;
     let is_first = connections
         .session(token)
-        .once
-        .claim_message(&format!("clock of {server}"));
+        .once_per_run
+        .should_report(&format!("clock of {server}"));
     let what = far_off.to_string();
     is_first.then(|| Warning::ServerClockFarOff { server, what }.into())
 }

@@ -17,7 +17,7 @@ pub use crate::config::provider::CaKeysModel;
 use crate::config::ssh_settings::{ConfigError, Pins, SshConfig};
 use crate::core::membership::k3s::shared_options::SharedOptions;
 use crate::core::membership::rebootstrap::ClustersInPlan;
-use crate::core::reconcile::limits::{Limits, Stopped};
+use crate::core::reconcile::limits::{CallLimits, Interrupted};
 use crate::core::reconcile::session::Session;
 use crate::fleet::newest::Newest;
 use crate::host::{ConnectError, ConnectOptions, Facts, Host, HostKey, Hosts, RunError, Target};
@@ -86,7 +86,7 @@ pub enum ConnectionError {
     Config(#[from] ConfigError),
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    #[error("{Stopped}")]
+    #[error("{Interrupted}")]
     Stopped,
 }
 
@@ -349,9 +349,9 @@ impl Connections {
     ///
     /// # Errors
     /// If the provider is not configured.
-    pub fn limits(&self, deadline: Instant) -> Result<Limits, ConnectionError> {
-        let stop = self.configured()?.stop.clone();
-        Ok(Limits { deadline, stop })
+    pub fn limits(&self, deadline: Instant) -> Result<CallLimits, ConnectionError> {
+        let stop_token = self.configured()?.stop.clone();
+        Ok(CallLimits { deadline, stop_token })
     }
 
     /// Waits, unless Terraform asks to stop.
@@ -391,7 +391,7 @@ impl Connections {
     /// Records a server's planned shared options, and returns those that this process has planned for the others.
     pub fn shared_options(&self, cluster: &str, server: &str, own: &SharedOptions) -> BTreeMap<String, SharedOptions> {
         self.configured()
-            .map(|_| self.session(cluster).plans.exchange_options(server, own))
+            .map(|_| self.session(cluster).plans.exchange_shared_options(server, own))
             .unwrap_or_default()
     }
 }
@@ -420,9 +420,9 @@ mod tests {
     #[test]
     fn each_cluster_has_one_session_and_a_new_run_reaches_all() {
         let connections = Connections::default();
-        connections.session("t").plans.keep_cluster();
+        connections.session("t").plans.record_cluster_stays();
         assert!(connections.session("t").plans.cluster_stays() && !connections.session("other").plans.cluster_stays());
-        connections.session("other").plans.keep_cluster();
+        connections.session("other").plans.record_cluster_stays();
         connections.new_run();
         assert!(!connections.session("t").plans.cluster_stays() && !connections.session("other").plans.cluster_stays());
     }

@@ -3,7 +3,7 @@
 use super::connections::{ConnectionError, Connections};
 use crate::ambient::clock;
 use crate::config::model::server::ServerModel;
-use crate::core::reconcile::cleanup::{Cause, Failure};
+use crate::core::reconcile::cleanup::{FailureCause, ServerFailure};
 use crate::host::{FileSpec, Host, RunError};
 use futures::FutureExt as _;
 use futures::future::join_all;
@@ -20,16 +20,16 @@ pub enum StepError {
     Run(#[from] RunError),
 }
 
-impl From<StepError> for Failure {
+impl From<StepError> for ServerFailure {
     fn from(error: StepError) -> Self {
         let cause = match &error {
-            StepError::Connections(ConnectionError::Connect(_)) => Cause::Unreached,
-            StepError::Run(run) if run.is_connection_error() => Cause::CutOff,
-            _ => Cause::Failed,
+            StepError::Connections(ConnectionError::Connect(_)) => FailureCause::Unreachable,
+            StepError::Run(run) if run.is_connection_error() => FailureCause::ConnectionLost,
+            _ => FailureCause::StepFailed,
         };
         Self {
             cause,
-            why: error.to_string(),
+            message: error.to_string(),
         }
     }
 }
@@ -38,9 +38,9 @@ impl From<StepError> for Failure {
 pub type Each<T> = BTreeMap<String, Result<T, StepError>>;
 
 /// The outcomes as the loops of `reconcile` take them.
-pub fn with_causes<T>(each: Each<T>) -> BTreeMap<String, Result<T, Failure>> {
+pub fn with_causes<T>(each: Each<T>) -> BTreeMap<String, Result<T, ServerFailure>> {
     let each = each.into_iter();
-    each.map(|(name, outcome)| (name, outcome.map_err(Failure::from)))
+    each.map(|(name, outcome)| (name, outcome.map_err(ServerFailure::from)))
         .collect()
 }
 

@@ -62,7 +62,7 @@ pub fn refuse_copies(cluster: &str, wrong: &BTreeMap<String, Vec<LocationError>>
          else:\n\n  {command}\n\nThe command stops the copied member, and moves its data aside. Then apply again.",
         copies.join(", ")
     );
-    let code: &'static str = ReconcileClusterError::Misplaced(wrong.clone()).into();
+    let code: &'static str = ReconcileClusterError::WrongServerLocations(wrong.clone()).into();
     let error = Diagnostic::error(
         format!("A new server of cluster {cluster} is a copy of another"),
         detail,
@@ -122,6 +122,6 @@ pub fn refusal(
         );
     }
     let summary = format!("Servers of cluster {cluster} are at other servers' addresses");
-    let code: &'static str = ReconcileClusterError::Misplaced(wrong.clone()).into();
+    let code: &'static str = ReconcileClusterError::WrongServerLocations(wrong.clone()).into();
     Diagnostic::error(summary, text).at(CLUSTER.servers()).coded(Some(code))
 }

@@ -11,7 +11,7 @@ use super::servers::{bootstrap_decision_input, clean_up_server, observe};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::bootstrap::is_bootstrapped;
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
-use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, Failure, Members};
+use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::core::topology::Topology;
 use crate::core::topology::links::LinkTraffic;
 use crate::fleet::links::Linking;
@@ -65,8 +65,8 @@ impl CleanupBackend for Previous<'_> {
     async fn clean_up(
         &self,
         names: &BTreeSet<String>,
-        members: Members,
-    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
+        members: LeftoverMemberPolicy,
+    ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
         let Before { cluster, topology, .. } = self.before;
         let mut servers = cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
@@ -81,7 +81,7 @@ impl CleanupBackend for Previous<'_> {
         let gone = |name: &str| {
             cleared
                 .get(name)
-                .is_some_and(|outcome| matches!(outcome, Ok(cleared) if cleared.is_gone()))
+                .is_some_and(|outcome| matches!(outcome, Ok(cleared) if cleared.is_fully_cleaned()))
         };
         let linking = Linking {
             connections: self.connections,

@@ -9,7 +9,7 @@ use crate::core::membership::bootstrap::ServerContents;
 use crate::core::membership::outdated_state::ServerTokenAndCas;
 use crate::core::membership::preflight::ServerMeasurements;
 use crate::core::membership::server_location::MachineIdentity;
-use crate::core::reconcile::cluster::Observed;
+use crate::core::reconcile::cluster::ObservedClusterServer;
 use crate::etcd::certificates::have_ended;
 use crate::fleet::members::etcd_client::Lent;
 use crate::host::ClockOffset;
@@ -69,12 +69,12 @@ impl Observation {
     }
 
     /// The facts that decisions need.
-    pub(crate) fn observed(&self) -> Observed {
-        Observed {
-            holding: self.holding.clone(),
-            runs: self.runs,
+    pub(crate) fn observed(&self) -> ObservedClusterServer {
+        ObservedClusterServer {
+            contents: self.holding.clone(),
+            member_is_running: self.runs,
             machine: self.machine.clone(),
-            aside: self.aside.clone(),
+            moved_aside_data_dirs: self.aside.clone(),
         }
     }
 }

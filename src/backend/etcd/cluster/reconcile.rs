@@ -19,10 +19,12 @@ use crate::core::membership::member_list::MemberList;
 use crate::core::membership::preflight::{PreflightMeasurements, PreflightReport, evaluate_checks};
 use crate::core::membership::rerouting::{self, NewPathTest};
 use crate::core::membership::server_location::LocationError;
-use crate::core::reconcile::cleanup::{Cause, CleanupBackend, CleanupReport, Failure, Members};
-use crate::core::reconcile::cluster::{self, Backend, Change, Kind, ObservedFleet, Permit};
-use crate::core::reconcile::limits::Limits;
-use crate::core::reconcile::ports::Admin;
+use crate::core::reconcile::cleanup::{
+    CleanupBackend, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure,
+};
+use crate::core::reconcile::cluster::{self, Backend, BootstrapPermit, ClusterChange, ClusterKind, ObservedFleet};
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::ports::EtcdAdmin;
 use crate::core::topology::Topology;
 use crate::core::topology::links::LinkTraffic;
 use crate::core::topology::routes::{self, ChangedRoute};
@@ -62,7 +64,7 @@ pub(crate) struct FleetObservations {
     leaving: Each<Observation>,
 }
 
-fn observed(servers: &Each<Observation>) -> cluster::Each {
+fn observed(servers: &Each<Observation>) -> cluster::ObservationsByServer {
     let seen = servers.iter().map(|(name, outcome)| {
         let seen = outcome.as_ref().map(Observation::observed);
         (name.clone(), seen.map_err(ToString::to_string))
@@ -119,24 +121,24 @@ impl<'a> ClusterBackend<'a> {
     }
 
     /// The change for the loop.
-    pub(crate) fn change(&self, recovers: bool) -> Change {
-        let before = self.before().map(|before| cluster::Before {
-            servers: before.cluster.servers.keys().cloned().collect(),
-            initial_members: before.cluster.initial_members(),
-            stranded: before.phase == BootstrapPhase::NeedsNewPermits,
-            recovers,
+    pub(crate) fn change(&self, is_recovering: bool) -> ClusterChange {
+        let prior_state = self.before().map(|prior_state| cluster::PriorClusterState {
+            servers: prior_state.cluster.servers.keys().cloned().collect(),
+            initial_members: prior_state.cluster.initial_members(),
+            needs_new_permits: prior_state.phase == BootstrapPhase::NeedsNewPermits,
+            is_recovering,
         });
-        Change {
-            renewed: BTreeSet::new(),
-            kind: Kind::Etcd,
+        ClusterChange {
+            readdressed_k3s_servers: BTreeSet::new(),
+            kind: ClusterKind::Etcd,
             token: self.cluster.token().to_owned(),
             servers: server_location::servers(self.topology, |name| self.fresh.contains(name), |_| None),
-            before,
-            fresh: self.fresh.clone(),
-            moved: self.moved.clone(),
-            reroutes: !self.routes().is_empty(),
-            relocated: (self.before().iter())
-                .flat_map(|before| relocated(&before.cluster.servers, &self.cluster.servers))
+            prior_state,
+            new_or_moved_servers: self.fresh.clone(),
+            servers_with_new_peer_port: self.moved.clone(),
+            changes_peer_addresses: !self.routes().is_empty(),
+            servers_with_new_ssh_address: (self.before().iter())
+                .flat_map(|prior_state| relocated(&prior_state.cluster.servers, &self.cluster.servers))
                 .collect(),
         }
     }
@@ -149,7 +151,7 @@ impl<'a> ClusterBackend<'a> {
     }
 
     /// `None` without TLS.
-    fn member_identifier(&self, staying: &cluster::Each) -> Option<MemberIdentifier<'a>> {
+    fn member_identifier(&self, staying: &cluster::ObservationsByServer) -> Option<MemberIdentifier<'a>> {
         let authorities = self.before()?.cluster.certificate_authorities.as_ref()?;
         let topology = self.topology;
         let names = topology.servers().keys();
@@ -157,7 +159,7 @@ impl<'a> ClusterBackend<'a> {
             let seen = seen.as_ref().ok()?;
             Some((
                 name.clone(),
-                seen.runs && seen.machine.member_name.as_ref() == Some(name),
+                seen.member_is_running && seen.machine.member_name.as_ref() == Some(name),
             ))
         });
         Some(MemberIdentifier {
@@ -176,7 +178,7 @@ impl<'a> ClusterBackend<'a> {
     pub(crate) async fn try_out(&self) -> PreflightReport {
         let look = Backend::observe(self, &BTreeSet::new()).await;
         let findings = Backend::preflight(self, &look, &self.fresh).await;
-        self.end_preflight(&look).await;
+        self.stop_preflight_listeners(&look).await;
         evaluate_checks(&findings)
     }
 
@@ -256,8 +258,8 @@ impl CleanupBackend for ClusterBackend<'_> {
     async fn clean_up(
         &self,
         servers: &BTreeSet<String>,
-        members: Members,
-    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
+        members: LeftoverMemberPolicy,
+    ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
         match &self.previous {
             Some(previous) => previous.clean_up(servers, members).await,
             None => BTreeMap::new(),
@@ -266,7 +268,7 @@ impl CleanupBackend for ClusterBackend<'_> {
 }
 
 #[async_trait]
-impl Admin for ClusterBackend<'_> {
+impl EtcdAdmin for ClusterBackend<'_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = String;
@@ -282,11 +284,11 @@ impl Admin for ClusterBackend<'_> {
         Ok(survey_as(&etcd_client, "", None, &before.topology).await)
     }
 
-    fn list(&self, survey: &Survey) -> MemberList {
+    fn member_list(&self, survey: &Survey) -> MemberList {
         survey.list.clone()
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, String> {
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, String> {
         let lock = take_lock(survey, limits.deadline, Program::Etcd).await;
         lock.map_err(|error| error.to_string())
     }
@@ -315,18 +317,18 @@ impl Backend for ClusterBackend<'_> {
         FleetObservations { staying, leaving }
     }
 
-    fn fleet(&self, look: &FleetObservations) -> ObservedFleet {
+    fn observed_fleet(&self, look: &FleetObservations) -> ObservedFleet {
         ObservedFleet {
-            k3s: BTreeMap::new(),
-            staying: observed(&look.staying),
-            leaving: observed(&look.leaving),
+            k3s_servers: BTreeMap::new(),
+            desired_servers: observed(&look.staying),
+            removed_servers: observed(&look.leaving),
         }
     }
 
     async fn find_misdirected_addresses(
         &self,
         _: &Self::Observations,
-        staying: &cluster::Each,
+        staying: &cluster::ObservationsByServer,
     ) -> BTreeMap<String, Vec<LocationError>> {
         match self.member_identifier(staying) {
             Some(answering) => answering.by_others(&self.fresh).await,
@@ -334,7 +336,7 @@ impl Backend for ClusterBackend<'_> {
         }
     }
 
-    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::Each {
+    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::ObservationsByServer {
         let mut old = self.observe_servers(&self.old_servers(names), None, false).await;
         // A new machine may have the member's volume, in a data directory that only the old machine's files name.
         let (mut new, old_data) = (self.cluster.servers.clone(), &old);
@@ -353,7 +355,7 @@ impl Backend for ClusterBackend<'_> {
         observed(&old)
     }
 
-    async fn try_new_paths(&self, look: &FleetObservations, empty: &BTreeSet<String>) -> Vec<NewPathTest> {
+    async fn probe_new_paths(&self, look: &FleetObservations, empty: &BTreeSet<String>) -> Vec<NewPathTest> {
         if !self.cluster.preflight.clone().unwrap_or_default().dials() {
             return Vec::new();
         }
@@ -366,7 +368,7 @@ impl Backend for ClusterBackend<'_> {
             connections: self.connections,
             servers: &self.cluster.servers,
             topology: self.topology,
-            interfaces: cluster::interfaces(&staying),
+            interfaces: cluster::interface_addresses(&staying),
             member_identifier: self.member_identifier(&staying),
             within: self.within,
         };
@@ -387,7 +389,7 @@ impl Backend for ClusterBackend<'_> {
         findings
     }
 
-    async fn end_preflight(&self, look: &FleetObservations) {
+    async fn stop_preflight_listeners(&self, look: &FleetObservations) {
         tokio::join!(self.preflight.end(&look.staying, self.within), self.unlink());
     }
 
@@ -397,17 +399,17 @@ impl Backend for ClusterBackend<'_> {
             .await
     }
 
-    async fn write(
+    async fn write_views_and_permits(
         &self,
         look: Option<&FleetObservations>,
-        permit: Option<Permit<'_, Restoring>>,
-    ) -> BTreeMap<String, Result<(), Failure>> {
+        permit: Option<BootstrapPermit<'_, Restoring>>,
+    ) -> BTreeMap<String, Result<(), ServerFailure>> {
         let (cluster, topology) = (self.cluster, self.topology);
         let preflight = look.map(|_| &self.preflight);
         let order = permit
             .as_ref()
             .and_then(|permit| Some(permit.snapshot?.order(cluster, topology)));
-        let permit = permit.map(|permit| Permit {
+        let permit = permit.map(|permit| BootstrapPermit {
             initial_members: permit.initial_members,
             snapshot: order.as_ref(),
         });
@@ -432,20 +434,20 @@ impl Backend for ClusterBackend<'_> {
         );
         let mut written = with_causes(written.await);
         for link in down {
-            let why = format!(
+            let message = format!(
                 "the SSH link from {} to {} does not work: {}",
                 link.keeper, link.relay, link.why
             );
-            let why = match link.may_be_blocked {
+            let message = match link.may_be_blocked {
                 true => format!(
                     "the member on {} can't be reached from {}: {}",
                     link.to, link.from, link.why
                 ),
-                false => why,
+                false => message,
             };
-            let failure = Failure {
-                cause: Cause::Failed,
-                why,
+            let failure = ServerFailure {
+                cause: FailureCause::StepFailed,
+                message,
             };
             written.insert(link.keeper.clone(), Err(failure));
         }

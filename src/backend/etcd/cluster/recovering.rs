@@ -10,7 +10,7 @@ use super::survivor::{self, QUERY_TIMEOUT, Recovering};
 use crate::core::membership::member_state::StartFailure;
 use crate::core::membership::recovery::{ObservedServer, RecoveryRequest, ServerContents};
 use crate::core::membership::unmounted_disk;
-use crate::core::reconcile::cleanup::Failure;
+use crate::core::reconcile::cleanup::ServerFailure;
 use crate::core::reconcile::recover::Backend;
 use crate::core::topology::{DialResult, ServerName};
 use crate::etcd::api::Status;
@@ -173,7 +173,7 @@ impl Recovering<'_> {
         fenced: &BTreeSet<String>,
         token: &str,
         record: Option<&FileSpec>,
-    ) -> BTreeMap<String, Failure> {
+    ) -> BTreeMap<String, ServerFailure> {
         let mut servers = self.before.servers.clone();
         servers.retain(|name, _| fenced.contains(name));
         let directory = format!("/etc/etcd/{}", self.before.name);
@@ -202,25 +202,29 @@ impl Recovering<'_> {
 
 #[async_trait]
 impl Backend for Recovering<'_> {
-    type Reader = survivor::Reader;
+    type LogReplayProcess = survivor::Reader;
 
     async fn observe(&self, wanted: &RecoveryRequest) -> BTreeMap<String, ObservedServer> {
         self.observe_servers(&wanted.new_token, Some(&wanted.survivor)).await
     }
 
-    async fn fence(&self, wanted: &RecoveryRequest, fenced: &BTreeSet<String>) -> BTreeMap<String, Failure> {
+    async fn fence(&self, wanted: &RecoveryRequest, fenced: &BTreeSet<String>) -> BTreeMap<String, ServerFailure> {
         self.stop_members(fenced, &wanted.new_token, None).await
     }
 
-    async fn read_log(&self, wanted: &RecoveryRequest) -> Result<Self::Reader, String> {
+    async fn replay_survivor_log(&self, wanted: &RecoveryRequest) -> Result<Self::LogReplayProcess, String> {
         survivor::read_log(self, wanted).await
     }
 
-    async fn remake(&self, wanted: &RecoveryRequest, reader: Self::Reader) -> Result<(), String> {
+    async fn rebuild_from_survivor(
+        &self,
+        wanted: &RecoveryRequest,
+        reader: Self::LogReplayProcess,
+    ) -> Result<(), String> {
         survivor::remake(self, wanted, reader).await
     }
 
-    async fn until_it_leads(&self, wanted: &RecoveryRequest) -> Result<(), String> {
+    async fn wait_until_survivor_leads(&self, wanted: &RecoveryRequest) -> Result<(), String> {
         survivor::has_leader(self, &wanted.survivor).await
     }
 }

@@ -12,7 +12,7 @@ use crate::core::membership::recovery::ObservedServer;
 use crate::core::membership::rollback::{
     InstalledMember, ObservedServers, RollbackRecord, RollbackRequest, RollbackServerFacts, RollbackSteps,
 };
-use crate::core::reconcile::cleanup::Failure;
+use crate::core::reconcile::cleanup::ServerFailure;
 use crate::core::reconcile::roll_back::Backend;
 use crate::core::topology::Topology;
 use crate::etcd::config::{CONFIG_VALUE, effective_quota_bytes};
@@ -147,12 +147,12 @@ impl Backend for RollingBack<'_> {
         ObservedServers { servers, facts }
     }
 
-    async fn upload(&self, record: &RollbackRecord) -> Result<(), String> {
+    async fn upload_snapshot(&self, record: &RollbackRecord) -> Result<(), String> {
         let host = self.recovering.connect(&record.first_server).await?;
         restoring::upload(&host, self.planned.cluster_name(), self.snapshot).await
     }
 
-    async fn restore(&self, record: &RollbackRecord) -> Result<(), String> {
+    async fn restore_snapshot(&self, record: &RollbackRecord) -> Result<(), String> {
         let script = self.recovering.on_data("restoring the snapshot", &record.token);
         let script = self.recovering.alone(script, &record.first_server, self.bump(record))?;
         let script = script
@@ -163,7 +163,7 @@ impl Backend for RollingBack<'_> {
         Ok(())
     }
 
-    async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, Failure> {
+    async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, ServerFailure> {
         let path = format!("/etc/etcd/{}/rollback", self.cluster());
         let record = root_file(path, &render(&steps.record));
         self.recovering
@@ -171,7 +171,7 @@ impl Backend for RollingBack<'_> {
             .await
     }
 
-    async fn start(&self, record: &RollbackRecord) -> Result<(), String> {
+    async fn start_first_member(&self, record: &RollbackRecord) -> Result<(), String> {
         let script = self
             .recovering
             .on_data("starting the member with the snapshot's data", &record.token)
@@ -183,7 +183,7 @@ impl Backend for RollingBack<'_> {
         survivor::has_leader(&self.recovering, &record.first_server).await
     }
 
-    async fn permit(&self, record: &RollbackRecord) -> Result<(), String> {
+    async fn issue_bootstrap_permit(&self, record: &RollbackRecord) -> Result<(), String> {
         let order = Order {
             token: record.token.clone(),
             snapshot: remote(self.planned.cluster_name()),

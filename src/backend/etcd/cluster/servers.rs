@@ -10,8 +10,8 @@ use crate::ambient::clock;
 use crate::backend::etcd::member::parts::with_removal;
 use crate::core::membership::bootstrap::{ObservedServer, ServerContents};
 use crate::core::membership::preflight::{network, parse_probe_results};
-use crate::core::reconcile::cleanup::{CleanupReport, Members};
-use crate::core::reconcile::cluster::Permit;
+use crate::core::reconcile::cleanup::{CleanupReport, LeftoverMemberPolicy};
+use crate::core::reconcile::cluster::BootstrapPermit;
 use crate::core::topology::links::LinkTraffic;
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::config::CONFIG_VALUE;
@@ -215,7 +215,7 @@ pub(super) async fn prepare(
     topology: &Topology,
     server: &str,
     token: &str,
-    permit: Option<Permit<'_, Order>>,
+    permit: Option<BootstrapPermit<'_, Order>>,
     preflight: Option<&Preflight<'_>>,
     kept: &[String],
 ) -> Result<(), RunError> {
@@ -232,7 +232,7 @@ pub(super) async fn prepare(
             .set("data", format!("/var/lib/etcd/{cluster}"))
             .line(MAKE_DIRECTORY)
     });
-    if let Some(Permit { snapshot: order, .. }) = permit {
+    if let Some(BootstrapPermit { snapshot: order, .. }) = permit {
         script = with_permit(script.include(FAIL_IF_BOOTSTRAPPED_SCRIPT), topology, token, order);
     }
     host.run_checked(&script).await.map(drop)
@@ -256,11 +256,11 @@ pub(super) fn with_permit(script: Script, topology: &Topology, token: &str, orde
 }
 
 /// For the script that clears a server.
-fn argument(members: Members) -> &'static str {
+fn argument(members: LeftoverMemberPolicy) -> &'static str {
     match members {
-        Members::Refuse => "refuse",
-        Members::RefuseRunning => "refuse-running",
-        Members::Take => "take",
+        LeftoverMemberPolicy::RefuseIfRunningOrHasData => "refuse",
+        LeftoverMemberPolicy::RefuseIfRunning => "refuse-running",
+        LeftoverMemberPolicy::StopAndMoveDataAside => "take",
     }
 }
 
@@ -273,7 +273,7 @@ pub(crate) async fn clean_up_server(
     topology: &Topology,
     server: &str,
     token: &str,
-    members: Members,
+    members: LeftoverMemberPolicy,
 ) -> Result<CleanupReport, RunError> {
     let name = topology.cluster_name();
     let script = hosts_file::with_editor(Script::new("taking the cluster off the server"))

@@ -8,8 +8,8 @@ use crate::config::model::keys::KeyError;
 use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::restart_reason::RestartReason;
-use crate::core::reconcile::member::{MOST_INSTALLS, ReconcileMemberError};
-use crate::core::reconcile::turn::Late;
+use crate::core::reconcile::member::{MAX_INSTALL_ATTEMPTS, ReconcileMemberError};
+use crate::core::reconcile::turn::TurnTimeout;
 use crate::core::topology::ViewError;
 use crate::etcd::certificates::CertificateError;
 use crate::etcd::config::ConfigError;
@@ -69,7 +69,7 @@ pub(crate) enum MemberApplyError {
     },
     /// The server does not keep the files, or reports them wrongly.
     #[error(
-        "server {server}: the member was installed {MOST_INSTALLS} times, and the server still reports differences{}. Another program may change the \
+        "server {server}: the member was installed {MAX_INSTALL_ATTEMPTS} times, and the server still reports differences{}. Another program may change the \
          files, or the server's sha256sum may be faulty. Correct that, and apply again",
         if .files.is_empty() { String::new() } else { format!(" in {}", .files.join(", ")) }
     )]
@@ -280,14 +280,14 @@ impl MemberApplyError {
             Self::OldForSnapshot { .. } => return "version-older-than-snapshot",
             Self::Clock(_) => return Code::ServerClockFarOff.into(),
             Self::Copied { .. } => ReconcileMemberError::Refused(MemberRefusal::CopiedData, None),
-            Self::Halted { failed, .. } => ReconcileMemberError::Halted(failed.clone()),
+            Self::Halted { failed, .. } => ReconcileMemberError::EarlierRestartFailed(failed.clone()),
             Self::Turn {
                 source: TurnError::Late(_) | TurnError::Behind(_),
                 ..
-            } => ReconcileMemberError::Late(Late),
-            Self::Stopped { runs } => ReconcileMemberError::Stopped { runs: *runs },
-            Self::Connections(ConnectionError::Stopped) => ReconcileMemberError::Stopped { runs: false },
-            other => ReconcileMemberError::Step(other),
+            } => ReconcileMemberError::TurnTimedOut(TurnTimeout),
+            Self::Stopped { runs } => ReconcileMemberError::Interrupted { is_running: *runs },
+            Self::Connections(ConnectionError::Stopped) => ReconcileMemberError::Interrupted { is_running: false },
+            other => ReconcileMemberError::StepFailed(other),
         };
         obstacle.code()
     }

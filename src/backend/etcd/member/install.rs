@@ -475,7 +475,7 @@ impl MemberApply<'_> {
         let heartbeat = cluster
             .heartbeat_interval
             .unwrap_or(timing::ETCD_DEFAULT_TIMING.heartbeat_interval_ms);
-        let measured = self.connections.session(cluster.token()).measured.round_trip();
+        let measured = self.connections.session(cluster.token()).measurements.max_round_trip();
         let round_trip = measured.unwrap_or(Duration::from_millis(heartbeat.into()));
         (round_trip.saturating_mul(others) + LEEWAY).min(LONGEST_HEAD_START)
     }

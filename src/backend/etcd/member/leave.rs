@@ -129,7 +129,7 @@ impl Steps for Leave<'_> {
         if output.value("runs").is_some() {
             return Ok(Departed::Runs);
         }
-        let leaving = session.departures.leaving();
+        let leaving = session.member_changes.leaving_members();
         if output.value("rests").is_none() || self.member.cluster.servers.keys().all(|name| leaving.contains(name)) {
             return Ok(Departed::Gone);
         }

@@ -184,8 +184,8 @@ impl MemberApply<'_> {
         })
         .await;
         outcome.map_err(|unlisted| match unlisted {
-            Unlisted::Stopped => MemberApplyError::Stopped { runs: false },
-            Unlisted::Late(last) => MemberApplyError::Membership {
+            Unlisted::Interrupted => MemberApplyError::Stopped { runs: false },
+            Unlisted::TimedOut(last) => MemberApplyError::Membership {
                 server: self.member.server.clone(),
                 what,
                 last: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {

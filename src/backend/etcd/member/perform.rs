@@ -27,9 +27,9 @@ use crate::core::membership::member::{
 };
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::reconcile::limits::Limits;
-use crate::core::reconcile::member::{self, Backend, DesiredState, Pairs, ReconcileMemberError};
-use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::member::{self, Backend, DesiredState, PeerConnectivity, ReconcileMemberError};
+use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember};
 use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
 use crate::etcd::release::Arch;
@@ -111,13 +111,13 @@ impl MemberApply<'_> {
         let server = self.member.server.clone();
         match obstacle {
             ReconcileMemberError::Refused(refusal, damage) => self.refusal(refusal, damage).await,
-            ReconcileMemberError::Halted(failed) => MemberApplyError::Halted { server, failed },
-            ReconcileMemberError::Late(_) => MemberApplyError::Turn {
+            ReconcileMemberError::EarlierRestartFailed(failed) => MemberApplyError::Halted { server, failed },
+            ReconcileMemberError::TurnTimedOut(_) => MemberApplyError::Turn {
                 server,
                 source: TurnError::late(&self.session()),
             },
-            ReconcileMemberError::Stopped { runs } => MemberApplyError::Stopped { runs },
-            ReconcileMemberError::Step(error) => error,
+            ReconcileMemberError::Interrupted { is_running } => MemberApplyError::Stopped { runs: is_running },
+            ReconcileMemberError::StepFailed(error) => error,
         }
     }
 
@@ -148,7 +148,7 @@ impl MemberApply<'_> {
     }
 
     /// The values for the state. Before the member answers, its IDs are those that its founding gives it.
-    fn up(&self, up: member::Up<Reached<'_, '_>>, left: Vec<String>, accepted: Option<Accepted>) -> Up {
+    fn up(&self, up: member::ReconciledMember<Reached<'_, '_>>, left: Vec<String>, accepted: Option<Accepted>) -> Up {
         let responded_with_quorum = up.status.is_some();
         let (member_id, cluster_id) = match (&up.status, accepted) {
             (Some(status), _) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
@@ -166,7 +166,7 @@ impl MemberApply<'_> {
             arch: Arch::from_uname(&observed.machine),
             expiry: plan.certificates.expiry,
             certificates: plan.certificates.leaves,
-            verified: up.verified.unwrap_or_default(),
+            verified: up.verification.unwrap_or_default(),
             left,
             accepted,
             reconnect: observed.reconnect,
@@ -177,7 +177,7 @@ impl MemberApply<'_> {
 }
 
 #[async_trait]
-impl Admin for Reached<'_, '_> {
+impl EtcdAdmin for Reached<'_, '_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = MemberApplyError;
@@ -194,11 +194,11 @@ impl Admin for Reached<'_, '_> {
         }
     }
 
-    fn list(&self, survey: &Survey) -> MemberList {
+    fn member_list(&self, survey: &Survey) -> MemberList {
         survey.list.clone()
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, MemberApplyError> {
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, MemberApplyError> {
         let refused = |source: TurnError| MemberApplyError::Turn {
             server: self.member.member.server.clone(),
             source,
@@ -208,7 +208,7 @@ impl Admin for Reached<'_, '_> {
             .map_err(refused)
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<DataDivergence> {
+    async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
         comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
     }
 
@@ -241,7 +241,7 @@ impl Fleet for Reached<'_, '_> {
         close_stale_connections(connections, member, topology, layout, survey).await;
     }
 
-    async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+    async fn missing_members_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
         self.member.others_stay_down(refusal, coming).await
     }
 
@@ -255,8 +255,8 @@ impl Backend for Reached<'_, '_> {
     type ServerObservation = ObservationWithPlan;
     type Status = Status;
     type NotReadyReason = EtcdClientError;
-    type Verified = Verified;
-    type MissingPairs = Lacks;
+    type Verification = Verified;
+    type MissingConnections = Lacks;
 
     async fn observe(&self) -> Result<ObservationWithPlan, MemberApplyError> {
         let seen = self.member.observe(self.host).await?;
@@ -265,7 +265,7 @@ impl Backend for Reached<'_, '_> {
         self.member.compared(seen)
     }
 
-    fn observed(&self, ObservationWithPlan { observed, plan }: &ObservationWithPlan) -> ObservedMember {
+    fn decision_input(&self, ObservationWithPlan { observed, plan }: &ObservationWithPlan) -> ObservedMember {
         let token_file_is_damaged = observed.has_damaged(self.member.member.cluster.token());
         ObservedMember {
             bootstrap_permit_token: observed.permit.clone(),
@@ -306,11 +306,11 @@ impl Backend for Reached<'_, '_> {
         }
     }
 
-    fn owner(&self, sight: &ObservationWithPlan) -> Option<TerraformObjectId> {
+    fn owning_object(&self, sight: &ObservationWithPlan) -> Option<TerraformObjectId> {
         sight.observed.object.clone()
     }
 
-    async fn claim(&self, now: Option<&TerraformObjectId>) -> Result<bool, MemberApplyError> {
+    async fn claim_ownership(&self, now: Option<&TerraformObjectId>) -> Result<bool, MemberApplyError> {
         let folder = self.member.layout.etc_dir().as_str();
         Ok(self.member.claim.take(self.host, folder, now).await?)
     }
@@ -324,7 +324,7 @@ impl Backend for Reached<'_, '_> {
         self.member.claim.give_back(self.host, folder, before).await;
     }
 
-    fn still_differs_error(&self, sight: &ObservationWithPlan) -> MemberApplyError {
+    fn persistent_drift_error(&self, sight: &ObservationWithPlan) -> MemberApplyError {
         let differing = sight
             .plan
             .files
@@ -336,23 +336,23 @@ impl Backend for Reached<'_, '_> {
         }
     }
 
-    fn left_running(&self, error: &MemberApplyError) -> bool {
+    fn was_interrupted_while_running(&self, error: &MemberApplyError) -> bool {
         matches!(error, MemberApplyError::Stopped { runs: true })
     }
 
-    fn peer_url(&self, survey: &Survey) -> ListedPeerUrls {
+    fn listed_peer_urls(&self, survey: &Survey) -> ListedPeerUrls {
         self.member.listed_url(survey)
     }
 
-    fn data_id(&self, sight: &ObservationWithPlan) -> Option<u64> {
+    fn member_id_in_data(&self, sight: &ObservationWithPlan) -> Option<u64> {
         sight.observed.data_id
     }
 
-    fn copied(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Option<DataDamage> {
+    fn detect_copied_data(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Option<DataDamage> {
         copied::detect_copy_on_server(self.member.member, self.member.topology, &sight.observed, survey)
     }
 
-    async fn install(
+    async fn install_and_start(
         &self,
         sight: &ObservationWithPlan,
         start: StartMode,
@@ -369,16 +369,16 @@ impl Backend for Reached<'_, '_> {
         self.member.compared(observed)
     }
 
-    async fn is_any_list_old(&self, survey: &Survey) -> bool {
+    async fn is_any_member_list_stale(&self, survey: &Survey) -> bool {
         self.member.is_any_list_old(survey).await
     }
 
-    async fn set_aside(&self) -> Result<(), MemberApplyError> {
+    async fn move_data_aside(&self) -> Result<(), MemberApplyError> {
         *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = None;
         Ok(self.member.set_aside(self.host).await?)
     }
 
-    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
+    async fn promote_to_voter(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
         self.member.promote(survey, id).await
     }
 
@@ -397,11 +397,11 @@ impl Backend for Reached<'_, '_> {
         self.member.detect_wrong_identity(status).await
     }
 
-    async fn runs(&self) -> Result<bool, MemberApplyError> {
+    async fn is_running(&self) -> Result<bool, MemberApplyError> {
         self.member.runs(self.host).await
     }
 
-    async fn was_set_back(&self) -> bool {
+    async fn exited_with_stale_log(&self) -> bool {
         observe_service::log(self.host, &self.member.layout.unit_name())
             .await
             .damage
@@ -423,11 +423,11 @@ impl Backend for Reached<'_, '_> {
         self.member.no_health(self.host, waited, last).await
     }
 
-    async fn pairs(
+    async fn check_peer_connections(
         &self,
         scope: Option<&BTreeSet<String>>,
         last: Option<Lacks>,
-    ) -> Result<Pairs<Verified, Lacks>, MemberApplyError> {
+    ) -> Result<PeerConnectivity<Verified, Lacks>, MemberApplyError> {
         self.member.pairs(self.host, scope, last).await
     }
 
@@ -456,17 +456,17 @@ impl member::etcd::Backend for Reached<'_, '_> {
         self.observe().await.map(Some)
     }
 
-    async fn has_old_entries(&self, sight: &ObservationWithPlan) -> Result<bool, MemberApplyError> {
+    async fn has_unreadable_log_entries(&self, sight: &ObservationWithPlan) -> Result<bool, MemberApplyError> {
         let has_traces = Box::pin(self.member.has_v2_traces(self.host, &sight.observed, false)).await?;
         Ok(has_traces || self.member.has_old_entries(self.host, &sight.observed).await?)
     }
 
-    async fn present_minor(&self, sight: &ObservationWithPlan) -> Result<Option<u64>, MemberApplyError> {
+    async fn current_minor_version(&self, sight: &ObservationWithPlan) -> Result<Option<u64>, MemberApplyError> {
         let version = self.member.present_version(self.host, &sight.observed).await?;
         Ok(version.map(|version| version.number().1))
     }
 
-    async fn versions(&self, from: Option<u64>) -> Result<ClusterVersions, MemberApplyError> {
+    async fn query_versions(&self, from: Option<u64>) -> Result<ClusterVersions, MemberApplyError> {
         Ok(self
             .member
             .examined(self.host)
@@ -478,7 +478,7 @@ impl member::etcd::Backend for Reached<'_, '_> {
         self.member.set_downgrade(begins).await
     }
 
-    async fn inquire(
+    async fn query_data_ownership(
         &self,
         sight: &ObservationWithPlan,
         survey: Option<&Survey>,
@@ -486,13 +486,13 @@ impl member::etcd::Backend for Reached<'_, '_> {
         self.member.inquire(&sight.observed, survey).await
     }
 
-    async fn write_token(&self, sight: &ObservationWithPlan, has_quorum: bool) -> Result<(), MemberApplyError> {
+    async fn write_cluster_token(&self, sight: &ObservationWithPlan, has_quorum: bool) -> Result<(), MemberApplyError> {
         let accepted = self.member.write_token(self.host, &sight.observed, has_quorum).await?;
         *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = accepted;
         Ok(())
     }
 
-    async fn renew(&self, sight: &ObservationWithPlan) -> Result<ObservationWithPlan, MemberApplyError> {
+    async fn renew_certificates(&self, sight: &ObservationWithPlan) -> Result<ObservationWithPlan, MemberApplyError> {
         self.member.compared(self.member.renew(self.host, &sight.plan).await?)
     }
 
@@ -500,13 +500,13 @@ impl member::etcd::Backend for Reached<'_, '_> {
         Ok(self.member.stop(self.host).await?)
     }
 
-    async fn redial(&self) -> Result<(), MemberApplyError> {
+    async fn redial_moved_peers(&self) -> Result<(), MemberApplyError> {
         let left = self.member.redial(self.host).await?;
         *self.left.lock().unwrap_or_else(PoisonError::into_inner) = left;
         Ok(())
     }
 
-    async fn adopt(
+    async fn adopt_from_foreign_service(
         &self,
         sight: &ObservationWithPlan,
         survey: Option<&Survey>,
@@ -515,27 +515,27 @@ impl member::etcd::Backend for Reached<'_, '_> {
         self.member.compared(seen)
     }
 
-    async fn rename(&self, survey: &Survey) -> Result<bool, MemberApplyError> {
+    async fn set_stable_peer_url(&self, survey: &Survey) -> Result<bool, MemberApplyError> {
         self.member.rename(self.host, survey).await
     }
 
-    async fn go_back(&self, sight: &ObservationWithPlan) -> Result<MemberApplyError, MemberApplyError> {
+    async fn revert_adoption(&self, sight: &ObservationWithPlan) -> Result<MemberApplyError, MemberApplyError> {
         self.member.go_back(self.host, &sight.observed).await
     }
 
-    async fn undo_rename(&self, survey: &Survey) {
+    async fn restore_peer_urls(&self, survey: &Survey) {
         self.member.undo_rename(survey).await;
     }
 
-    async fn end_adoption(&self) -> Result<(), MemberApplyError> {
+    async fn finish_adoption(&self) -> Result<(), MemberApplyError> {
         self.member.end_adoption(self.host).await
     }
 
-    async fn closed_peers(&self, survey: &Survey) -> Vec<String> {
+    async fn peers_refusing_connection(&self, survey: &Survey) -> Vec<String> {
         self.member.closed_peers(survey).await
     }
 
-    async fn is_closed_to_others(&self, survey: &Survey) -> bool {
+    async fn refuses_joining_servers(&self, survey: &Survey) -> bool {
         self.member.is_closed_to_others(survey).await
     }
 
@@ -543,11 +543,11 @@ impl member::etcd::Backend for Reached<'_, '_> {
         self.member.add_learner(survey).await
     }
 
-    async fn add_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
+    async fn add_peer_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         self.member.add_url(survey).await
     }
 
-    async fn settle_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
+    async fn remove_old_peer_urls(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         self.member.settle_url(survey).await
     }
 }

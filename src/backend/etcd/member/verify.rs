@@ -16,7 +16,7 @@ use crate::core::membership::health::{FsyncStats, HealthWarning, health_warnings
 use crate::core::membership::member::MemberServiceState;
 use crate::core::membership::pairs;
 use crate::core::membership::remedy::Remedy;
-use crate::core::reconcile::member::Pairs;
+use crate::core::reconcile::member::PeerConnectivity;
 use crate::core::topology::{DialResult, timing};
 use crate::etcd::api::{ApiError, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
@@ -161,7 +161,7 @@ impl MemberApply<'_> {
         host: &Host,
         scope: Option<&BTreeSet<String>>,
         last: Option<Lacks>,
-    ) -> Result<Pairs<Verified, Lacks>, MemberApplyError> {
+    ) -> Result<PeerConnectivity<Verified, Lacks>, MemberApplyError> {
         let etcd_client = self.etcd_client()?;
         let in_scope = |name: &String| *name == self.member.server || scope.is_none_or(|scope| scope.contains(name));
         let first = last.is_none();
@@ -172,7 +172,7 @@ impl MemberApply<'_> {
             },
             |last| last.servers_to_query,
         );
-        let missing = |servers_to_query, what| Ok(Pairs::Missing(Lacks { servers_to_query, what }));
+        let missing = |servers_to_query, what| Ok(PeerConnectivity::Missing(Lacks { servers_to_query, what }));
         let api = match etcd_client.to(&self.member.server, HEALTH).await {
             Ok(api) => api,
             Err(last) if first => return Err(self.no_health(host, Duration::ZERO, last).await),
@@ -216,7 +216,7 @@ impl MemberApply<'_> {
         if lacking.is_empty() {
             let own = metrics.get(&self.member.server);
             let fsyncs = own.and_then(|own| own.fsyncs(None)).map(FsyncStats::from);
-            return Ok(Pairs::Connected(Verified {
+            return Ok(PeerConnectivity::Connected(Verified {
                 outside,
                 remarks: self.remarks(looked.as_ref(), fsyncs),
             }));
@@ -253,7 +253,7 @@ impl MemberApply<'_> {
             .line("tell marked yes");
         let mut asked = self.member.cluster.servers.clone();
         let session = self.connections.session(token);
-        asked.retain(|name, _| servers.contains(name) && session.once.claim_mark(name));
+        asked.retain(|name, _| servers.contains(name) && session.once_per_run.reserve_bootstrap_marker(name));
         let marked = on_each(self.connections, &asked, HEALTH, false, |_, host| {
             let script = &script;
             async move { host.run_checked(script).await }
@@ -267,13 +267,15 @@ impl MemberApply<'_> {
                     }
                     // One that is still to join has no token yet.
                     if !marked.as_ref().is_ok_and(|output| output.value("marked").is_some()) {
-                        session.once.release_mark(server);
+                        session.once_per_run.release_bootstrap_marker(server);
                     }
                 }
             }
             Err(_) => {
                 tracing::debug!("some marks were not left");
-                asked.keys().for_each(|server| session.once.release_mark(server));
+                asked
+                    .keys()
+                    .for_each(|server| session.once_per_run.release_bootstrap_marker(server));
             }
         }
     }

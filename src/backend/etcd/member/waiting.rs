@@ -46,7 +46,7 @@ impl MemberApply<'_> {
         let lost =
             refusal == MemberRefusal::NoClusterToJoin && self.first_member().is_none() && self.is_all_data_gone().await;
         let refusal = if lost { MemberRefusal::AllDataLost } else { refusal };
-        if let Some(first) = self.session().once.note_refusal(&server) {
+        if let Some(first) = self.session().once_per_run.record_refusal(&server) {
             let code: &'static str = refusal.into();
             return MemberApplyError::AsAnother { server, first, code };
         }

@@ -11,7 +11,7 @@ use crate::backend::k3s::{REMOVE, etcd_client};
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{DatastoreState, is_bootstrapped};
 use crate::core::membership::server_location::{LocatedServer, MachineIdentity};
-use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, Failure, Members};
+use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::core::topology::{ClusterName, translation};
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -145,13 +145,13 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
     async fn clean_up(
         &self,
         names: &BTreeSet<String>,
-        members: Members,
-    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
+        members: LeftoverMemberPolicy,
+    ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
         let table = ClusterName::parse(&self.cluster.name).map(|name| translation::nft_table_name(&name));
         let data = match members {
-            Members::Refuse => "refuse",
-            Members::RefuseRunning => "aside",
-            Members::Take => "take",
+            LeftoverMemberPolicy::RefuseIfRunningOrHasData => "refuse",
+            LeftoverMemberPolicy::RefuseIfRunning => "aside",
+            LeftoverMemberPolicy::StopAndMoveDataAside => "take",
         };
         let script = &Script::new("taking the cluster off the server")
             .set("cluster", &self.cluster.name)

@@ -23,10 +23,12 @@ use crate::core::membership::member_list::MemberList;
 use crate::core::membership::preflight::PreflightMeasurements;
 use crate::core::membership::rerouting::NewPathTest;
 use crate::core::membership::server_location::{LocatedServer, LocationError};
-use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, Failure, Members};
-use crate::core::reconcile::cluster::{self, Backend, Change, Kind, Observed, ObservedFleet, Permit};
-use crate::core::reconcile::limits::Limits;
-use crate::core::reconcile::ports::Admin;
+use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
+use crate::core::reconcile::cluster::{
+    self, Backend, BootstrapPermit, ClusterChange, ClusterKind, ObservedClusterServer, ObservedFleet,
+};
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::ports::EtcdAdmin;
 use crate::core::topology::routes::{self, ChangedRoute};
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
@@ -44,7 +46,7 @@ pub(crate) struct K3sClusterBackend<'a> {
     pub decoded: &'a Decoded,
     /// The servers at a new place. `None` if the cluster is new.
     pub moved: Option<BTreeSet<String>>,
-    /// See [`Change::renewed`].
+    /// See [`ClusterChange::readdressed_k3s_servers`].
     pub renewed: BTreeSet<String>,
     pub refused: OnceLock<FailedCheck>,
     /// The last observation of each server that stays and was reached.
@@ -65,9 +67,9 @@ pub(crate) struct FleetObservations {
 }
 
 /// `places` have the machines with the names of their members.
-fn observed(all: &Each<Observation>, places: &BTreeMap<String, LocatedServer>) -> cluster::Each {
-    let observed = |name: &String, seen: &Observation| Observed {
-        holding: ServerContents {
+fn observed(all: &Each<Observation>, places: &BTreeMap<String, LocatedServer>) -> cluster::ObservationsByServer {
+    let observed = |name: &String, seen: &Observation| ObservedClusterServer {
+        contents: ServerContents {
             member_data_dir: matches!(
                 seen.holding.data,
                 DatastoreState::EtcdData | DatastoreState::RemovedMemberData
@@ -75,13 +77,13 @@ fn observed(all: &Each<Observation>, places: &BTreeMap<String, LocatedServer>) -
             .then(|| DATA.to_owned()),
             ..ServerContents::default()
         },
-        runs: seen.holding.is_running,
+        member_is_running: seen.holding.is_running,
         machine: places
             .get(name)
             .and_then(|place| place.machine.as_ref())
             .unwrap_or(&seen.machine)
             .clone(),
-        aside: seen.aside.clone(),
+        moved_aside_data_dirs: seen.aside.clone(),
     };
     let all = all.iter().map(|(name, seen)| match seen {
         Ok(seen) => (name.clone(), Ok(observed(name, seen))),
@@ -91,28 +93,28 @@ fn observed(all: &Each<Observation>, places: &BTreeMap<String, LocatedServer>) -
 }
 
 impl K3sClusterBackend<'_> {
-    pub(crate) fn change(&self, stranded: bool) -> Change {
-        Change {
+    pub(crate) fn change(&self, needs_new_permit: bool) -> ClusterChange {
+        ClusterChange {
             kind: match self.decoded.translation {
-                Some(_) => Kind::K3s { stranded },
-                None => Kind::K3sWithoutEtcd,
+                Some(_) => ClusterKind::K3s { needs_new_permit },
+                None => ClusterKind::K3sWithoutEtcd,
             },
             token: self.decoded.cluster.id().to_owned(),
             servers: self.places(&Each::new()),
-            before: self.before.map(|before| cluster::Before {
+            prior_state: self.before.map(|before| cluster::PriorClusterState {
                 servers: before.decoded.cluster.servers.keys().cloned().collect(),
                 initial_members: BTreeSet::new(),
-                stranded,
-                recovers: false,
+                needs_new_permits: needs_new_permit,
+                is_recovering: false,
             }),
             // k3s has no preflight of the network and the disks.
-            fresh: BTreeSet::new(),
-            moved: BTreeSet::new(),
-            reroutes: !self.routes().is_empty(),
-            relocated: (self.before.iter())
+            new_or_moved_servers: BTreeSet::new(),
+            servers_with_new_peer_port: BTreeSet::new(),
+            changes_peer_addresses: !self.routes().is_empty(),
+            servers_with_new_ssh_address: (self.before.iter())
                 .flat_map(|before| relocated(&before.decoded.cluster.servers, &self.decoded.cluster.servers))
                 .collect(),
-            renewed: self.renewed.clone(),
+            readdressed_k3s_servers: self.renewed.clone(),
         }
     }
 
@@ -224,14 +226,14 @@ impl CleanupBackend for K3sClusterBackend<'_> {
     async fn clean_up(
         &self,
         servers: &BTreeSet<String>,
-        members: Members,
-    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
+        members: LeftoverMemberPolicy,
+    ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
         self.previous.clean_up(servers, members).await
     }
 }
 
 #[async_trait]
-impl Admin for K3sClusterBackend<'_> {
+impl EtcdAdmin for K3sClusterBackend<'_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = String;
@@ -248,7 +250,7 @@ impl Admin for K3sClusterBackend<'_> {
     }
 
     /// k3s lists its members by address, so a name in a peer URL identifies no server.
-    fn list(&self, survey: &Survey) -> MemberList {
+    fn member_list(&self, survey: &Survey) -> MemberList {
         let mut list = survey.list.clone();
         list.entries
             .iter_mut()
@@ -257,7 +259,7 @@ impl Admin for K3sClusterBackend<'_> {
         list
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, String> {
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, String> {
         let lock = take_lock(survey, limits.deadline, Program::K3s).await;
         lock.map_err(|error| error.to_string())
     }
@@ -283,19 +285,19 @@ impl Backend for K3sClusterBackend<'_> {
         FleetObservations { staying, leaving }
     }
 
-    fn fleet(&self, look: &FleetObservations) -> ObservedFleet {
+    fn observed_fleet(&self, look: &FleetObservations) -> ObservedFleet {
         let places = self.places(&look.staying);
         ObservedFleet {
-            staying: observed(&look.staying, &places),
-            leaving: observed(&look.leaving, &places),
-            k3s: observe::to_decision_input(&look.staying),
+            desired_servers: observed(&look.staying, &places),
+            removed_servers: observed(&look.leaving, &places),
+            k3s_servers: observe::to_decision_input(&look.staying),
         }
     }
 
     async fn find_misdirected_addresses(
         &self,
         look: &FleetObservations,
-        _: &cluster::Each,
+        _: &cluster::ObservationsByServer,
     ) -> BTreeMap<String, Vec<LocationError>> {
         let answering = member_identifier(
             self.connections(),
@@ -309,20 +311,20 @@ impl Backend for K3sClusterBackend<'_> {
         }
     }
 
-    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::Each {
+    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::ObservationsByServer {
         let mut old = self.previous.cluster.clone();
         old.servers.retain(|name, _| names.contains(name));
         let seen = self.observe_all(&old).await;
         observed(&seen, &self.places(&seen))
     }
 
-    async fn try_new_paths(&self, look: &FleetObservations, _: &BTreeSet<String>) -> Vec<NewPathTest> {
+    async fn probe_new_paths(&self, look: &FleetObservations, _: &BTreeSet<String>) -> Vec<NewPathTest> {
         let places = self.places(&look.staying);
         let new_paths = NewPaths {
             connections: self.connections(),
             servers: &self.decoded.cluster.servers,
             topology: &self.decoded.topology,
-            interfaces: cluster::interfaces(&observed(&look.staying, &places)),
+            interfaces: cluster::interface_addresses(&observed(&look.staying, &places)),
             member_identifier: member_identifier(self.connections(), self.decoded, &places, &look.staying),
             within: self.previous.within,
         };
@@ -337,7 +339,7 @@ impl Backend for K3sClusterBackend<'_> {
         PreflightMeasurements::default()
     }
 
-    async fn retire(&self, survey: &Survey, id: u64) -> Result<(), String> {
+    async fn remove_old_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
         let (connections, deadline) = (self.connections(), Instant::now() + self.previous.within);
         let stored = self.before.and_then(|before| before.decoded.translation.as_ref());
         let close_stale = || end_stale_connections(connections, &self.decoded.cluster, stored, &survey.names);
@@ -348,22 +350,22 @@ impl Backend for K3sClusterBackend<'_> {
         outcome.map_err(|unlisted| unlisted.removal_error_message())
     }
 
-    async fn last_checks(&self) -> bool {
+    async fn run_final_checks(&self) -> bool {
         let failed = self.failed_check().await;
         failed.map(|failed| self.refused.get_or_init(|| failed)).is_none()
     }
 
-    async fn end_preflight(&self, _: &FleetObservations) {}
+    async fn stop_preflight_listeners(&self, _: &FleetObservations) {}
 
     async fn upload_snapshot(&self, snapshot: &Infallible) -> BTreeMap<String, String> {
         match *snapshot {}
     }
 
-    async fn write(
+    async fn write_views_and_permits(
         &self,
         _: Option<&FleetObservations>,
-        permit: Option<Permit<'_, Infallible>>,
-    ) -> BTreeMap<String, Result<(), Failure>> {
+        permit: Option<BootstrapPermit<'_, Infallible>>,
+    ) -> BTreeMap<String, Result<(), ServerFailure>> {
         let without_rules = &self.without_rules();
         let agent_token = self.decoded.cluster.agent_token_id.is_some()
             || self.lock_observations().values().any(|seen| seen.had_agent_token);

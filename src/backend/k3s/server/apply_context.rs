@@ -187,13 +187,13 @@ impl K3sServerApply<'_> {
             code: Some(code),
         };
         match obstacle {
-            ReconcileMemberError::Step(error) => error,
-            ReconcileMemberError::Stopped { .. } => ConnectionError::Stopped.into(),
-            ReconcileMemberError::Late(_) => K3sApplyError::Turn {
+            ReconcileMemberError::StepFailed(error) => error,
+            ReconcileMemberError::Interrupted { .. } => ConnectionError::Stopped.into(),
+            ReconcileMemberError::TurnTimedOut(_) => K3sApplyError::Turn {
                 server,
                 source: TurnError::late(&self.session()),
             },
-            ReconcileMemberError::Halted(failed) => {
+            ReconcileMemberError::EarlierRestartFailed(failed) => {
                 let why = format!(
                     "the rolling restart stopped, because {failed} did not get its k3s binary, or did not become healthy after its restart. Fix the error that is reported for \
                         {failed}, and apply again"
@@ -219,7 +219,7 @@ impl K3sServerApply<'_> {
             },
             // Of several servers that waited for the same members, the first one names them.
             ReconcileMemberError::Refused(refusal, _) if refusal.is_transient() => {
-                match self.session().once.note_refusal(&server) {
+                match self.session().once_per_run.record_refusal(&server) {
                     Some(first) => not_now(format!("the error for server {first} gives the reason"), Vec::new()),
                     None => {
                         let down = self.others_down().await;

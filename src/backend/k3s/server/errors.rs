@@ -7,7 +7,7 @@ use crate::core::membership::k3s::tokens::TokenMismatch;
 use crate::core::membership::k3s::versions::VersionRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::reconcile::member::ReconcileMemberError;
-use crate::core::reconcile::turn::Late;
+use crate::core::reconcile::turn::TurnTimeout;
 use crate::fleet::members::down::{Down, not_well};
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::turn::TurnError;
@@ -152,11 +152,11 @@ impl K3sApplyError {
             Self::Turn {
                 source: TurnError::Late(_) | TurnError::Behind(_),
                 ..
-            } => ReconcileMemberError::Late(Late),
+            } => ReconcileMemberError::TurnTimedOut(TurnTimeout),
             Self::Connections(ConnectionError::Stopped) | Self::Unreached(ConnectionError::Stopped) => {
-                ReconcileMemberError::Stopped { runs: false }
+                ReconcileMemberError::Interrupted { is_running: false }
             }
-            other => ReconcileMemberError::Step(other),
+            other => ReconcileMemberError::StepFailed(other),
         };
         obstacle.code()
     }

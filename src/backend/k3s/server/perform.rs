@@ -24,11 +24,11 @@ use crate::core::membership::member::{
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::pairs;
-use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::limits::CallLimits;
 use crate::core::reconcile::member::k3s::reconcile_member;
-use crate::core::reconcile::member::{Backend, DesiredState, Pairs};
-use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
-use crate::core::reconcile::session::Fetching;
+use crate::core::reconcile::member::{Backend, DesiredState, PeerConnectivity};
+use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember};
+use crate::core::reconcile::session::BinaryFetchGuard;
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
@@ -47,7 +47,7 @@ const AGAIN: Duration = Duration::from_millis(400);
 struct Reached<'a, 'b> {
     up: &'a K3sServerApply<'b>,
     host: &'a Host,
-    fetching: Fetching,
+    fetching: BinaryFetchGuard,
     program: OnceCell<Program>,
     clock_checked: OnceCell<()>,
     last: Mutex<Last>,
@@ -70,12 +70,12 @@ impl K3sServerApply<'_> {
     /// If that failed, or is not allowed.
     pub(crate) async fn run(&mut self) -> Result<Up, K3sApplyError> {
         let session = self.session();
-        session.departures.announce_coming(&self.server.server);
-        let fetching = session.restarts.begin_fetching(&self.server.server);
+        session.member_changes.announce_incoming(&self.server.server);
+        let fetching = session.restarts.begin_binary_fetch(&self.server.server);
         let host = self.own_host().await?;
         self.deadline += upload_ahead(&host, self.server)
             .await
-            .inspect_err(|_| fetching.end(true))?;
+            .inspect_err(|_| fetching.finish(true))?;
         let host = host.until(self.deadline);
         let backend = Reached {
             fetching,
@@ -95,7 +95,7 @@ impl K3sServerApply<'_> {
         };
         let limits = self.connections.limits(self.deadline)?;
         let unverified = match Box::pin(reconcile_member(&backend, &session, &desired, &limits)).await {
-            Ok(up) => up.verified.unwrap_or_default(),
+            Ok(up) => up.verification.unwrap_or_default(),
             Err(obstacle) => return Err(self.explain(obstacle).await),
         };
         Ok(Up {
@@ -129,10 +129,10 @@ impl<'b> Reached<'_, 'b> {
     /// The same. A server that runs another program then waits for the others of this run: no restart begins if one of them gets none.
     async fn program_with_others(&self, seen: &Installed) -> Result<&Program, K3sApplyError> {
         let program = self.program().await;
-        self.fetching.end(program.is_err() && seen.runs());
+        self.fetching.finish(program.is_err() && seen.runs());
         let program = program?;
         let is_new = seen.runs() && seen.binary.as_ref() != Some(&program.path);
-        while is_new && self.fetching.others_fetch() && self.up.remaining() > AGAIN {
+        while is_new && self.fetching.others_are_fetching() && self.up.remaining() > AGAIN {
             self.up.connections.pause(AGAIN).await?;
         }
         Ok(program)
@@ -158,7 +158,7 @@ impl<'b> Reached<'_, 'b> {
 }
 
 #[async_trait]
-impl Admin for Reached<'_, '_> {
+impl EtcdAdmin for Reached<'_, '_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = K3sApplyError;
@@ -178,20 +178,20 @@ impl Admin for Reached<'_, '_> {
     }
 
     /// The version of etcd follows that of k3s, which has rules of its own.
-    fn list(&self, survey: &Survey) -> MemberList {
+    fn member_list(&self, survey: &Survey) -> MemberList {
         let mut list = survey.list.clone();
         list.entries.iter_mut().for_each(|one| one.minor_version = None);
         list
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, K3sApplyError> {
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, K3sApplyError> {
         let server = self.name().to_owned();
         take_lock(survey, limits.deadline, Distribution::K3s)
             .await
             .map_err(|source| K3sApplyError::Turn { server, source })
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<DataDivergence> {
+    async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
         comparison::compare_surveyed_voters(survey, Distribution::K3s).await
     }
 
@@ -220,7 +220,7 @@ impl Fleet for Reached<'_, '_> {
         self.up.end_stale_connections(&names).await;
     }
 
-    async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+    async fn missing_members_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
         tracing::info!(server = self.name(), ?refusal, "waiting for other servers");
         let down = self.up.others_down().await;
         !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
@@ -233,8 +233,8 @@ impl Backend for Reached<'_, '_> {
     type Status = ReportedRole;
     type NotReadyReason = ();
     /// The servers that gave no metrics.
-    type Verified = Vec<String>;
-    type MissingPairs = Vec<String>;
+    type Verification = Vec<String>;
+    type MissingConnections = Vec<String>;
 
     async fn observe(&self) -> Result<Installed, K3sApplyError> {
         // The checksum of the program is needed only before it may be replaced.
@@ -246,7 +246,7 @@ impl Backend for Reached<'_, '_> {
         Ok(seen)
     }
 
-    fn observed(&self, seen: &Installed) -> ObservedMember {
+    fn decision_input(&self, seen: &Installed) -> ObservedMember {
         let K3sServerApply {
             server, configuration, ..
         } = self.up;
@@ -278,11 +278,11 @@ impl Backend for Reached<'_, '_> {
         }
     }
 
-    fn owner(&self, seen: &Installed) -> Option<TerraformObjectId> {
+    fn owning_object(&self, seen: &Installed) -> Option<TerraformObjectId> {
         seen.object.clone()
     }
 
-    async fn claim(&self, now: Option<&TerraformObjectId>) -> Result<bool, K3sApplyError> {
+    async fn claim_ownership(&self, now: Option<&TerraformObjectId>) -> Result<bool, K3sApplyError> {
         Ok(self.up.claim.take(self.host, &self.folder(), now).await?)
     }
 
@@ -302,30 +302,30 @@ impl Backend for Reached<'_, '_> {
         self.up.claim.give_back(self.host, &self.folder(), before).await;
     }
 
-    fn left_running(&self, _: &K3sApplyError) -> bool {
+    fn was_interrupted_while_running(&self, _: &K3sApplyError) -> bool {
         false
     }
 
-    fn peer_url(&self, _: &Survey) -> ListedPeerUrls {
+    fn listed_peer_urls(&self, _: &Survey) -> ListedPeerUrls {
         ListedPeerUrls::OnlyDesired
     }
 
-    fn data_id(&self, seen: &Installed) -> Option<u64> {
+    fn member_id_in_data(&self, seen: &Installed) -> Option<u64> {
         seen.data_id.filter(|_| !seen.runs())
     }
 
-    fn copied(&self, seen: &Installed, survey: Option<&Survey>) -> Option<DataDamage> {
+    fn detect_copied_data(&self, seen: &Installed, survey: Option<&Survey>) -> Option<DataDamage> {
         survey?.damage((self.name(), seen.runs()), seen.data_id)
     }
 
-    fn still_differs_error(&self, _: &Installed) -> K3sApplyError {
+    fn persistent_drift_error(&self, _: &Installed) -> K3sApplyError {
         self.up.not_now(
             "its files still differ from the configuration after each time that the provider writes them. Check whether another program changes the files, \
              and apply again".to_owned(),
         )
     }
 
-    async fn install(
+    async fn install_and_start(
         &self,
         seen: &Installed,
         start: StartMode,
@@ -350,12 +350,12 @@ impl Backend for Reached<'_, '_> {
         self.observe().await
     }
 
-    async fn set_aside(&self) -> Result<(), K3sApplyError> {
+    async fn move_data_aside(&self) -> Result<(), K3sApplyError> {
         self.up.set_aside(self.host).await
     }
 
     /// k3s promotes learners too, every 15 seconds.
-    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), K3sApplyError> {
+    async fn promote_to_voter(&self, survey: &Survey, id: u64) -> Result<(), K3sApplyError> {
         let votes = |members: &[Member]| members.iter().any(|one| one.id == id && !one.is_learner);
         self.up
             .listed("promoting a learner", survey, votes, || {
@@ -383,7 +383,7 @@ impl Backend for Reached<'_, '_> {
         None
     }
 
-    async fn runs(&self) -> Result<bool, K3sApplyError> {
+    async fn is_running(&self) -> Result<bool, K3sApplyError> {
         let script = Script::new("waiting for k3s")
             .line("tell unit.ActiveState \"$(service_value ActiveState k3s.service)\"")
             .line("tell unit.NRestarts \"$(service_value NRestarts k3s.service)\"");
@@ -405,11 +405,11 @@ impl Backend for Reached<'_, '_> {
     }
 
     /// Of the members that answered together with this one.
-    async fn pairs(
+    async fn check_peer_connections(
         &self,
         _: Option<&BTreeSet<String>>,
         _: Option<Vec<String>>,
-    ) -> Result<Pairs<Vec<String>, Vec<String>>, K3sApplyError> {
+    ) -> Result<PeerConnectivity<Vec<String>, Vec<String>>, K3sApplyError> {
         let servers: Vec<String> = self.last().healthy_servers.iter().cloned().collect();
         let connected =
             active_peers(&etcd_client::metrics_of(self.up.connections, &self.up.server.cluster, &servers).await);
@@ -441,9 +441,9 @@ impl Backend for Reached<'_, '_> {
             );
         }
         Ok(if missing.is_empty() {
-            Pairs::Connected(servers.into_iter().filter(|name| !reached.contains_key(name)).collect())
+            PeerConnectivity::Connected(servers.into_iter().filter(|name| !reached.contains_key(name)).collect())
         } else {
-            Pairs::Missing(missing)
+            PeerConnectivity::Missing(missing)
         })
     }
 

@@ -124,8 +124,8 @@ impl<'a> K3sServerApply<'a> {
         })
         .await;
         outcome.map_err(|unlisted| match unlisted {
-            Unlisted::Stopped => ConnectionError::Stopped.into(),
-            Unlisted::Late(last) => K3sApplyError::Membership {
+            Unlisted::Interrupted => ConnectionError::Stopped.into(),
+            Unlisted::TimedOut(last) => K3sApplyError::Membership {
                 server: self.server.server.clone(),
                 what,
                 last: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use crate::config::distribution::Distribution;
 use crate::core::membership::maintenance::{SurveyedMember, VersionAndProgress};
 use crate::core::membership::member_list::MemberList;
-use crate::core::reconcile::limits::Limits;
-use crate::core::reconcile::ports::Admin;
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::ports::EtcdAdmin;
 use crate::core::reconcile::session::Session;
 use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
@@ -32,12 +32,12 @@ pub(in crate::blocks::action) struct Members<'a> {
     pub invocation: &'a Invocation<'a>,
     pub etcd_client: EtcdClient<'a>,
     pub session: Arc<Session>,
-    pub limits: Limits,
+    pub limits: CallLimits,
     pub progress: &'a Progress,
 }
 
 #[async_trait]
-impl Admin for Members<'_> {
+impl EtcdAdmin for Members<'_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = Diagnostic;
@@ -47,11 +47,11 @@ impl Admin for Members<'_> {
         Ok(survey_as(&self.etcd_client, own.unwrap_or_default(), None, topology).await)
     }
 
-    fn list(&self, survey: &Survey) -> MemberList {
+    fn member_list(&self, survey: &Survey) -> MemberList {
         survey.list.clone()
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, Diagnostic> {
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, Diagnostic> {
         take_lock(survey, limits.deadline, Distribution::Etcd)
             .await
             .map_err(|error| self.invocation.busy(&error))

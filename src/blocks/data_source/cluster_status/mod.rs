@@ -86,7 +86,7 @@ impl DataSource for ClusterStatus {
         });
         let mut looks = join_all(looked).await.into_iter().collect();
         look::compare(&cluster.name, &mut looks).await;
-        let measured = self.connections.session(cluster.token()).measured.pairs();
+        let measured = self.connections.session(cluster.token()).measurements.round_trips_ms();
         let servers = config.known(STATUS.cluster().servers());
         let flows = servers.and_then(|servers| between(servers, &[PEER, LINK]).ok());
         let mut state = report::report(config, &topology, &looks, &measured);

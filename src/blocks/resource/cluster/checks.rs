@@ -106,7 +106,7 @@ impl ClusterResource {
             restore_from_snapshot: !planned.get(CLUSTER.restore()).is_null(),
         };
         let is_untouched = |token| {
-            let shown = self.connections.session(token).observations.shown();
+            let shown = self.connections.session(token).observations.tokens_and_cas();
             !shown.is_empty() && shown.values().all(|server| server.token.is_none())
         };
         let cluster = if founded == Some(false) {
@@ -158,7 +158,7 @@ impl ClusterResource {
     }
 
     /// Tells the refreshes and plans of the members, and of what the cluster stores. They come after this plan.
-    fn note(&self, plan: &Plan<'_>, snapshot: Option<session::Restore>, recovery: Option<&recovering::Planned>) {
+    fn note(&self, plan: &Plan<'_>, snapshot: Option<session::PlannedRestore>, recovery: Option<&recovering::Planned>) {
         let &Plan {
             intent, prior, planned, ..
         } = plan;
@@ -166,15 +166,15 @@ impl ClusterResource {
         measured::remember(&self.connections, planned);
         if let Some(recovery) = recovery {
             let session = self.connections.session(&recovery.before);
-            session.plans.note_lost(&recovery.lost);
-            session.plans.keep_cluster();
+            session.plans.record_lost_servers(&recovery.lost);
+            session.plans.record_cluster_stays();
         } else if let Some(token) = prior.known(CLUSTER.token()) {
             let session = self.connections.session(token);
             if !NEW.contains(&intent) {
                 note_servers(&session, prior, planned);
             }
             if planned.known(CLUSTER.token()) == Some(token) {
-                session.plans.keep_cluster();
+                session.plans.record_cluster_stays();
             }
         }
         if intent != Destroy && prior.get(CLUSTER.name()) != planned.get(CLUSTER.name()) {

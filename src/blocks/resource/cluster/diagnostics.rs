@@ -19,7 +19,7 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::server_location::LocationError;
 use crate::core::membership::{bootstrap, server_removal};
-use crate::core::reconcile::cleanup::{Cause, CleanupReport, Failure, Left, Untouched};
+use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupReport, CleanupSkipReason, FailureCause, ServerFailure};
 use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::layout::Layout;
@@ -32,20 +32,24 @@ use crate::plugin::path::Path;
 /// The diagnostics of a change. For the servers that leave, see [`left`].
 pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterOutcome<Restoring>) -> Diagnostics {
     let cluster = &change.cluster.name;
-    let mut diagnostics: Diagnostics = set_aside(Distribution::Etcd, cluster, &done.aside)
+    let mut diagnostics: Diagnostics = set_aside(Distribution::Etcd, cluster, &done.moved_aside_data_dirs)
         .into_iter()
         .collect();
     match &done.error {
-        None | Some(ReconcileClusterError::Preflight | ReconcileClusterError::NotRetired(_)) => {}
-        Some(ReconcileClusterError::Snapshot(why)) => diagnostics.push(unusable(why)),
-        Some(ReconcileClusterError::Misplaced(wrong)) => diagnostics.push(match other_cluster_tokens(wrong) {
-            Some(tokens) => left_by_previous_cluster(change.topology.cluster_name(), &tokens),
-            None => server_location::refuse_copies(cluster, wrong, &cleanup_command(change.topology.cluster_name()))
-                .unwrap_or_else(|| server_location::refusal(cluster, wrong, &change.cluster.servers)),
-        }),
+        None | Some(ReconcileClusterError::PreflightFailed | ReconcileClusterError::OldMembersNotRemoved(_)) => {}
+        Some(ReconcileClusterError::SnapshotUnusable(message)) => diagnostics.push(unusable(message)),
+        Some(ReconcileClusterError::WrongServerLocations(wrong)) => {
+            diagnostics.push(match other_cluster_tokens(wrong) {
+                Some(tokens) => left_by_previous_cluster(change.topology.cluster_name(), &tokens),
+                None => {
+                    server_location::refuse_copies(cluster, wrong, &cleanup_command(change.topology.cluster_name()))
+                        .unwrap_or_else(|| server_location::refusal(cluster, wrong, &change.cluster.servers))
+                }
+            })
+        }
         Some(
             obstacle @ (ReconcileClusterError::NewPathClosed(_)
-            | ReconcileClusterError::ListenersFirst(_)
+            | ReconcileClusterError::NotListeningOnNewAddress(_)
             | ReconcileClusterError::QuorumOnOldMachines(_)),
         ) => {
             let servers = change
@@ -72,16 +76,20 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
     if let Some(obstacle) = &done.error {
         diagnostics = diagnostics.coded(obstacle.into());
     }
-    diagnostics.append(preflight::diagnostics(cluster, &done.verdict));
-    for (name, why) in &done.not_brought {
+    diagnostics.append(preflight::diagnostics(cluster, &done.preflight_report));
+    for (name, message) in &done.failed_snapshot_uploads {
         let text = format!(
-            "The snapshot could not be copied to the server: {why}. The cluster was not restored. Correct the cause, and apply again."
+            "The snapshot could not be copied to the server: {message}. The cluster was not restored. Correct the cause, and apply again."
         );
         diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
     }
-    diagnostics.extend(done.unwritten.iter().map(|(name, failure)| unwritten(name, failure)));
-    for (name, Failure { why, .. }) in &done.failed {
-        let text = format!("The peer addresses could not be written to the server: {why}");
+    diagnostics.extend(
+        done.unreachable_servers
+            .iter()
+            .map(|(name, failure)| unwritten(name, failure)),
+    );
+    for (name, ServerFailure { message, .. }) in &done.failed_writes {
+        let text = format!("The peer addresses could not be written to the server: {message}");
         diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
     }
     diagnostics
@@ -96,10 +104,15 @@ fn at(server: &str) -> Path {
     CLUSTER.servers().entry(server)
 }
 
-fn unwritten(name: &str, Failure { cause, why }: &Failure) -> Diagnostic {
+fn unwritten(name: &str, ServerFailure { cause, message }: &ServerFailure) -> Diagnostic {
     // A script that was sent before the connection was lost has run, or it has not.
-    let in_doubt = matches!(cause, Cause::CutOff);
-    Warning::ServerNotWritten { name, in_doubt, why }.into()
+    let in_doubt = matches!(cause, FailureCause::ConnectionLost);
+    Warning::ServerNotWritten {
+        name,
+        in_doubt,
+        why: message,
+    }
+    .into()
 }
 
 /// The tokens of the clusters that servers belong to, if nothing else is wrong with any of them.
@@ -228,15 +241,15 @@ fn server_removal_error(
 }
 
 /// The diagnostics for the servers that were to leave the cluster named `cluster`.
-pub(super) fn left<'a>(cluster: &str, left: impl IntoIterator<Item = &'a (String, Left)>) -> Diagnostics {
+pub(super) fn left<'a>(cluster: &str, left: impl IntoIterator<Item = &'a (String, CleanupOutcome)>) -> Diagnostics {
     let said = left.into_iter().map(|(name, left)| match left {
-        Left::Ran(found) => cleanup_report_diagnostics(name, found),
-        Left::Behind(why) => Diagnostic::from(Warning::ServerNotCleanedUp { cluster, name, why }).into(),
-        Left::Failed(why) => {
+        CleanupOutcome::Ran(found) => cleanup_report_diagnostics(name, found),
+        CleanupOutcome::Unreachable(why) => Diagnostic::from(Warning::ServerNotCleanedUp { cluster, name, why }).into(),
+        CleanupOutcome::Failed(why) => {
             let summary = format!("Server {name} could not be cleaned up");
             Diagnostic::error(summary, why.as_str()).at(at(name)).into()
         }
-        Left::Untouched(why) => untouched(name, why).into(),
+        CleanupOutcome::Skipped(why) => untouched(name, why).into(),
     });
     let mut diagnostics = Diagnostics::new();
     said.for_each(|said| diagnostics.append(said));
@@ -245,30 +258,30 @@ pub(super) fn left<'a>(cluster: &str, left: impl IntoIterator<Item = &'a (String
 
 fn cleanup_report_diagnostics(name: &str, cleared: &CleanupReport) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let mounted = mounted::refusal(name, &cleared.mounted, "This step changed nothing there.");
-    if cleared.runs {
+    let mounted = mounted::refusal(name, &cleared.blocking_mounts, "This step changed nothing there.");
+    if cleared.member_is_running {
         diagnostics.push(ClusterRefusal::ServerStillInUse { name }.into());
-    } else if let Some(directory) = &cleared.holds {
+    } else if let Some(directory) = &cleared.retained_data_dir {
         diagnostics.push(ClusterRefusal::ServerStillHoldsData { name, directory }.into());
     } else if let Some(detail) = mounted {
         let error = Diagnostic::error(format!("Server {name} could not be cleaned up"), detail);
         diagnostics.push(mounted::coded(error.at(at(name))));
-    } else if let Some(point) = &cleared.unmounted {
+    } else if let Some(point) = &cleared.missing_mount {
         diagnostics.push(mounted::missing(name, point).at(at(name)));
     }
-    if let Some(token) = &cleared.other {
+    if let Some(token) = &cleared.other_cluster_token {
         diagnostics.push(Warning::ServerOfAnotherCluster { name, token }.into());
     }
-    if let Some(member) = &cleared.anothers {
+    if let Some(member) = &cleared.other_member_name {
         diagnostics.push(Warning::ServerOfAnotherMember { name, member }.into());
     }
-    if let Some(directory) = &cleared.data_left_at {
+    if let Some(directory) = &cleared.kept_data_dir {
         diagnostics.push(Warning::DataKept { name, directory }.into());
     }
     diagnostics
 }
 
-fn untouched(name: &str, why: &Untouched) -> Diagnostic {
+fn untouched(name: &str, why: &CleanupSkipReason) -> Diagnostic {
     let detail = format!(
         "The leftover files of a member on the server were not touched: {why}. Server {name} stays in the state. Apply again."
     );

@@ -271,9 +271,11 @@ pub(super) fn remember(connections: &Connections, state: &Value) {
         return;
     };
     let session = connections.session(token);
-    session.measured.note_pairs(pairs);
+    session.measurements.record_round_trips_ms(pairs);
     if let Ok(cluster) = super::to_model(state) {
-        session.measured.note_leader_preference(cluster.leader_preference());
+        session
+            .measurements
+            .record_leader_preference(cluster.leader_preference());
     }
 }
 

@@ -53,7 +53,7 @@ use crate::config::model::{cluster as model, unfinished};
 use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::schema::timeouts;
 use crate::core::membership::recovery::REVISION_BUMP;
-use crate::core::reconcile::cleanup::{Left, clean_up_all_servers, remaining};
+use crate::core::reconcile::cleanup::{CleanupOutcome, clean_up_all_servers, servers_still_in_cluster};
 use crate::core::reconcile::cluster::reconcile_cluster;
 use crate::core::topology::{ClusterName, Topology};
 use crate::fleet::links;
@@ -211,24 +211,26 @@ impl ClusterResource {
         let established = reconcile_cluster(&backend, &session, &backend.change(recovery.is_some()), within).await;
         let of_change = diagnostics::reconcile_diagnostics(&backend, &established);
         diagnostics.append(size::add_to_errors(of_change, &session, cluster.servers.len()));
-        for name in established.unwritten.keys() {
-            session.once.claim_message(&model::not_written(name));
+        for name in established.unreachable_servers.keys() {
+            session.once_per_run.should_report(&model::not_written(name));
         }
-        if !established.wrote {
+        if !established.wrote_to_servers {
             if let Some(recovery) = &recovery {
                 diagnostics.push(recovering::is_made(&cluster.name, recovery, false));
             }
             return refused(diagnostics);
         }
-        backend.end_links(&remaining(&established.left)).await;
-        let found = &established.findings;
+        backend
+            .end_links(&servers_still_in_cluster(&established.cleanup_outcomes))
+            .await;
+        let found = &established.preflight_measurements;
         diagnostics.append(measured::complete(&mut state, &prior, found, &topology, &config));
         measured::remember(&self.connections, &state);
         if let Some(longest) = measured::longest_round_trip(&state) {
-            session.measured.note_round_trip(longest);
+            session.measurements.record_max_round_trip(longest);
         }
         if state.get(CLUSTER.restored()).is_unknown() {
-            let restored = established.restored.as_ref();
+            let restored = established.bootstrap_snapshot.as_ref();
             let restored = restored.map_or(Value::Null, |snapshot| restoring::value(snapshot.snapshot_info()));
             state.set(CLUSTER.restored(), restored);
         }
@@ -239,7 +241,7 @@ impl ClusterResource {
             };
             state.set(CLUSTER.founders(), founders);
         }
-        if established.stranded {
+        if established.needs_new_permits {
             state.set(CLUSTER.founding(), STRANDED);
         } else if state.get(CLUSTER.founding()).is_unknown() {
             let founded = established.is_bootstrapped;
@@ -247,23 +249,24 @@ impl ClusterResource {
         }
         // The user has declared the lost servers gone, and needs no command to clear them.
         let is_lost = |name: &String| recovery.as_ref().is_some_and(|recovery| recovery.lost.contains(name));
-        let left = established.left.iter();
-        let left = left.filter(|(name, left)| !(is_lost(name) && matches!(left, Left::Behind(_))));
+        let left = established.cleanup_outcomes.iter();
+        let left = left.filter(|(name, left)| !(is_lost(name) && matches!(left, CleanupOutcome::Unreachable(_))));
         diagnostics.append(diagnostics::left(&cluster.name, left));
         if let Some(recovery) = &recovery {
             diagnostics.push(recovering::is_made(&cluster.name, recovery, !diagnostics.has_errors()));
         }
         if !prior.is_null() {
-            let failed = established.failed.keys().cloned().collect();
+            let failed = established.failed_writes.keys().cloned().collect();
             unfinished::put_back(
                 &mut state,
                 &prior,
                 &[CLUSTER.members()],
                 &failed,
-                &remaining(&established.left),
+                &servers_still_in_cluster(&established.cleanup_outcomes),
             );
         }
-        let mut private = ClusterPrivateState::with_unwritten_servers(established.unwritten.into_keys().collect());
+        let mut private =
+            ClusterPrivateState::with_unwritten_servers(established.unreachable_servers.into_keys().collect());
         // `restore` may be removed from the configuration, and its `bump_revision` with it.
         private.raised_revision =
             raised_revision.or_else(|| restoring::revision(if prior.is_null() { &state } else { &prior }));

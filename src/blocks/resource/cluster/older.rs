@@ -23,7 +23,10 @@ fn trusted_cas(block: &Value) -> BTreeSet<String> {
 pub(super) fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let session = connections.session(prior.known(CLUSTER.token())?);
     // The refresh has looked at the previous address of a server that moves.
-    let (mut shown, moved) = (session.observations.shown(), fresh(prior, planned).unwrap_or_default());
+    let (mut shown, moved) = (
+        session.observations.tokens_and_cas(),
+        fresh(prior, planned).unwrap_or_default(),
+    );
     shown.retain(|name, _| !moved.contains(name));
     let known = KnownTokensAndCas {
         tokens: [prior, planned]

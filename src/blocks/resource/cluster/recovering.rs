@@ -228,18 +228,18 @@ pub(super) fn diagnostics(
     let cluster = &recovering.before.name;
     let errors: Diagnostics = match obstacle {
         RecoveryError::Refused(reasons) => refusals(cluster, planned, reasons),
-        RecoveryError::NotFenced(failed) => failed
+        RecoveryError::FencingFailed(failed) => failed
             .iter()
-            .map(|(name, failure)| not_stopped(planned, name, &failure.why))
+            .map(|(name, failure)| not_stopped(planned, name, &failure.message))
             .collect(),
-        RecoveryError::NotRestored(why) => {
+        RecoveryError::RestoreFailed(why) => {
             let text = format!(
                 "{why}. No member was stopped, and the cluster keeps its data. Correct the cause and run `terraform apply` again."
             );
             let error = Diagnostic::error(format!("The rollback of cluster {cluster} was not started"), text);
             error.at(CLUSTER.recovery().snapshot_file()).into()
         }
-        RecoveryError::Survivor(why) => failed(cluster, planned, why).into(),
+        RecoveryError::SurvivorStepFailed(why) => failed(cluster, planned, why).into(),
     };
     errors.coded(obstacle.into())
 }

@@ -126,8 +126,8 @@ impl ClusterResource {
         let shown = observed
             .iter()
             .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.shown())));
-        session.observations.note_shown(shown.collect());
-        session.observations.note_no_data(
+        session.observations.record_tokens_and_cas(shown.collect());
+        session.observations.record_no_server_has_data(
             !awaits_adoption
                 && observed
                     .values()

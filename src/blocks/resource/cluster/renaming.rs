@@ -52,6 +52,6 @@ async fn holds(connections: &Connections, cluster: &ClusterModel, before: &Befor
         .await
         .ok()?;
     let mut seen = observe(&host, &before.topology, name, None).await.ok()?.observed();
-    seen.compare_token(cluster.token());
+    seen.flag_foreign_token(cluster.token());
     seen.machine.member_name
 }

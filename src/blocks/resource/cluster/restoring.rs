@@ -10,7 +10,7 @@ use crate::config::model::cluster::RestoreModel;
 use crate::config::schema::cluster::{CLUSTER, RESTORED};
 use crate::core::membership::intent::RunIntent;
 use crate::core::reconcile::cluster::ReconcileClusterError;
-use crate::core::reconcile::session::Restore;
+use crate::core::reconcile::session::PlannedRestore;
 use crate::etcd::snapshot::SnapshotInfo;
 use crate::fleet::command;
 use crate::fleet::servers::connections::Connections;
@@ -36,7 +36,7 @@ pub(super) async fn refine(
     prior: &Value,
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
-) -> (Option<Restore>, bool) {
+) -> (Option<PlannedRestore>, bool) {
     match prior.is_null() {
         true => (
             plan_for_new_cluster(&connections.stores(), intent, planned, diagnostics).await,
@@ -51,7 +51,7 @@ async fn plan_for_new_cluster(
     intent: RunIntent,
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
-) -> Option<Restore> {
+) -> Option<PlannedRestore> {
     let restore = planned.get(CLUSTER.restore()).clone();
     let unknown_if = |is_open: bool| if is_open { Value::Unknown } else { Value::Null };
     planned.set(
@@ -73,10 +73,10 @@ async fn plan_for_new_cluster(
         .ok()?
         .snapshot_info;
     planned.set(CLUSTER.restored(), value(&facts));
-    Some(Restore {
-        size: facts.size,
-        needs_minor: facts.needs_minor(),
-        rolls_back: false,
+    Some(PlannedRestore {
+        size_bytes: facts.size,
+        min_minor_version: facts.needs_minor(),
+        is_rollback: false,
     })
 }
 
@@ -86,7 +86,7 @@ fn plan_for_existing_cluster(
     prior: &Value,
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
-) -> (Option<Restore>, bool) {
+) -> (Option<PlannedRestore>, bool) {
     for kept in [CLUSTER.restored().any(), CLUSTER.founded_empty_at().any()] {
         planned.set(kept, prior.get(kept).clone());
     }
@@ -103,14 +103,14 @@ fn plan_for_existing_cluster(
     }
     if before == after {
         // Each server has the version that its snapshot needs, and checks that.
-        let size = prior
+        let size_bytes = prior
             .known(CLUSTER.restored().size())
-            .and_then(|size| u64::try_from(size).ok());
+            .and_then(|size_bytes| u64::try_from(size_bytes).ok());
         return (
-            size.map(|size| Restore {
-                size,
-                needs_minor: None,
-                rolls_back: false,
+            size_bytes.map(|size_bytes| PlannedRestore {
+                size_bytes,
+                min_minor_version: None,
+                is_rollback: false,
             }),
             false,
         );
@@ -118,7 +118,7 @@ fn plan_for_existing_cluster(
     let has_no_data = connections
         .session(prior.known(CLUSTER.token()).unwrap_or_default())
         .observations
-        .has_no_data();
+        .no_server_has_data();
     if !has_no_data {
         diagnostics.push(ClusterRefusal::ClusterRestoreChanged.into());
     }
@@ -150,7 +150,7 @@ pub(super) fn complete(state: &mut Value) {
 /// Says why a snapshot can't be used.
 pub(super) fn unusable(why: &str) -> Diagnostic {
     let text = format!("{why}. This step changed nothing on any server.");
-    let code: &'static str = ReconcileClusterError::Snapshot(why.to_owned()).into();
+    let code: &'static str = ReconcileClusterError::SnapshotUnusable(why.to_owned()).into();
     Diagnostic::error("This snapshot can't be restored", text)
         .at(CLUSTER.restore().snapshot_file())
         .coded(Some(code))

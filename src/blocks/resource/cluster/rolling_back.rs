@@ -18,7 +18,7 @@ use crate::core::membership::consent::{acknowledged_rollback_token, rollback_ack
 use crate::core::membership::quorum;
 use crate::core::membership::rollback::{RollbackRecord, RollbackRequest, SnapshotInfo};
 use crate::core::reconcile::roll_back::roll_back;
-use crate::core::reconcile::session::Restore;
+use crate::core::reconcile::session::PlannedRestore;
 use crate::core::topology::Topology;
 use crate::etcd::snapshot::name::Name;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -30,7 +30,7 @@ pub(super) async fn refine(
     stores: &Stores,
     prior: &Value,
     planned: &mut Value,
-) -> Result<Option<(Restore, Diagnostics)>, Diagnostic> {
+) -> Result<Option<(PlannedRestore, Diagnostics)>, Diagnostic> {
     let (recovery, snapshot_file) = (CLUSTER.recovery(), CLUSTER.recovery().snapshot_file());
     let (Some(cluster), Some(token)) = (prior.known(CLUSTER.name()), prior.known(CLUSTER.token())) else {
         return Ok(None);
@@ -74,10 +74,10 @@ pub(super) async fn refine(
         let lost = (lost.len() >= needed).then(|| lost.iter().map(String::as_str).collect());
         warnings.push(Warning::RecoveryLeavesQuorum { cluster, lost }.into());
     }
-    let restore = Restore {
-        size: facts.size,
-        needs_minor: facts.needs_minor(),
-        rolls_back: true,
+    let restore = PlannedRestore {
+        size_bytes: facts.size,
+        min_minor_version: facts.needs_minor(),
+        is_rollback: true,
     };
     Ok(Some((restore, warnings)))
 }

@@ -28,13 +28,13 @@ pub(super) fn refusal(
     checks: Option<FailedCheck>,
 ) -> Diagnostics {
     let errors: Diagnostics = match obstacle {
-        ReconcileClusterError::Misplaced(wrong) => {
+        ReconcileClusterError::WrongServerLocations(wrong) => {
             server_location::refuse_copies(&cluster.name, wrong, &unit::manual_cleanup_command(&cluster.name))
                 .unwrap_or_else(|| server_location::refusal(&cluster.name, wrong, &cluster.servers))
                 .into()
         }
         ReconcileClusterError::NewPathClosed(_)
-        | ReconcileClusterError::ListenersFirst(_)
+        | ReconcileClusterError::NotListeningOnNewAddress(_)
         | ReconcileClusterError::QuorumOnOldMachines(_) => {
             let servers = (&before.servers, &cluster.servers);
             rerouting::refusal((Distribution::K3s, &cluster.name), obstacle, servers)
@@ -45,8 +45,8 @@ pub(super) fn refusal(
         ReconcileClusterError::ServerRemovalRefused(refused) => {
             server_removal::refusal(cluster, refused).into_iter().collect()
         }
-        ReconcileClusterError::NotRetired(why) => not_retired(renewed, why).into(),
-        ReconcileClusterError::Preflight | ReconcileClusterError::Snapshot(_) => match checks {
+        ReconcileClusterError::OldMembersNotRemoved(why) => not_retired(renewed, why).into(),
+        ReconcileClusterError::PreflightFailed | ReconcileClusterError::SnapshotUnusable(_) => match checks {
             Some(FailedCheck::InUse(service)) => in_use(service).into(),
             Some(FailedCheck::Blocked(servers)) => Diagnostic::from(K3sClusterRefusal::PoolBlocked { servers }).into(),
             Some(FailedCheck::LinksDown(down)) => links_down(&down).into_iter().collect(),
@@ -59,21 +59,21 @@ pub(super) fn refusal(
 /// The errors and warnings about single servers, after a change.
 pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
     let at = |name: &str| K3S_CLUSTER.servers().entry(name);
-    let mut all: Diagnostics = previous::set_aside(Distribution::K3s, &cluster.name, &done.aside)
+    let mut all: Diagnostics = previous::set_aside(Distribution::K3s, &cluster.name, &done.moved_aside_data_dirs)
         .into_iter()
         .collect();
-    for (name, failure) in &done.unwritten {
-        let why = &failure.why;
+    for (name, failure) in &done.unreachable_servers {
+        let why = &failure.message;
         all.push(Warning::ServerNotWritten { name, why }.into());
     }
-    for (name, failure) in &done.failed {
+    for (name, failure) in &done.failed_writes {
         let detail = format!(
             "The address translation (nftables) could not be set up on the server: {}",
-            failure.why
+            failure.message
         );
         all.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(at(name)));
     }
-    all.append(server_removal::explain(cluster, &done.left));
+    all.append(server_removal::explain(cluster, &done.cleanup_outcomes));
     all
 }
 

@@ -38,7 +38,7 @@ use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::timeouts;
 use crate::config::warnings::failure_domain_warning;
 use crate::core::membership::k3s::tokens;
-use crate::core::reconcile::cleanup::{Left, clean_up_all_servers, remaining};
+use crate::core::reconcile::cleanup::{CleanupOutcome, clean_up_all_servers, servers_still_in_cluster};
 use crate::core::reconcile::cluster::reconcile_cluster;
 use crate::core::topology::{AddressTranslation, FailureDomainWarning};
 use crate::fleet::links;
@@ -140,7 +140,9 @@ impl K3sClusterResource {
             return refused(size::add_to_errors(errors, &session, decoded.cluster.servers.len()));
         }
         backend
-            .end_links(&crate::core::reconcile::cleanup::remaining(&done.left))
+            .end_links(&crate::core::reconcile::cleanup::servers_still_in_cluster(
+                &done.cleanup_outcomes,
+            ))
             .await;
         let without_rules = backend.without_rules();
         planned.set(
@@ -151,10 +153,10 @@ impl K3sClusterResource {
             diagnostics.push(Warning::NoRulesForPods { name, why }.into());
         }
         diagnostics.append(diagnostics::per_server_diagnostics(&decoded.cluster, &done));
-        for name in done.unwritten.keys() {
-            session.once.claim_message(&not_written(name));
+        for name in done.unreachable_servers.keys() {
+            session.once_per_run.should_report(&not_written(name));
         }
-        if done.stranded {
+        if done.needs_new_permits {
             planned.set(K3S_CLUSTER.founding(), STRANDED);
         } else if planned.get(K3S_CLUSTER.founding()).is_unknown() {
             planned.set(
@@ -164,13 +166,16 @@ impl K3sClusterResource {
         }
         if let Some(previous) = previous {
             let is_cleared = |name: &str| {
-                done.left
-                    .iter()
-                    .any(|(one, left)| one == name && matches!(left, Left::Ran(cleared) if cleared.is_gone()))
+                done.cleanup_outcomes.iter().any(|(one, left)| {
+                    one == name && matches!(left, CleanupOutcome::Ran(cleared) if cleared.is_fully_cleaned())
+                })
             };
             previous.unlink(&self.connections, within, is_cleared).await;
         }
-        let (failed, remaining) = (done.failed.into_keys().collect(), remaining(&done.left));
+        let (failed, remaining) = (
+            done.failed_writes.into_keys().collect(),
+            servers_still_in_cluster(&done.cleanup_outcomes),
+        );
         if !prior.is_null() {
             unfinished::put_back(&mut planned, &prior, &[K3S_CLUSTER.rules()], &failed, &remaining);
             unfinished::put_back(
@@ -183,7 +188,8 @@ impl K3sClusterResource {
         }
         ApplyResponse {
             state: planned,
-            private: ClusterPrivateState::with_unwritten_servers(done.unwritten.into_keys().collect()).write(),
+            private: ClusterPrivateState::with_unwritten_servers(done.unreachable_servers.into_keys().collect())
+                .write(),
             diagnostics,
         }
     }
@@ -371,7 +377,7 @@ impl Resource for K3sClusterResource {
         diagnostics.extend(server_removal::refuse_shifted(&self.connections, &known, &planned).await);
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             let session = self.connections.session(id);
-            session.plans.keep_cluster();
+            session.plans.record_cluster_stays();
             if founded && k3s::has_etcd(&prior) == Some(true) {
                 older_state::note_servers(&session, &prior, &planned);
                 let down = Box::pin(members::down(&self.connections, &prior));

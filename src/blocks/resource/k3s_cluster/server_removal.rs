@@ -17,7 +17,7 @@ use crate::config::model::renamed;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::server_location::LocationError;
 use crate::core::membership::server_removal::ServerRemovalRefusal;
-use crate::core::reconcile::cleanup::{CleanupReport, Left, Untouched};
+use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupReport, CleanupSkipReason};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
 use crate::fleet::servers::{mounted, server_location};
@@ -102,37 +102,42 @@ pub(super) fn refusal(
 }
 
 /// The errors and warnings about servers that were to be cleared.
-pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Diagnostics {
+pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, CleanupOutcome)]) -> Diagnostics {
     let all = left.iter().flat_map(|(name, left)| match left {
-        Left::Ran(cleared) => cleanup_report_diagnostics(name, cleared),
-        Left::Behind(why) => vec![not_cleaned_up_warning(cluster, name, why)],
-        Left::Failed(why) => vec![error(
+        CleanupOutcome::Ran(cleared) => cleanup_report_diagnostics(name, cleared),
+        CleanupOutcome::Unreachable(why) => vec![not_cleaned_up_warning(cluster, name, why)],
+        CleanupOutcome::Failed(why) => vec![error(
             name,
             format!("Server {name} could not be cleaned up"),
             why.clone(),
         )],
-        Left::Untouched(why) => vec![cleanup_skipped_error(name, why)],
+        CleanupOutcome::Skipped(why) => vec![cleanup_skipped_error(name, why)],
     });
     all.collect()
 }
 
 fn cleanup_report_diagnostics(name: &str, cleared: &CleanupReport) -> Vec<Diagnostic> {
     let mut all = Vec::new();
-    if cleared.runs {
+    if cleared.member_is_running {
         all.push(K3sClusterRefusal::ServerStillInUse { name }.into());
     }
-    if let Some(detail) = mounted::refusal(name, &cleared.mounted, "k3s is stopped there.") {
+    if let Some(detail) = mounted::refusal(name, &cleared.blocking_mounts, "k3s is stopped there.") {
         let summary = format!("Server {name} could not be cleaned up");
         all.push(mounted::coded(error(name, summary, detail)));
     }
-    all.extend(cleared.unmounted.as_ref().map(|point| mounted::missing(name, point)));
-    if cleared.holds.is_some() {
+    all.extend(
+        cleared
+            .missing_mount
+            .as_ref()
+            .map(|point| mounted::missing(name, point)),
+    );
+    if cleared.retained_data_dir.is_some() {
         all.push(K3sClusterRefusal::ServerStillHoldsData { name }.into());
     }
-    if let Some(path) = &cleared.data_left_at {
+    if let Some(path) = &cleared.kept_data_dir {
         all.push(Warning::DataKept { name, path }.into());
     }
-    if let Some(other) = &cleared.other {
+    if let Some(other) = &cleared.other_cluster_token {
         all.push(Warning::ServerOfAnotherCluster { name, other }.into());
     }
     all
@@ -142,7 +147,7 @@ fn error(server: &str, summary: String, detail: String) -> Diagnostic {
     Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(server))
 }
 
-fn cleanup_skipped_error(name: &str, why: &Untouched) -> Diagnostic {
+fn cleanup_skipped_error(name: &str, why: &CleanupSkipReason) -> Diagnostic {
     let detail = format!(
         "The leftover files of k3s on the server were not touched: {why}. Server {name} stays in the state. Apply again."
     );

@@ -36,8 +36,8 @@ impl K3sServerResource {
             && self
                 .connections
                 .session(decoded.server.cluster.id())
-                .once
-                .claim_message("no encryption key")
+                .once_per_run
+                .should_report("no encryption key")
         {
             let server = &decoded.server.server;
             diagnostics.push(Warning::SecretsNotEncrypted { server }.into());

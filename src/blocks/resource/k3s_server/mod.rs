@@ -221,8 +221,8 @@ impl K3sServerResource {
             && self
                 .connections
                 .session(decoded.server.cluster.id())
-                .once
-                .claim_message("rotated token")
+                .once_per_run
+                .should_report("rotated token")
         {
             diagnostics.push(Warning::TokenRotated.into());
         }
@@ -335,7 +335,7 @@ impl Resource for K3sServerResource {
         let (mut planned, mut diagnostics) = refine(&request.prior, request.planned);
         // Servers that are to be there have their cluster stay.
         if let Some(id) = planned.known(K3S_SERVER.cluster().id()) {
-            self.connections.session(id).plans.keep_cluster();
+            self.connections.session(id).plans.record_cluster_stays();
         }
         let (config, cluster) = (&request.config, request.config.get(K3S_SERVER.cluster()));
         let token_not_stored = cluster.as_map().is_some() && cluster.get(K3S_CLUSTER.token()).is_null();
@@ -368,7 +368,7 @@ impl Resource for K3sServerResource {
             if let (Some(id), Some(warning)) = (
                 request.prior.known(K3S_SERVER.cluster().id()),
                 health_checks::irreversible_upgrade_warning(&planned, &from, &to),
-            ) && self.connections.session(id).once.claim_message("no way back")
+            ) && self.connections.session(id).once_per_run.should_report("no way back")
             {
                 diagnostics.push(warning);
             }
@@ -410,7 +410,7 @@ impl Resource for K3sServerResource {
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         if let Some(id) = request.state.known(K3S_SERVER.cluster().id()) {
-            self.connections.session(id).plans.note_refresh();
+            self.connections.session(id).plans.record_member_refresh();
         }
         let (state, diagnostics) = self.refresh(request.state, &request.private).await;
         ReadResponse {

@@ -106,7 +106,7 @@ impl<'a> Change<'a> {
     /// Tells the deletes of this process that the server gets a member.
     fn announce(&self) {
         let session = self.request.connections.session(self.member().cluster.token());
-        session.departures.announce_coming(&self.member().server);
+        session.member_changes.announce_incoming(&self.member().server);
     }
 
     fn member_apply<'b>(&'b self, keys: &'b Keys) -> MemberApply<'b> {
@@ -238,6 +238,6 @@ impl<'a> Change<'a> {
 
     fn should_report_once(&self, message: &str) -> bool {
         let session = self.request.connections.session(self.member().cluster.token());
-        session.once.claim_message(message)
+        session.once_per_run.should_report(message)
     }
 }

@@ -96,13 +96,13 @@ fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Val
         && (planned.get(MEMBER.cluster().token()).is_unknown() || planned_restore(connections, cluster).is_some());
     let is_set = options.is_unknown() || COMPACTION.iter().any(|(option, _)| !options.entry(option).is_null());
     let name = planned.known(MEMBER.cluster().name())?;
-    let is_first = || connections.session(name).once.claim_message("no compaction");
+    let is_first = || connections.session(name).once_per_run.should_report("no compaction");
     (prior.is_null() && is_restored && !is_set && is_first())
         .then(|| Warning::RestoredWithoutCompaction { cluster: name }.into())
 }
 
 fn rollback_not_bumped_warning(connections: &Connections, planned: &Value) -> Option<Diagnostic> {
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
-    let rolls_back = planned_restore(connections, planned.get(MEMBER.cluster()))?.rolls_back;
+    let rolls_back = planned_restore(connections, planned.get(MEMBER.cluster()))?.is_rollback;
     (rolls_back && !can_bump(&version)).then(|| Warning::RollbackNotBumped { version }.into())
 }

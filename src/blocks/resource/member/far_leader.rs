@@ -17,7 +17,7 @@ pub(super) fn warning(
 ) -> Option<Diagnostic> {
     let cluster = &member.cluster;
     let preference = session
-        .measured
+        .measurements
         .leader_preference()
         .unwrap_or_else(|| cluster.leader_preference());
     let leader = names.get(&status.leader).filter(|_| !status.is_learner)?;
@@ -34,5 +34,5 @@ pub(super) fn warning(
         id: status.member_id,
         networks: preference.preferred_servers.is_empty().then_some(networks),
     };
-    session.once.claim_message("leader far").then(|| warning.into())
+    session.once_per_run.should_report("leader far").then(|| warning.into())
 }

@@ -16,7 +16,7 @@ impl MemberResource {
     /// A refresh notes it for a tainted member, and the first of the two plans for one under `-replace`.
     pub(super) fn note_member(&self, state: &Value) {
         if let Some((token, server)) = state.known(MEMBER.cluster().token()).zip(state.known(MEMBER.server())) {
-            self.connections.session(token).plans.note_member(server);
+            self.connections.session(token).plans.record_existing_member(server);
         }
     }
 
@@ -31,7 +31,7 @@ impl MemberResource {
     async fn refuse_join(&self, planned: &Value, config: &Value) -> Option<Diagnostic> {
         let session = self.connections.session(planned.known(MEMBER.cluster().token())?);
         let server = planned.known(MEMBER.server())?;
-        let replaces = session.plans.has_member(server);
+        let replaces = session.plans.has_existing_member(server);
         if !replaces && !is_without_data(&session, server) {
             return None;
         }
@@ -73,10 +73,11 @@ impl MemberResource {
 fn is_without_data(session: &Session, server: &str) -> bool {
     let absent = session
         .observations
-        .absent()
+        .unavailable_servers()
         .filter(|_| session.observations.is_bootstrapped() == Some(true));
     absent.is_some_and(|absent| {
-        let is_new = !absent.unreachable.contains(server) && !session.observations.shown().contains_key(server);
+        let is_new =
+            !absent.unreachable.contains(server) && !session.observations.tokens_and_cas().contains_key(server);
         is_new || absent.without_data.contains(server)
     })
 }

@@ -89,8 +89,8 @@ impl MemberResource {
             let is_first = |_: &Diagnostic| {
                 self.connections
                     .session(member.cluster.token())
-                    .once
-                    .claim_message("lifetime")
+                    .once_per_run
+                    .should_report("lifetime")
             };
             said = lifetime::announcement(prior, planned)
                 .filter(is_first)
@@ -164,7 +164,7 @@ impl Resource for MemberResource {
         let (mut planned, mut diagnostics) = plan::refine(&request.prior, request.planned);
         // Members that are to be there have their cluster stay.
         if let Some(token) = planned.known(MEMBER.cluster().token()) {
-            self.connections.session(token).plans.keep_cluster();
+            self.connections.session(token).plans.record_cluster_stays();
         }
         if !diagnostics.has_errors() {
             diagnostics.append(self.plan_version(&request.prior, &planned).await);
@@ -207,14 +207,14 @@ impl Resource for MemberResource {
         let server = prior.known(MEMBER.server());
         let lost = token
             .zip(server)
-            .is_some_and(|(token, server)| self.connections.session(token).plans.is_lost(server));
+            .is_some_and(|(token, server)| self.connections.session(token).plans.is_server_lost(server));
         (private.with_if(lost, Note::Lost).write(), twice)
     }
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
         if let Some(token) = request.state.known(MEMBER.cluster().token()) {
             let session = self.connections.session(token);
-            session.plans.note_refresh();
+            session.plans.record_member_refresh();
             state::remember_measurements(&mut request.state, &session);
         }
         let mut private = PrivateState::read(&request.private).with(Note::Unobserved);

@@ -39,17 +39,16 @@ impl MemberResource {
         };
         let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
         let too_old = version
-            .zip(snapshot.needs_minor)
+            .zip(snapshot.min_minor_version)
             .filter(|(version, needs)| version.number().1 < *needs)
             .map(|(version, needs)| MemberBlockRefusal::VersionOlderThanSnapshot { version, needs });
-        let too_small =
-            quota(block)
-                .filter(|quota| *quota <= snapshot.size)
-                .map(|quota| MemberBlockRefusal::QuotaBelowSize {
-                    quota,
-                    size: snapshot.size,
-                    is_snapshot_size: true,
-                });
+        let too_small = quota(block).filter(|quota| *quota <= snapshot.size_bytes).map(|quota| {
+            MemberBlockRefusal::QuotaBelowSize {
+                quota,
+                size: snapshot.size_bytes,
+                is_snapshot_size: true,
+            }
+        });
         too_old.into_iter().chain(too_small).collect()
     }
 

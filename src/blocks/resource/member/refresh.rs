@@ -297,8 +297,8 @@ impl MemberResource {
             && looked
                 .connections
                 .session(cluster.token())
-                .once
-                .claim_message("nearly full")
+                .once_per_run
+                .should_report("nearly full")
         {
             let (server, in_use) = (&decoded.member.server, status.db_size_in_use.unwrap_or(size));
             diagnostics.push(
@@ -316,8 +316,8 @@ impl MemberResource {
             && looked
                 .connections
                 .session(cluster.token())
-                .once
-                .claim_message("downgrade unfinished")
+                .once_per_run
+                .should_report("downgrade unfinished")
         {
             diagnostics.push(
                 Warning::DowngradeUnfinished {

@@ -53,7 +53,7 @@ pub(super) async fn check_leader_timer(
         networks.is_some_and(|networks| !networks.is_empty())
     };
     // Terraform plans again during the apply, which then observes the server anyway.
-    let is_apply = |token| !connections.session(token).plans.has_refreshed();
+    let is_apply = |token| !connections.session(token).plans.has_refreshed_members();
     if has_timer(prior) || !has_timer(planned) || planned.known(MEMBER.cluster().token()).is_some_and(is_apply) {
         return None;
     }

@@ -51,7 +51,7 @@ pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &Up) -> Value
 
 /// Measurements cause no update, and a leader's delete has only its own state to choose a successor by.
 pub(super) fn remember_measurements(state: &mut Value, session: &Session) {
-    if let Some(preference) = session.measured.leader_preference() {
+    if let Some(preference) = session.measurements.leader_preference() {
         let each = preference.majority_round_trips_ms.into_iter();
         let majority_round_trip_ms = Value::Map(each.map(|(server, ms)| (server, i64::from(ms).into())).collect());
         state.set(

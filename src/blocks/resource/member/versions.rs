@@ -43,7 +43,12 @@ impl MemberResource {
             None => Diagnostics::new(),
         };
         let cluster = &decoded.member.cluster;
-        let is_first = |what| self.connections.session(cluster.token()).once.claim_message(what);
+        let is_first = |what| {
+            self.connections
+                .session(cluster.token())
+                .once_per_run
+                .should_report(what)
+        };
         if !goes_back && to.minor() == Minor::V3_6 && from.triple() < ADVISED_BEFORE_3_6 && is_first("old patch level")
         {
             said.push(Warning::UpgradeFromOldPatch { from }.into());
@@ -77,8 +82,8 @@ impl MemberResource {
         let is_first = |what| {
             self.connections
                 .session(member.cluster.token())
-                .once
-                .claim_message(what)
+                .once_per_run
+                .should_report(what)
         };
         let cluster = member.cluster.name.as_str();
         let said: Option<Diagnostic> = if to < from {

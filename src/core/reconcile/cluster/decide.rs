@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Backend, ClusterOutcome, ClusterReconciler, Decided, DesiredState, Each, Kind, ObservedFleet, ReconcileClusterError,
+    Backend, ChangeKind, ClusterKind, ClusterOutcome, ClusterReconciler, ObservationsByServer, ObservedFleet,
+    ReconcileClusterError, WritePlan,
 };
 use crate::core::membership::bootstrap::{
     BootstrapDecision, BootstrapRefusal, ObservedServer, decide_bootstrap, decide_resumed_bootstrap,
@@ -18,59 +19,64 @@ use crate::core::membership::server_removal::{
     MemberListing, ServerContents, ServerRemovalDecision, ServerToRemove, decide_server_removal,
 };
 
-type Places = BTreeMap<String, LocatedServer>;
+type ServerLocations = BTreeMap<String, LocatedServer>;
 
 impl<B: Backend> ClusterReconciler<'_, B> {
     /// `founded`: whether the cluster was founded, if its servers say so.
     pub(super) async fn decide(
         &self,
-        (desired, founded): (DesiredState, Option<bool>),
+        (desired, founded): (ChangeKind, Option<bool>),
         look: &B::Observations,
         mut snapshot: Option<B::Snapshot>,
         done: &mut ClusterOutcome<B::Snapshot>,
-    ) -> Result<Decided<B::Snapshot>, ReconcileClusterError> {
-        let fleet = self.fleet(look);
-        let places = self.places(&fleet.staying);
-        self.identify(desired, &places, &fleet.staying, look).await?;
-        let permits = match self.change.kind {
-            Kind::Etcd => self.decide_etcd_bootstrap(desired, &fleet, done)?,
-            Kind::K3s { .. } | Kind::K3sWithoutEtcd => self.decide_k3s_bootstrap(desired, &fleet, done)?,
+    ) -> Result<WritePlan<B::Snapshot>, ReconcileClusterError> {
+        let fleet = self.observed_fleet(look);
+        let places = self.server_locations(&fleet.desired_servers);
+        self.check_server_locations(desired, &places, &fleet.desired_servers, look)
+            .await?;
+        let issues_permits = match self.change.kind {
+            ClusterKind::Etcd => self.decide_etcd_bootstrap(desired, &fleet, done)?,
+            ClusterKind::K3s { .. } | ClusterKind::K3sWithoutEtcd => {
+                self.decide_k3s_bootstrap(desired, &fleet, done)?
+            }
         };
-        if permits {
-            if desired == DesiredState::RetryBootstrap {
+        if issues_permits {
+            if desired == ChangeKind::RetryBootstrap {
                 snapshot = self
                     .backend
                     .read_snapshot()
                     .await
-                    .map_err(ReconcileClusterError::Snapshot)?;
+                    .map_err(ReconcileClusterError::SnapshotUnusable)?;
             }
             if snapshot.is_none() {
-                done.aside = aside(&fleet.staying);
+                done.moved_aside_data_dirs = moved_aside_data_dirs(&fleet.desired_servers);
             }
         } else {
             snapshot = None;
         }
         // If in doubt, treat the cluster as founded.
-        let votes = founded != Some(false) || done.is_bootstrapped;
-        let server_removals = self.decide_server_removals(votes, &places, &fleet).await?;
-        self.keep_old_machines(&fleet.staying).await?;
-        let empty = self.empty(&fleet.staying);
-        self.try_new_paths(look, &empty).await?;
-        self.try_out(&empty, look, done).await?;
-        self.retire().await.map_err(ReconcileClusterError::NotRetired)?;
-        if !self.backend.last_checks().await {
-            return Err(ReconcileClusterError::Preflight);
+        let may_have_voters = founded != Some(false) || done.is_bootstrapped;
+        let server_removals = self.decide_server_removals(may_have_voters, &places, &fleet).await?;
+        self.refuse_abandoning_quorum(&fleet.desired_servers).await?;
+        let empty = self.new_servers_without_member(&fleet.desired_servers);
+        self.refuse_broken_new_paths(look, &empty).await?;
+        self.run_preflight(&empty, look, done).await?;
+        self.remove_old_members()
+            .await
+            .map_err(ReconcileClusterError::OldMembersNotRemoved)?;
+        if !self.backend.run_final_checks().await {
+            return Err(ReconcileClusterError::PreflightFailed);
         }
-        Ok(Decided {
-            permits,
+        Ok(WritePlan {
+            issues_permits,
             snapshot,
-            votes,
+            may_have_voters,
             server_removals,
         })
     }
 
     /// The servers of the map with the machines that answered.
-    fn places(&self, staying: &Each) -> Places {
+    fn server_locations(&self, staying: &ObservationsByServer) -> ServerLocations {
         let mut places = self.change.servers.clone();
         for (name, server) in &mut places {
             let seen = staying.get(name).and_then(|seen| seen.as_ref().ok());
@@ -80,47 +86,50 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     }
 
     /// Refuses servers that are at the machines of others: every view with such an address would be wrong.
-    async fn identify(
+    async fn check_server_locations(
         &self,
-        desired: DesiredState,
-        places: &Places,
-        staying: &Each,
+        desired: ChangeKind,
+        places: &ServerLocations,
+        staying: &ObservationsByServer,
         look: &B::Observations,
     ) -> Result<(), ReconcileClusterError> {
         let mut wrong = find_location_errors(places);
-        if desired != DesiredState::Views {
+        if desired != ChangeKind::UpdateViews {
             // The decision on founding judges servers of other clusters.
             for wrong in wrong.values_mut() {
                 wrong.retain(|one| !matches!(one, LocationError::OtherCluster(_)));
             }
             wrong.retain(|_, wrong| !wrong.is_empty());
         }
-        if wrong.is_empty() && self.change.before.is_some() {
+        if wrong.is_empty() && self.change.prior_state.is_some() {
             wrong = self.backend.find_misdirected_addresses(look, staying).await;
         }
         match wrong.is_empty() {
             true => Ok(()),
-            false => Err(ReconcileClusterError::Misplaced(wrong)),
+            false => Err(ReconcileClusterError::WrongServerLocations(wrong)),
         }
     }
 
     /// Whether the servers get the right to found the cluster.
     fn decide_etcd_bootstrap(
         &self,
-        desired: DesiredState,
+        desired: ChangeKind,
         fleet: &ObservedFleet,
         done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<bool, ReconcileClusterError> {
-        let servers = bootstrap_decision_input(&fleet.staying);
-        let decision = match (desired, &self.change.before) {
-            (DesiredState::Views, _) => BootstrapDecision::AlreadyStarted,
-            (DesiredState::RetryBootstrap, Some(before)) => {
-                let mut removed = bootstrap_decision_input(&fleet.leaving);
+        let servers = bootstrap_decision_input(&fleet.desired_servers);
+        let decision = match (desired, &self.change.prior_state) {
+            (ChangeKind::UpdateViews, _) => BootstrapDecision::AlreadyStarted,
+            (ChangeKind::RetryBootstrap, Some(before)) => {
+                let mut removed = bootstrap_decision_input(&fleet.removed_servers);
                 removed.retain(|name, _| before.initial_members.contains(name));
-                let (founders, moved) = (&before.initial_members, !self.change.moved.is_empty());
+                let (founders, moved) = (
+                    &before.initial_members,
+                    !self.change.servers_with_new_peer_port.is_empty(),
+                );
                 let token = &self.change.token;
                 let had_quorum =
-                    !before.stranded && may_have_had_quorum(token, founders, servers.iter().chain(&removed));
+                    !before.needs_new_permits && may_have_had_quorum(token, founders, servers.iter().chain(&removed));
                 let decision = match had_quorum {
                     true => BootstrapDecision::AlreadyStarted,
                     false => decide_resumed_bootstrap(token, founders, &servers, &removed, moved),
@@ -145,14 +154,16 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     /// Whether one server gets the right to found a k3s cluster.
     fn decide_k3s_bootstrap(
         &self,
-        desired: DesiredState,
+        desired: ChangeKind,
         fleet: &ObservedFleet,
         done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<bool, ReconcileClusterError> {
-        let (id, has_etcd) = (&self.change.token, self.change.kind != Kind::K3sWithoutEtcd);
-        done.is_bootstrapped |= !has_etcd || k3s::any_server_has_data(&fleet.k3s);
-        let founder = match k3s::refusals_by_server(id, &fleet.k3s, desired == DesiredState::Bootstrap) {
-            _ if has_etcd && desired != DesiredState::Views => k3s::choose_bootstrap_server(id, &fleet.k3s).map(Some),
+        let (id, has_etcd) = (&self.change.token, self.change.kind != ClusterKind::K3sWithoutEtcd);
+        done.is_bootstrapped |= !has_etcd || k3s::any_server_has_data(&fleet.k3s_servers);
+        let founder = match k3s::refusals_by_server(id, &fleet.k3s_servers, desired == ChangeKind::Bootstrap) {
+            _ if has_etcd && desired != ChangeKind::UpdateViews => {
+                k3s::choose_bootstrap_server(id, &fleet.k3s_servers).map(Some)
+            }
             misfits if misfits.is_empty() => Ok(None),
             misfits => Err(misfits),
         };
@@ -167,22 +178,27 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     async fn decide_server_removals(
         &self,
         votes: bool,
-        places: &Places,
+        places: &ServerLocations,
         fleet: &ObservedFleet,
     ) -> Result<BTreeMap<String, ServerRemovalDecision>, ReconcileClusterError> {
-        let Some(before) = self.change.before.as_ref().filter(|_| !fleet.leaving.is_empty()) else {
+        let Some(before) = self
+            .change
+            .prior_state
+            .as_ref()
+            .filter(|_| !fleet.removed_servers.is_empty())
+        else {
             return Ok(BTreeMap::new());
         };
-        let by_list = votes && !before.recovers && self.change.kind != Kind::K3sWithoutEtcd;
+        let by_list = votes && !before.is_recovering && self.change.kind != ClusterKind::K3sWithoutEtcd;
         let survey = match by_list {
             true => self.backend.survey(None).await.ok().flatten(),
             false => None,
         };
-        let list = survey.map(|survey| self.backend.list(&survey));
-        let vacating = fleet.leaving.iter().map(|(name, seen)| {
+        let list = survey.map(|survey| self.backend.member_list(&survey));
+        let vacating = fleet.removed_servers.iter().map(|(name, seen)| {
             let contents = seen.as_ref().ok().map(|seen| ServerContents {
-                member_is_running: seen.runs,
-                member_data_dir: seen.holding.member_data_dir.clone(),
+                member_is_running: seen.member_is_running,
+                member_data_dir: seen.contents.member_data_dir.clone(),
                 stays_under_name: server_on_same_machine(&seen.machine, places).map(str::to_owned),
             });
             let list_status = match &list {
@@ -195,7 +211,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 (true, contents) => decide_server_removal(&ServerToRemove { contents, list_status }),
                 (false, None) => ServerRemovalDecision::SkipUnreachable,
                 // A single k3s server may be a whole cluster.
-                (false, contents) if self.change.kind != Kind::Etcd => {
+                (false, contents) if self.change.kind != ClusterKind::Etcd => {
                     decide_server_removal(&ServerToRemove { contents, list_status })
                 }
                 (
@@ -223,38 +239,43 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     }
 
     /// The fresh servers that have nothing of a member yet.
-    fn empty(&self, staying: &Each) -> BTreeSet<String> {
+    fn new_servers_without_member(&self, staying: &ObservationsByServer) -> BTreeSet<String> {
         let is_clean = |name: &&String| {
             let seen = staying.get(*name).and_then(|seen| seen.as_ref().ok());
-            seen.is_some_and(|seen| seen.holding.member_data_dir.is_none() && !seen.runs)
+            seen.is_some_and(|seen| seen.contents.member_data_dir.is_none() && !seen.member_is_running)
         };
-        self.change.fresh.iter().filter(is_clean).cloned().collect()
+        self.change
+            .new_or_moved_servers
+            .iter()
+            .filter(is_clean)
+            .cloned()
+            .collect()
     }
 
     /// The preflight of the `empty` servers, and of new ports.
-    async fn try_out(
+    async fn run_preflight(
         &self,
         empty: &BTreeSet<String>,
         look: &B::Observations,
         done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<(), ReconcileClusterError> {
-        if empty.is_empty() && self.change.moved.is_empty() {
+        if empty.is_empty() && self.change.servers_with_new_peer_port.is_empty() {
             return Ok(());
         }
-        done.findings = self.backend.preflight(look, empty).await;
-        done.verdict = evaluate_checks(&done.findings);
-        match done.verdict.has_errors() {
+        done.preflight_measurements = self.backend.preflight(look, empty).await;
+        done.preflight_report = evaluate_checks(&done.preflight_measurements);
+        match done.preflight_report.has_errors() {
             false => Ok(()),
-            true => Err(ReconcileClusterError::Preflight),
+            true => Err(ReconcileClusterError::PreflightFailed),
         }
     }
 }
 
 /// The servers in the form that the decision on founding takes.
-fn bootstrap_decision_input(servers: &Each) -> BTreeMap<String, ObservedServer> {
+fn bootstrap_decision_input(servers: &ObservationsByServer) -> BTreeMap<String, ObservedServer> {
     let seen = servers.iter().map(|(name, seen)| {
         let seen = match seen {
-            Ok(seen) => ObservedServer::Reachable(seen.holding.clone()),
+            Ok(seen) => ObservedServer::Reachable(seen.contents.clone()),
             Err(why) => ObservedServer::Unreachable(why.clone()),
         };
         (name.clone(), seen)
@@ -263,9 +284,9 @@ fn bootstrap_decision_input(servers: &Each) -> BTreeMap<String, ObservedServer> 
 }
 
 /// Where data of a previous cluster was set aside.
-fn aside(servers: &Each) -> BTreeMap<String, Vec<String>> {
+fn moved_aside_data_dirs(servers: &ObservationsByServer) -> BTreeMap<String, Vec<String>> {
     let aside = servers.iter().filter_map(|(name, seen)| {
-        let aside = &seen.as_ref().ok()?.aside;
+        let aside = &seen.as_ref().ok()?.moved_aside_data_dirs;
         (!aside.is_empty()).then(|| (name.clone(), aside.clone()))
     });
     aside.collect()

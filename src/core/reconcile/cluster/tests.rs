@@ -4,32 +4,32 @@ use std::sync::{Mutex, PoisonError};
 use super::*;
 use crate::core::membership::member_list::{MemberList, MemberListEntry};
 use crate::core::membership::preflight;
-use crate::core::reconcile::cleanup::{Cause, CleanupReport, Members};
-use crate::core::reconcile::limits::Limits;
-use crate::core::reconcile::turn::Lock;
+use crate::core::reconcile::cleanup::{CleanupReport, FailureCause, LeftoverMemberPolicy};
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::turn::ClusterLock;
 
 /// Servers that answer as a test says, and note what is asked of them.
 #[derive(Default)]
-struct Scripted {
+struct FakeBackend {
     fleet: ObservedFleet,
     is_bootstrapped: Option<bool>,
-    members: Option<BTreeMap<String, u64>>,
+    member_ids: Option<BTreeMap<String, u64>>,
     /// Whether another run adds `c1` again before the lock is had.
-    added_again: bool,
+    adds_c1_before_lock: bool,
     snapshot: Option<Result<(), String>>,
-    not_brought: BTreeMap<String, String>,
-    findings: PreflightMeasurements,
+    failed_snapshot_uploads: BTreeMap<String, String>,
+    preflight_measurements: PreflightMeasurements,
     misdirected_addresses: BTreeMap<String, Vec<LocationError>>,
-    old_machines: Each,
-    failing: BTreeMap<String, Cause>,
+    old_machines: ObservationsByServer,
+    write_failures: BTreeMap<String, FailureCause>,
     calls: Mutex<Vec<String>>,
 }
 
 /// A lock that is never lost.
-struct Locked;
+struct FakeLock;
 
 #[async_trait]
-impl Lock for Locked {
+impl ClusterLock for FakeLock {
     fn is_lost(&self) -> bool {
         false
     }
@@ -37,8 +37,8 @@ impl Lock for Locked {
     async fn release(self) {}
 }
 
-impl Scripted {
-    fn note(&self, call: impl Into<String>) {
+impl FakeBackend {
+    fn record_call(&self, call: impl Into<String>) {
         let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
         calls.push(call.into());
     }
@@ -47,17 +47,17 @@ impl Scripted {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn wrote(&self) -> bool {
+    fn has_written(&self) -> bool {
         self.calls().iter().any(|call| call.starts_with("write"))
     }
 
-    async fn reconcile_cluster(&self, change: &Change) -> ClusterOutcome<()> {
+    async fn reconcile_cluster(&self, change: &ClusterChange) -> ClusterOutcome<()> {
         reconcile_cluster(self, &Session::default(), change, Duration::from_secs(1)).await
     }
 }
 
 #[async_trait]
-impl CleanupBackend for Scripted {
+impl CleanupBackend for FakeBackend {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.is_bootstrapped
     }
@@ -65,9 +65,9 @@ impl CleanupBackend for Scripted {
     async fn clean_up(
         &self,
         servers: &BTreeSet<String>,
-        members: Members,
-    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
-        self.note(format!("clear {members:?}"));
+        members: LeftoverMemberPolicy,
+    ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
+        self.record_call(format!("clear {members:?}"));
         servers
             .iter()
             .map(|name| (name.clone(), Ok(CleanupReport::default())))
@@ -76,19 +76,19 @@ impl CleanupBackend for Scripted {
 }
 
 #[async_trait]
-impl Admin for Scripted {
+impl EtcdAdmin for FakeBackend {
     type Survey = ();
-    type Lock = Locked;
+    type Lock = FakeLock;
     type Error = String;
 
     async fn survey(&self, _: Option<&str>) -> Result<Option<()>, String> {
-        self.note("survey");
-        Ok(self.members.as_ref().map(|_| ()))
+        self.record_call("survey");
+        Ok(self.member_ids.as_ref().map(|_| ()))
     }
 
-    fn list(&self, (): &()) -> MemberList {
-        let mut members = self.members.clone().unwrap_or_default();
-        if self.added_again && self.calls().contains(&"lock".to_owned()) {
+    fn member_list(&self, (): &()) -> MemberList {
+        let mut members = self.member_ids.clone().unwrap_or_default();
+        if self.adds_c1_before_lock && self.calls().contains(&"lock".to_owned()) {
             members.insert("c1".to_owned(), 4);
         }
         let entry = |(server, id)| MemberListEntry {
@@ -107,74 +107,78 @@ impl Admin for Scripted {
         }
     }
 
-    async fn lock(&self, (): &(), _: &Limits) -> Result<Locked, String> {
-        self.note("lock");
-        Ok(Locked)
+    async fn acquire_cluster_lock(&self, (): &(), _: &CallLimits) -> Result<FakeLock, String> {
+        self.record_call("lock");
+        Ok(FakeLock)
     }
 }
 
 #[async_trait]
-impl Backend for Scripted {
+impl Backend for FakeBackend {
     type Observations = ();
     type Snapshot = ();
 
     async fn read_snapshot(&self) -> Result<Option<()>, String> {
-        self.note("read snapshot");
+        self.record_call("read snapshot");
         self.snapshot.clone().transpose()
     }
 
     async fn observe(&self, _: &BTreeSet<String>) {
-        self.note("observe");
+        self.record_call("observe");
     }
 
-    fn fleet(&self, (): &()) -> ObservedFleet {
+    fn observed_fleet(&self, (): &()) -> ObservedFleet {
         self.fleet.clone()
     }
 
     async fn find_misdirected_addresses(
         &self,
         _: &Self::Observations,
-        _: &Each,
+        _: &ObservationsByServer,
     ) -> BTreeMap<String, Vec<LocationError>> {
         self.misdirected_addresses.clone()
     }
 
-    async fn observe_old_machines(&self, _: &BTreeSet<String>) -> Each {
-        self.note("observe old machines");
+    async fn observe_old_machines(&self, _: &BTreeSet<String>) -> ObservationsByServer {
+        self.record_call("observe old machines");
         self.old_machines.clone()
     }
 
-    async fn try_new_paths(&self, (): &(), _: &BTreeSet<String>) -> Vec<NewPathTest> {
+    async fn probe_new_paths(&self, (): &(), _: &BTreeSet<String>) -> Vec<NewPathTest> {
         Vec::new()
     }
 
     async fn preflight(&self, (): &(), fresh: &BTreeSet<String>) -> PreflightMeasurements {
-        self.note(format!(
+        self.record_call(format!(
             "preflight {}",
             fresh.iter().cloned().collect::<Vec<_>>().join(" ")
         ));
-        self.findings.clone()
+        self.preflight_measurements.clone()
     }
 
-    async fn end_preflight(&self, (): &()) {
-        self.note("end preflight");
+    async fn stop_preflight_listeners(&self, (): &()) {
+        self.record_call("end preflight");
     }
 
     async fn upload_snapshot(&self, (): &()) -> BTreeMap<String, String> {
-        self.note("bring");
-        self.not_brought.clone()
+        self.record_call("bring");
+        self.failed_snapshot_uploads.clone()
     }
 
-    async fn write(&self, _: Option<&()>, permit: Option<Permit<'_, ()>>) -> BTreeMap<String, Result<(), Failure>> {
-        self.note(if permit.is_some() {
+    async fn write_views_and_permits(
+        &self,
+        _: Option<&()>,
+        permit: Option<BootstrapPermit<'_, ()>>,
+    ) -> BTreeMap<String, Result<(), ServerFailure>> {
+        self.record_call(if permit.is_some() {
             "write permits"
         } else {
             "write views"
         });
-        let written = self.fleet.staying.keys().map(|name| {
-            let failed = self.failing.get(name).map(|cause| Failure {
+        let written = self.fleet.desired_servers.keys().map(|name| {
+            let failed = self.write_failures.get(name).map(|cause| ServerFailure {
                 cause: *cause,
-                why: "it failed".to_owned(),
+                message: "it failed".to_owned(),
             });
             (name.clone(), failed.map_or(Ok(()), Err))
         });
@@ -182,57 +186,57 @@ impl Backend for Scripted {
     }
 }
 
-fn names(names: &[&str]) -> BTreeSet<String> {
+fn name_set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
 /// A change to servers with these names. `before`: the cluster as the state has it, if it is there.
-fn change(servers: &[&str], before: Option<&[&str]>) -> Change {
+fn cluster_change(servers: &[&str], before: Option<&[&str]>) -> ClusterChange {
     let place = |(number, name): (usize, &&str)| {
         let server = LocatedServer {
             network: "A".to_owned(),
-            private_address: address(number),
+            private_address: private_ip(number),
             public_address: None,
             is_new_or_moved: true,
             machine: None,
         };
         ((*name).to_owned(), server)
     };
-    Change {
-        kind: Kind::Etcd,
+    ClusterChange {
+        kind: ClusterKind::Etcd,
         token: "t".to_owned(),
         servers: servers.iter().enumerate().map(place).collect(),
-        before: before.map(|before| Before {
-            servers: names(before),
-            initial_members: names(before),
-            stranded: false,
-            recovers: false,
+        prior_state: before.map(|before| PriorClusterState {
+            servers: name_set(before),
+            initial_members: name_set(before),
+            needs_new_permits: false,
+            is_recovering: false,
         }),
-        fresh: names(servers)
-            .difference(&names(before.unwrap_or_default()))
+        new_or_moved_servers: name_set(servers)
+            .difference(&name_set(before.unwrap_or_default()))
             .cloned()
             .collect(),
-        moved: BTreeSet::new(),
-        reroutes: false,
-        relocated: BTreeSet::new(),
-        renewed: BTreeSet::new(),
+        servers_with_new_peer_port: BTreeSet::new(),
+        changes_peer_addresses: false,
+        servers_with_new_ssh_address: BTreeSet::new(),
+        readdressed_k3s_servers: BTreeSet::new(),
     }
 }
 
-fn address(number: usize) -> IpAddr {
+fn private_ip(number: usize) -> IpAddr {
     Ipv4Addr::new(10, 0, 0, u8::try_from(number).unwrap_or(u8::MAX)).into()
 }
 
 /// Servers on which nothing is.
-fn clean(servers: &[&str]) -> Each {
+fn empty_servers(servers: &[&str]) -> ObservationsByServer {
     let seen = |name: &&str| {
         let machine = MachineIdentity {
             system_id: Some((*name).to_owned()),
             ..MachineIdentity::default()
         };
-        let observed = Observed {
+        let observed = ObservedClusterServer {
             machine,
-            ..Observed::default()
+            ..ObservedClusterServer::default()
         };
         ((*name).to_owned(), Ok(observed))
     };
@@ -240,53 +244,58 @@ fn clean(servers: &[&str]) -> Each {
 }
 
 /// Servers whose members run.
-fn running(servers: &[&str]) -> Each {
-    let mut all = clean(servers);
+fn running_servers(servers: &[&str]) -> ObservationsByServer {
+    let mut all = empty_servers(servers);
     for (name, seen) in &mut all {
         if let Ok(seen) = seen {
-            seen.runs = true;
-            seen.holding.member_data_dir = Some("/var/lib/etcd/main".to_owned());
-            seen.holding.cluster_token = Some("t".to_owned());
+            seen.member_is_running = true;
+            seen.contents.member_data_dir = Some("/var/lib/etcd/main".to_owned());
+            seen.contents.cluster_token = Some("t".to_owned());
             seen.machine.member_name = Some(name.clone());
         }
     }
     all
 }
 
-const ALL: [&str; 3] = ["a1", "b1", "c1"];
+const ALL_SERVERS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// Seen with a network cut off while addresses moved: no server dialled the others where they were, as one server's view was not known.
 #[tokio::test]
-async fn a_server_that_is_cut_off_does_not_keep_the_others_from_their_views() {
-    let mut backend = Scripted {
+async fn an_unreachable_server_does_not_block_writing_the_other_views() {
+    let mut backend = FakeBackend {
         fleet: ObservedFleet {
-            staying: running(&ALL),
+            desired_servers: running_servers(&ALL_SERVERS),
             ..ObservedFleet::default()
         },
         is_bootstrapped: Some(true),
-        failing: BTreeMap::from([("b1".to_owned(), Cause::CutOff), ("c1".to_owned(), Cause::Failed)]),
-        ..Scripted::default()
+        write_failures: BTreeMap::from([
+            ("b1".to_owned(), FailureCause::ConnectionLost),
+            ("c1".to_owned(), FailureCause::StepFailed),
+        ]),
+        ..FakeBackend::default()
     };
-    let done = backend.reconcile_cluster(&change(&ALL, Some(&ALL))).await;
-    assert!(done.unwritten.keys().eq(["b1"]) && done.failed.keys().eq(["c1"]));
+    let done = backend
+        .reconcile_cluster(&cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS)))
+        .await;
+    assert!(done.unreachable_servers.keys().eq(["b1"]) && done.failed_writes.keys().eq(["c1"]));
     assert_eq!(backend.calls(), ["write views"], "nothing else is to be known");
     // To found it takes all of them.
-    backend.fleet.staying = clean(&ALL);
-    let done = backend.reconcile_cluster(&change(&ALL, None)).await;
-    assert!(done.unwritten.is_empty() && done.failed.keys().eq(["b1", "c1"]));
+    backend.fleet.desired_servers = empty_servers(&ALL_SERVERS);
+    let done = backend.reconcile_cluster(&cluster_change(&ALL_SERVERS, None)).await;
+    assert!(done.unreachable_servers.is_empty() && done.failed_writes.keys().eq(["b1", "c1"]));
 }
 
 #[tokio::test]
 async fn permits_are_written_only_after_observation_and_preflight() {
-    let mut backend = Scripted {
+    let mut backend = FakeBackend {
         fleet: ObservedFleet {
-            staying: clean(&ALL),
+            desired_servers: empty_servers(&ALL_SERVERS),
             ..ObservedFleet::default()
         },
         snapshot: Some(Ok(())),
-        ..Scripted::default()
+        ..FakeBackend::default()
     };
-    let done = backend.reconcile_cluster(&change(&ALL, None)).await;
+    let done = backend.reconcile_cluster(&cluster_change(&ALL_SERVERS, None)).await;
     assert_eq!(
         backend.calls(),
         [
@@ -297,92 +306,96 @@ async fn permits_are_written_only_after_observation_and_preflight() {
             "write permits"
         ]
     );
-    assert!(done.wrote && done.restored.is_some() && done.error.is_none());
-    assert_eq!(done.initial_members, Some(names(&ALL)));
+    assert!(done.wrote_to_servers && done.bootstrap_snapshot.is_some() && done.error.is_none());
+    assert_eq!(done.initial_members, Some(name_set(&ALL_SERVERS)));
     // A server that has no snapshot would found an empty cluster.
     backend
-        .not_brought
+        .failed_snapshot_uploads
         .insert("b1".to_owned(), "its disk is full".to_owned());
     backend.calls = Mutex::default();
-    let done = backend.reconcile_cluster(&change(&ALL, None)).await;
-    assert!(!backend.wrote() && done.wrote && done.not_brought.len() == 1);
+    let done = backend.reconcile_cluster(&cluster_change(&ALL_SERVERS, None)).await;
+    assert!(!backend.has_written() && done.wrote_to_servers && done.failed_snapshot_uploads.len() == 1);
     backend.snapshot = Some(Err("it is damaged".to_owned()));
     backend.calls = Mutex::default();
-    let done = backend.reconcile_cluster(&change(&ALL, None)).await;
+    let done = backend.reconcile_cluster(&cluster_change(&ALL_SERVERS, None)).await;
     assert_eq!(backend.calls(), ["read snapshot"]);
-    assert!(matches!(done.error, Some(ReconcileClusterError::Snapshot(_))));
+    assert!(matches!(done.error, Some(ReconcileClusterError::SnapshotUnusable(_))));
 }
 
 /// Each of these is enough for nothing to be written. The preflight's listeners are stopped.
 #[tokio::test]
-async fn a_refusal_changes_nothing() {
-    let refused = async |backend: &Scripted, change: &Change| {
+async fn a_refused_change_writes_nothing_to_the_servers() {
+    let refused = async |backend: &FakeBackend, change: &ClusterChange| {
         let done = backend.reconcile_cluster(change).await;
-        assert!(!done.wrote && !backend.wrote(), "{:?}", backend.calls());
+        assert!(
+            !done.wrote_to_servers && !backend.has_written(),
+            "{:?}",
+            backend.calls()
+        );
         // A survey for the error's text may follow.
         let last = backend.calls().into_iter().rfind(|call| call != "survey");
         assert_eq!(last.as_deref(), Some("end preflight"));
         done.error.unwrap()
     };
-    let on = |staying: Each| Scripted {
+    let on = |desired_servers: ObservationsByServer| FakeBackend {
         fleet: ObservedFleet {
-            staying,
+            desired_servers,
             ..ObservedFleet::default()
         },
         is_bootstrapped: Some(true),
-        ..Scripted::default()
+        ..FakeBackend::default()
     };
-    let mut unreached = clean(&ALL);
+    let mut unreached = empty_servers(&ALL_SERVERS);
     unreached.insert("b1".to_owned(), Err("no route".to_owned()));
-    let obstacle = refused(&on(unreached), &change(&ALL, None)).await;
+    let obstacle = refused(&on(unreached), &cluster_change(&ALL_SERVERS, None)).await;
     assert!(matches!(obstacle, ReconcileClusterError::BootstrapRefused(reasons) if reasons.keys().eq(["b1"])));
 
-    let mut swapped = running(&ALL);
+    let mut swapped = running_servers(&ALL_SERVERS);
     let (a1, b1) = (swapped["a1"].clone(), swapped["b1"].clone());
     swapped.extend([("a1".to_owned(), b1), ("b1".to_owned(), a1)]);
-    let mut moved = change(&ALL, Some(&ALL));
-    moved.fresh = names(&["a1", "b1"]);
+    let mut moved = cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS));
+    moved.new_or_moved_servers = name_set(&["a1", "b1"]);
     let obstacle = refused(&on(swapped), &moved).await;
-    assert!(matches!(obstacle, ReconcileClusterError::Misplaced(wrong) if wrong.keys().eq(["a1", "b1"])));
+    assert!(matches!(obstacle, ReconcileClusterError::WrongServerLocations(wrong) if wrong.keys().eq(["a1", "b1"])));
 
-    let mut answered = on(running(&ALL));
-    let other = LocationError::OtherMemberResponds(address(1), "b1".to_owned());
+    let mut answered = on(running_servers(&ALL_SERVERS));
+    let other = LocationError::OtherMemberResponds(private_ip(1), "b1".to_owned());
     answered.misdirected_addresses.insert("a1".to_owned(), vec![other]);
     let obstacle = refused(&answered, &moved).await;
-    assert!(matches!(obstacle, ReconcileClusterError::Misplaced(_)));
+    assert!(matches!(obstacle, ReconcileClusterError::WrongServerLocations(_)));
 
-    let mut port = on(running(&["a1", "b1"]));
-    port.fleet.staying.extend(clean(&["c1"]));
+    let mut port = on(running_servers(&["a1", "b1"]));
+    port.fleet.desired_servers.extend(empty_servers(&["c1"]));
     let taken = preflight::ServerMeasurements {
         ports_in_use: vec![(2380, "nginx".to_owned())],
         ..preflight::ServerMeasurements::default()
     };
-    port.findings.servers.insert("c1".to_owned(), taken);
-    let obstacle = refused(&port, &change(&ALL, Some(&["a1", "b1"]))).await;
-    assert!(matches!(obstacle, ReconcileClusterError::Preflight));
+    port.preflight_measurements.servers.insert("c1".to_owned(), taken);
+    let obstacle = refused(&port, &cluster_change(&ALL_SERVERS, Some(&["a1", "b1"]))).await;
+    assert!(matches!(obstacle, ReconcileClusterError::PreflightFailed));
     assert!(port.calls().contains(&"preflight c1".to_owned()));
 
-    let mut listed = on(running(&["a1", "b1"]));
-    listed.fleet.leaving = clean(&["c1"]);
-    listed.members = Some(BTreeMap::from([("c1".to_owned(), 3)]));
-    let obstacle = refused(&listed, &change(&["a1", "b1"], Some(&ALL))).await;
+    let mut listed = on(running_servers(&["a1", "b1"]));
+    listed.fleet.removed_servers = empty_servers(&["c1"]);
+    listed.member_ids = Some(BTreeMap::from([("c1".to_owned(), 3)]));
+    let obstacle = refused(&listed, &cluster_change(&["a1", "b1"], Some(&ALL_SERVERS))).await;
     assert!(matches!(obstacle, ReconcileClusterError::ServerRemovalRefused(refused) if refused.keys().eq(["c1"])));
 }
 
 /// A leftover member is cleared only under the lock, after the member list is read again.
 #[tokio::test]
-async fn a_server_leaves_after_the_others_have_their_views() {
-    let mut backend = Scripted {
+async fn a_removed_server_is_cleaned_up_after_the_views_are_written() {
+    let mut backend = FakeBackend {
         fleet: ObservedFleet {
-            k3s: BTreeMap::new(),
-            staying: running(&["a1", "b1"]),
-            leaving: running(&["c1"]),
+            k3s_servers: BTreeMap::new(),
+            desired_servers: running_servers(&["a1", "b1"]),
+            removed_servers: running_servers(&["c1"]),
         },
         is_bootstrapped: Some(true),
-        members: Some(BTreeMap::from([("a1".to_owned(), 1), ("b1".to_owned(), 2)])),
-        ..Scripted::default()
+        member_ids: Some(BTreeMap::from([("a1".to_owned(), 1), ("b1".to_owned(), 2)])),
+        ..FakeBackend::default()
     };
-    let leaves = change(&["a1", "b1"], Some(&ALL));
+    let leaves = cluster_change(&["a1", "b1"], Some(&ALL_SERVERS));
     let done = backend.reconcile_cluster(&leaves).await;
     let calls = [
         "observe",
@@ -394,49 +407,49 @@ async fn a_server_leaves_after_the_others_have_their_views() {
         "clear Take",
     ];
     assert_eq!(backend.calls(), calls);
-    assert!(matches!(done.left.as_slice(), [(name, Left::Ran(_))] if name == "c1"));
+    assert!(matches!(done.cleanup_outcomes.as_slice(), [(name, CleanupOutcome::Ran(_))] if name == "c1"));
     backend.calls = Mutex::default();
-    backend.added_again = true;
+    backend.adds_c1_before_lock = true;
     let done = backend.reconcile_cluster(&leaves).await;
-    assert!(matches!(done.left.as_slice(), [(name, Left::Untouched(_))] if name == "c1"));
+    assert!(matches!(done.cleanup_outcomes.as_slice(), [(name, CleanupOutcome::Skipped(_))] if name == "c1"));
     // The machine stays, under another name.
     backend.calls = Mutex::default();
-    let mut renamed = change(&["a1", "b1", "d1"], Some(&ALL));
-    renamed.fresh = names(&["d1"]);
-    let mut same = running(&["c1"]).remove("c1").unwrap().unwrap();
-    (same.runs, same.holding, same.machine.member_name) = (false, ServerContents::default(), None);
-    backend.fleet.leaving = BTreeMap::from([("c1".to_owned(), Ok(same.clone()))]);
-    backend.fleet.staying.insert("d1".to_owned(), Ok(same));
+    let mut renamed = cluster_change(&["a1", "b1", "d1"], Some(&ALL_SERVERS));
+    renamed.new_or_moved_servers = name_set(&["d1"]);
+    let mut same = running_servers(&["c1"]).remove("c1").unwrap().unwrap();
+    (same.member_is_running, same.contents, same.machine.member_name) = (false, ServerContents::default(), None);
+    backend.fleet.removed_servers = BTreeMap::from([("c1".to_owned(), Ok(same.clone()))]);
+    backend.fleet.desired_servers.insert("d1".to_owned(), Ok(same));
     let done = backend.reconcile_cluster(&renamed).await;
-    assert!(done.error.is_none() && done.left.is_empty() && backend.wrote());
+    assert!(done.error.is_none() && done.cleanup_outcomes.is_empty() && backend.has_written());
     assert!(!backend.calls().iter().any(|call| call.starts_with("clear")));
 }
 
 #[tokio::test]
 async fn an_interrupted_bootstrap_is_resumed() {
-    let mut backend = Scripted {
+    let mut backend = FakeBackend {
         fleet: ObservedFleet {
-            staying: clean(&ALL),
+            desired_servers: empty_servers(&ALL_SERVERS),
             ..ObservedFleet::default()
         },
         is_bootstrapped: Some(false),
         snapshot: Some(Ok(())),
-        ..Scripted::default()
+        ..FakeBackend::default()
     };
-    let again = change(&ALL, Some(&ALL));
+    let again = cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS));
     // These machines have forgotten the cluster, and may have had its data.
     assert!(backend.reconcile_cluster(&again).await.is_bootstrapped);
     assert_eq!(backend.calls(), ["observe", "write views"]);
     backend.calls.lock().unwrap().clear();
-    for seen in backend.fleet.staying.values_mut().flatten() {
-        seen.holding.cluster_token = Some("t".to_owned());
+    for seen in backend.fleet.desired_servers.values_mut().flatten() {
+        seen.contents.cluster_token = Some("t".to_owned());
     }
     let done = backend.reconcile_cluster(&again).await;
     assert_eq!(backend.calls(), ["observe", "read snapshot", "bring", "write permits"]);
-    assert!(done.restored.is_some());
+    assert!(done.bootstrap_snapshot.is_some());
     // The right to found is there still.
-    for seen in backend.fleet.staying.values_mut().flatten() {
-        seen.holding.has_bootstrap_permit = true;
+    for seen in backend.fleet.desired_servers.values_mut().flatten() {
+        seen.contents.has_bootstrap_permit = true;
     }
     backend.calls = Mutex::default();
     backend.reconcile_cluster(&again).await;
@@ -447,81 +460,85 @@ async fn an_interrupted_bootstrap_is_resumed() {
 #[tokio::test]
 async fn a_cluster_that_may_be_bootstrapped_gets_no_new_permits() {
     let unreached = || Err("no route".to_owned());
-    let mut staying = running(&["a1"]);
-    staying.extend(clean(&["b1"]));
-    staying.insert("c1".to_owned(), unreached());
-    if let Some(Ok(seen)) = staying.get_mut("b1") {
-        seen.holding.has_bootstrap_permit = true;
+    let mut desired_servers = running_servers(&["a1"]);
+    desired_servers.extend(empty_servers(&["b1"]));
+    desired_servers.insert("c1".to_owned(), unreached());
+    if let Some(Ok(seen)) = desired_servers.get_mut("b1") {
+        seen.contents.has_bootstrap_permit = true;
     }
-    let backend = Scripted {
+    let backend = FakeBackend {
         fleet: ObservedFleet {
-            k3s: BTreeMap::new(),
-            staying,
-            leaving: BTreeMap::from([("d1".to_owned(), unreached())]),
+            k3s_servers: BTreeMap::new(),
+            desired_servers,
+            removed_servers: BTreeMap::from([("d1".to_owned(), unreached())]),
         },
-        ..Scripted::default()
+        ..FakeBackend::default()
     };
-    let mut leaves = change(&ALL, Some(&["a1", "b1", "c1", "d1"]));
-    if let Some(before) = &mut leaves.before {
-        before.initial_members = names(&ALL);
+    let mut leaves = cluster_change(&ALL_SERVERS, Some(&["a1", "b1", "c1", "d1"]));
+    if let Some(before) = &mut leaves.prior_state {
+        before.initial_members = name_set(&ALL_SERVERS);
     }
     let done = backend.reconcile_cluster(&leaves).await;
     assert!(
         matches!(done.error, Some(ReconcileClusterError::ServerRemovalRefused(refused)) if refused.keys().eq(["d1"]))
     );
-    assert!(!backend.wrote());
+    assert!(!backend.has_written());
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_address_is_forgotten_without_a_quorum() {
+async fn a_k3s_member_address_does_not_change_without_a_quorum() {
     let all = ["a1", "b1", "c1"];
-    let mut servers = Scripted {
+    let mut servers = FakeBackend {
         is_bootstrapped: Some(true),
-        ..Scripted::default()
+        ..FakeBackend::default()
     };
-    servers.fleet.staying = clean(&all);
-    let change = Change {
-        kind: Kind::K3s { stranded: false },
-        renewed: names(&["c1"]),
-        ..change(&all, Some(&all))
+    servers.fleet.desired_servers = empty_servers(&all);
+    let change = ClusterChange {
+        kind: ClusterKind::K3s {
+            needs_new_permit: false,
+        },
+        readdressed_k3s_servers: name_set(&["c1"]),
+        ..cluster_change(&all, Some(&all))
     };
     let done = servers.reconcile_cluster(&change).await;
     assert!(matches!(
         done.error,
-        Some(ReconcileClusterError::NotRetired(OldMemberRemovalError::NoQuorum))
+        Some(ReconcileClusterError::OldMembersNotRemoved(
+            OldMemberRemovalError::NoQuorum
+        ))
     ));
-    assert!(!servers.wrote());
+    assert!(!servers.has_written());
 }
 
 #[tokio::test]
 async fn empty_machines_are_refused_only_while_the_old_ones_hold_the_quorum() {
-    const ALL: [&str; 3] = ["a1", "b1", "c1"];
+    const ALL_SERVERS: [&str; 3] = ["a1", "b1", "c1"];
     let machine = |name: &str, has_data: bool| {
-        let mut seen = Observed::default();
-        seen.holding.member_data_dir = has_data.then(|| "data".to_owned());
+        let mut seen = ObservedClusterServer::default();
+        seen.contents.member_data_dir = has_data.then(|| "data".to_owned());
         seen.machine.member_name = has_data.then(|| name.to_owned());
         (name.to_owned(), Ok(seen))
     };
     let is_refused = async |relocated: &[&str], intact: &[&str]| {
-        let mut servers = Scripted {
+        let mut servers = FakeBackend {
             is_bootstrapped: Some(true),
             old_machines: intact.iter().map(|name| machine(name, true)).collect(),
-            ..Scripted::default()
+            ..FakeBackend::default()
         };
-        servers.fleet.staying = ALL.map(|name| machine(name, !relocated.contains(&name))).into();
-        let change = Change {
-            fresh: names(relocated),
-            relocated: names(relocated),
-            ..change(&ALL, Some(&ALL))
+        servers.fleet.desired_servers = ALL_SERVERS.map(|name| machine(name, !relocated.contains(&name))).into();
+        let change = ClusterChange {
+            new_or_moved_servers: name_set(relocated),
+            servers_with_new_ssh_address: name_set(relocated),
+            ..cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS))
         };
         let obstacle = servers.reconcile_cluster(&change).await.error;
-        assert_eq!(obstacle.is_none(), servers.wrote());
-        matches!(obstacle, Some(ReconcileClusterError::QuorumOnOldMachines(old)) if old == names(intact))
+        assert_eq!(obstacle.is_none(), servers.has_written());
+        matches!(obstacle, Some(ReconcileClusterError::QuorumOnOldMachines(old)) if old == name_set(intact))
     };
     assert!(is_refused(&["a1", "b1"], &["a1", "b1"]).await);
     assert!(is_refused(&["a1", "b1"], &["b1"]).await);
-    assert!(is_refused(&ALL, &ALL).await);
+    assert!(is_refused(&ALL_SERVERS, &ALL_SERVERS).await);
     assert!(!is_refused(&["a1"], &["a1"]).await, "a replacement");
     assert!(!is_refused(&["a1", "b1"], &[]).await, "a recovery follows");
-    assert!(!is_refused(&ALL, &["c1"]).await, "no quorum is left to keep");
+    assert!(!is_refused(&ALL_SERVERS, &["c1"]).await, "no quorum is left to keep");
 }

@@ -4,25 +4,25 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 
-use super::{MaintenanceError, take_turn};
+use super::{MaintenanceError, take_turn_and_survey};
 use crate::core::membership::leadership::LeaderPreference;
 use crate::core::membership::maintenance::{self, DefragmentStep, SurveyedMember};
-use crate::core::reconcile::limits::Limits;
-use crate::core::reconcile::ports::Admin;
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::ports::EtcdAdmin;
 use crate::core::reconcile::session::Session;
 
 /// Performs the steps of a defragmentation. It decides nothing.
 #[async_trait]
-pub trait Backend: Admin {
+pub trait Backend: EtcdAdmin {
     /// The members of the list, and the leader's ID.
-    fn members(&self, survey: &Self::Survey) -> (Vec<SurveyedMember>, u64);
+    fn members_and_leader(&self, survey: &Self::Survey) -> (Vec<SurveyedMember>, u64);
     fn leader_preference(&self) -> LeaderPreference {
         LeaderPreference::default()
     }
     /// Moves the leadership to this member. If that fails, clients wait while the leader is defragmented.
     async fn move_leader_to(&self, survey: &Self::Survey, id: u64);
     /// The member's server, the bytes in use in its database, and those that are free on its disk. `None` if they are not known.
-    async fn space(&self, _survey: &Self::Survey, _id: u64) -> Option<(String, u64, u64)> {
+    async fn disk_usage(&self, _survey: &Self::Survey, _id: u64) -> Option<(String, u64, u64)> {
         None
     }
     /// Defragments a member, and waits until it serves again. Returns the bytes that were freed.
@@ -37,16 +37,16 @@ pub async fn defragment<B: Backend>(
     backend: &B,
     session: &Session,
     servers: &BTreeSet<String>,
-    limits: &Limits,
+    limits: &CallLimits,
 ) -> Result<Vec<u64>, MaintenanceError<B::Error>> {
     let (mut done, mut moved, mut freed) = (BTreeSet::new(), false, Vec::new());
     loop {
-        let (turn, survey) = take_turn(backend, session, None, limits).await?;
-        let (members, leader) = backend.members(&survey);
+        let (turn, survey) = take_turn_and_survey(backend, session, None, limits).await?;
+        let (members, leader) = backend.members_and_leader(&survey);
         let next = maintenance::next_defragment_step(&members, leader, servers, &done, moved);
         let outcome = match &next {
             DefragmentStep::Done => Ok(()),
-            DefragmentStep::Refuse(why) => Err(MaintenanceError::Unsafe(why.clone())),
+            DefragmentStep::Refuse(why) => Err(MaintenanceError::DefragmentRefused(why.clone())),
             DefragmentStep::MoveLeader(_) => {
                 moved = true;
                 if let Ok(Some(id)) =
@@ -58,14 +58,22 @@ pub async fn defragment<B: Backend>(
             }
             DefragmentStep::Defragment(id) => {
                 done.insert(*id);
-                match backend.space(&survey, *id).await {
-                    Some((server, in_use, free)) if free < maintenance::free_bytes_to_defragment(in_use) => {
-                        let needed = maintenance::free_bytes_to_defragment(in_use);
-                        Err(MaintenanceError::NotEnoughFreeSpace { server, free, needed })
+                match backend.disk_usage(&survey, *id).await {
+                    Some((server, in_use, free_bytes))
+                        if free_bytes < maintenance::free_bytes_to_defragment(in_use) =>
+                    {
+                        let needed_bytes = maintenance::free_bytes_to_defragment(in_use);
+                        Err(MaintenanceError::NotEnoughFreeSpace {
+                            server,
+                            free_bytes,
+                            needed_bytes,
+                        })
                     }
                     _ => {
                         let bytes = backend.defragment(&survey, *id).await;
-                        bytes.map(|bytes| freed.push(bytes)).map_err(MaintenanceError::Step)
+                        bytes
+                            .map(|bytes| freed.push(bytes))
+                            .map_err(MaintenanceError::StepFailed)
                     }
                 }
             }

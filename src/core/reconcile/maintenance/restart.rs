@@ -6,57 +6,57 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::{MaintenanceError, take_turn};
+use super::{MaintenanceError, take_turn_and_survey};
 use crate::core::membership::member::{
     DesiredMember, ListedPeerUrls, MemberRefusal, ObservedCluster, ObservedMember, RunMemory, StartMode, Step,
     next_step,
 };
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::ordering::ClusterSize;
-use crate::core::reconcile::limits::{Limits, PATIENCE, Waited};
-use crate::core::reconcile::ports::{Compared, Fleet, compare_once};
+use crate::core::reconcile::limits::{CallLimits, HEALTH_TIMEOUT, StaleConnectionTimer};
+use crate::core::reconcile::ports::{DataComparison, Fleet, compare_data_once};
 use crate::core::reconcile::session::Session;
 
 /// How often to look again at a cluster that does not allow the restart yet.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to look whether the member is back.
-const SOON: Duration = Duration::from_millis(100);
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a member may stay away before the peer ports are tried, and between two tries. After a reboot a network may come up late.
-const DIAL_AFTER: Duration = Duration::from_secs(30);
+const PORT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Performs the steps of a restart. It decides nothing.
 #[async_trait]
 pub trait Backend: Fleet {
     /// Why a restarted member does not count as back yet.
-    type Missing: Send;
+    type NotReadyReason: Send;
 
     /// The number of all servers of the cluster.
-    fn servers(&self) -> usize;
+    fn server_count(&self) -> usize;
     async fn restart(&self, server: &str, survey: &Self::Survey) -> Result<(), Self::Error>;
     /// Whether the member has caught up, and is connected both ways with all that answered `before`.
-    async fn is_back(&self, server: &str, before: &Self::Survey) -> Result<(), Self::Missing>;
+    async fn check_ready_after_restart(&self, server: &str, before: &Self::Survey) -> Result<(), Self::NotReadyReason>;
     /// An error if a peer port is closed between the member and those that answered `before`.
-    async fn check_ports(&self, _server: &str, _before: &Self::Survey) -> Result<(), Self::Error> {
+    async fn check_peer_ports(&self, _server: &str, _before: &Self::Survey) -> Result<(), Self::Error> {
         Ok(())
     }
     /// Reports that the member is back.
-    fn report_back(&self, server: &str, after: Duration);
+    fn report_restarted(&self, server: &str, after: Duration);
     /// The error for a member that is not back in time.
-    fn not_back_error(&self, server: &str, last: Self::Missing) -> Self::Error;
+    fn restart_timeout_error(&self, server: &str, last: Self::NotReadyReason) -> Self::Error;
 }
 
 /// Restarts the members of these servers one at a time, the leader last. If one does not come back, no other one is restarted.
 ///
 /// # Errors
 /// [`MaintenanceError`].
-pub async fn restart<B: Backend>(
+pub async fn rolling_restart<B: Backend>(
     backend: &B,
     session: &Session,
     mut servers: BTreeSet<String>,
-    limits: &Limits,
+    limits: &CallLimits,
 ) -> Result<(), MaintenanceError<B::Error>> {
-    while let Some(server) = next(backend, &servers).await? {
+    while let Some(server) = next_server_to_restart(backend, &servers).await? {
         if restart_one(backend, session, &server, servers.len() > 1, limits).await? {
             servers.remove(&server);
         }
@@ -64,15 +64,15 @@ pub async fn restart<B: Backend>(
     Ok(())
 }
 
-async fn next<B: Backend>(
+async fn next_server_to_restart<B: Backend>(
     backend: &B,
     servers: &BTreeSet<String>,
 ) -> Result<Option<String>, MaintenanceError<B::Error>> {
     if servers.len() < 2 {
         return Ok(servers.first().cloned());
     }
-    let survey = backend.survey(None).await.map_err(MaintenanceError::Step)?;
-    let list = backend.list(&survey.ok_or(MaintenanceError::NoQuorum)?);
+    let survey = backend.survey(None).await.map_err(MaintenanceError::StepFailed)?;
+    let list = backend.member_list(&survey.ok_or(MaintenanceError::NoQuorum)?);
     let leader = list.entries.iter().find(|one| Some(one.id) == list.leader_id);
     let leader = leader.and_then(|one| one.server.as_ref());
     Ok(servers.iter().find(|server| Some(*server) != leader).cloned())
@@ -84,27 +84,29 @@ async fn restart_one<B: Backend>(
     session: &Session,
     server: &str,
     others_await_restart: bool,
-    limits: &Limits,
+    limits: &CallLimits,
 ) -> Result<bool, MaintenanceError<B::Error>> {
-    let patience = limits.deadline.min(Instant::now() + PATIENCE);
-    let mut waited = Waited::from_now();
+    let patience = limits.deadline.min(Instant::now() + HEALTH_TIMEOUT);
+    let mut waited = StaleConnectionTimer::start();
     let mut memory = RunMemory {
         others_await_restart,
         ..RunMemory::default()
     };
     loop {
-        let (turn, survey) = take_turn(backend, session, Some(server), limits).await?;
-        let list = backend.list(&survey);
-        let refused = |refusal| MaintenanceError::Refused {
+        let (turn, survey) = take_turn_and_survey(backend, session, Some(server), limits).await?;
+        let list = backend.member_list(&survey);
+        let refused = |refusal| MaintenanceError::RestartRefused {
             server: server.to_owned(),
             refusal,
-            down: list.unhealthy_servers(),
+            unhealthy_servers: list.unhealthy_servers(),
         };
-        let outcome = match decide(&list, backend.servers(), &mut memory) {
-            Step::InstallAndStart(StartMode::Restart) => match compare_once(backend, session, &survey).await {
-                Compared::Same => perform(backend, server, &survey, limits).await.map(|()| Some(true)),
-                Compared::Different(found) => Err(refused(MemberRefusal::DataDiffers(found))),
-                Compared::SurveyOutdated => Ok(None),
+        let outcome = match decide_restart_step(&list, backend.server_count(), &mut memory) {
+            Step::InstallAndStart(StartMode::Restart) => match compare_data_once(backend, session, &survey).await {
+                DataComparison::Same => restart_and_wait(backend, server, &survey, limits)
+                    .await
+                    .map(|()| Some(true)),
+                DataComparison::Different(found) => Err(refused(MemberRefusal::DataDiffers(found))),
+                DataComparison::SurveyOutdated => Ok(None),
             },
             Step::LetOthersRestartFirst => Ok(Some(false)),
             Step::MoveLeader => {
@@ -114,19 +116,19 @@ async fn restart_one<B: Backend>(
             }
             Step::Refuse(refusal) if refusal.is_transient() && Instant::now() < patience => Ok(None),
             Step::Refuse(refusal) => Err(refused(refusal)),
-            _ => Err(MaintenanceError::Unfinished(server.to_owned())),
+            _ => Err(MaintenanceError::MembershipChangePending(server.to_owned())),
         };
         turn.end().await;
         if let Some(restarted) = outcome? {
             return Ok(restarted);
         }
         waited.run_if_due(backend.close_stale_connections(None)).await;
-        limits.pause(AGAIN).await?;
+        limits.pause(RETRY_INTERVAL).await?;
     }
 }
 
 /// The next step of a member that must restart although its files are up to date.
-fn decide(list: &MemberList, servers: usize, memory: &mut RunMemory) -> Step {
+fn decide_restart_step(list: &MemberList, servers: usize, memory: &mut RunMemory) -> Step {
     // A member that does not answer counts with the version of the others.
     let minor = list.own_entry().and_then(|own| own.minor_version);
     let desired = DesiredMember {
@@ -148,30 +150,35 @@ fn decide(list: &MemberList, servers: usize, memory: &mut RunMemory) -> Step {
 }
 
 /// The turn lasts until the member is back: only then may the next one restart.
-async fn perform<B: Backend>(
+async fn restart_and_wait<B: Backend>(
     backend: &B,
     server: &str,
     survey: &B::Survey,
-    limits: &Limits,
+    limits: &CallLimits,
 ) -> Result<(), MaintenanceError<B::Error>> {
-    let (began, mut waited) = (Instant::now(), Waited::from_now());
-    backend.restart(server, survey).await.map_err(MaintenanceError::Step)?;
+    let (began, mut waited) = (Instant::now(), StaleConnectionTimer::start());
+    backend
+        .restart(server, survey)
+        .await
+        .map_err(MaintenanceError::StepFailed)?;
     let mut dialled = Instant::now();
-    while let Err(last) = backend.is_back(server, survey).await {
-        let is_over = limits.remaining().is_zero();
-        if is_over || dialled.elapsed() >= DIAL_AFTER {
+    while let Err(last) = backend.check_ready_after_restart(server, survey).await {
+        let is_over = limits.time_remaining().is_zero();
+        if is_over || dialled.elapsed() >= PORT_CHECK_INTERVAL {
             backend
-                .check_ports(server, survey)
+                .check_peer_ports(server, survey)
                 .await
-                .map_err(MaintenanceError::Step)?;
+                .map_err(MaintenanceError::StepFailed)?;
             dialled = Instant::now();
         }
         if is_over {
-            return Err(MaintenanceError::Step(backend.not_back_error(server, last)));
+            return Err(MaintenanceError::StepFailed(
+                backend.restart_timeout_error(server, last),
+            ));
         }
         waited.run_if_due(backend.close_stale_connections(None)).await;
-        limits.pause(SOON).await?;
+        limits.pause(RECOVERY_POLL_INTERVAL).await?;
     }
-    backend.report_back(server, began.elapsed());
+    backend.report_restarted(server, began.elapsed());
     Ok(())
 }

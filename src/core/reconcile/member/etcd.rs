@@ -5,13 +5,16 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::{AGAIN, DesiredState, Effect, Kind, ReconcileMemberError, Run, Up};
+use super::{
+    DesiredState, DisruptiveEffect, MemberKind, MemberReconciler, RETRY_INTERVAL, ReconcileMemberError,
+    ReconciledMember,
+};
 use crate::core::membership::member::{
     AdoptionStage, ClusterVersions, DataDirState, MemberRefusal, MemberServiceState, ObservedCluster, ObservedMember,
     Operation, OwnershipEvidence, RunMemory, Step, may_start_without_turn, next_step,
 };
 use crate::core::membership::quorum;
-use crate::core::reconcile::limits::{Limits, PATIENCE};
+use crate::core::reconcile::limits::{CallLimits, HEALTH_TIMEOUT};
 use crate::core::reconcile::session::Session;
 
 /// Performs the operations. It decides nothing.
@@ -23,50 +26,50 @@ pub trait Backend: super::Backend {
         seen: &Self::ServerObservation,
     ) -> Result<Option<Self::ServerObservation>, Self::Error>;
     /// Whether the member's log holds entries that the wanted version can't read.
-    async fn has_old_entries(&self, seen: &Self::ServerObservation) -> Result<bool, Self::Error>;
+    async fn has_unreadable_log_entries(&self, seen: &Self::ServerObservation) -> Result<bool, Self::Error>;
     /// The minor version that the member runs, or ran last. It has to be known also if the member does not answer.
-    async fn present_minor(&self, seen: &Self::ServerObservation) -> Result<Option<u64>, Self::Error>;
+    async fn current_minor_version(&self, seen: &Self::ServerObservation) -> Result<Option<u64>, Self::Error>;
     /// Asks all members about their versions. `from`: the minor version that this member is to go back from.
-    async fn versions(&self, from: Option<u64>) -> Result<ClusterVersions, Self::Error>;
+    async fn query_versions(&self, from: Option<u64>) -> Result<ClusterVersions, Self::Error>;
     /// Begins the cluster's downgrade to the wanted version, or cancels the one that has begun.
     async fn set_downgrade(&self, begins: bool) -> Result<(), Self::Error>;
     /// Asks other machines about the member whose data the server has.
-    async fn inquire(
+    async fn query_data_ownership(
         &self,
         seen: &Self::ServerObservation,
         survey: Option<&Self::Survey>,
     ) -> Result<OwnershipEvidence, Self::Error>;
     /// Gives the data to the member's user, and writes the cluster's token. `has_quorum`: a quorum has confirmed the data's IDs.
-    async fn write_token(&self, seen: &Self::ServerObservation, has_quorum: bool) -> Result<(), Self::Error>;
-    async fn renew(&self, seen: &Self::ServerObservation) -> Result<Self::ServerObservation, Self::Error>;
+    async fn write_cluster_token(&self, seen: &Self::ServerObservation, has_quorum: bool) -> Result<(), Self::Error>;
+    async fn renew_certificates(&self, seen: &Self::ServerObservation) -> Result<Self::ServerObservation, Self::Error>;
     /// Stops the member, and leaves everything of it where it is.
     async fn stop(&self) -> Result<(), Self::Error>;
     /// Has the member connect to its peers where they are now.
-    async fn redial(&self) -> Result<(), Self::Error>;
+    async fn redial_moved_peers(&self) -> Result<(), Self::Error>;
     /// Stops the member's foreign service, and starts the member with the same data.
-    async fn adopt(
+    async fn adopt_from_foreign_service(
         &self,
         seen: &Self::ServerObservation,
         survey: Option<&Self::Survey>,
     ) -> Result<Self::ServerObservation, Self::Error>;
     /// Returns the member to its foreign service. `Ok` has the error that says so. Fails if its peer URL may have changed.
-    async fn go_back(&self, seen: &Self::ServerObservation) -> Result<Self::Error, Self::Error>;
+    async fn revert_adoption(&self, seen: &Self::ServerObservation) -> Result<Self::Error, Self::Error>;
     /// Makes the member's name its peer URL, if the others can connect to it by that. Returns whether that changed anything.
-    async fn rename(&self, survey: &Self::Survey) -> Result<bool, Self::Error>;
+    async fn set_stable_peer_url(&self, survey: &Self::Survey) -> Result<bool, Self::Error>;
     /// Gives the member the peer URLs again that it had in `survey`.
-    async fn undo_rename(&self, survey: &Self::Survey);
+    async fn restore_peer_urls(&self, survey: &Self::Survey);
     /// Writes down that the member was adopted.
-    async fn end_adoption(&self) -> Result<(), Self::Error>;
+    async fn finish_adoption(&self) -> Result<(), Self::Error>;
     /// The servers of the healthy members that refuse a connection from this server to their peer port.
-    async fn closed_peers(&self, survey: &Self::Survey) -> Vec<String>;
+    async fn peers_refusing_connection(&self, survey: &Self::Survey) -> Vec<String>;
     /// Whether this member refuses such a connection from a server that has no healthy member.
-    async fn is_closed_to_others(&self, survey: &Self::Survey) -> bool;
+    async fn refuses_joining_servers(&self, survey: &Self::Survey) -> bool;
     /// Adds the member as a learner, and waits until the others can resolve its name.
     async fn add_learner(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
     /// Adds the wanted peer URL to those that the member list has of this member.
-    async fn add_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
+    async fn add_peer_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
     /// Makes the wanted peer URL the only one.
-    async fn settle_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
+    async fn remove_old_peer_urls(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
 }
 
 /// Brings an etcd member up.
@@ -77,106 +80,115 @@ pub async fn reconcile_member<B: Backend>(
     backend: &B,
     session: &Arc<Session>,
     desired: &DesiredState,
-    limits: &Limits,
-) -> Result<Up<B>, ReconcileMemberError<B::Error>> {
-    super::reconcile_member(Etcd, backend, session, desired, limits).await
+    limits: &CallLimits,
+) -> Result<ReconciledMember<B>, ReconcileMemberError<B::Error>> {
+    super::reconcile_member(EtcdMemberKind, backend, session, desired, limits).await
 }
 
-struct Etcd;
+struct EtcdMemberKind;
 
 #[async_trait]
-impl<B: Backend> Kind<B> for Etcd {
+impl<B: Backend> MemberKind<B> for EtcdMemberKind {
     type Operation = Operation;
-    const RESTARTS_RECONNECT: bool = false;
-    const HAS_STATE_IF_STOPPED: bool = true;
-    const MAY_END_WHILE_STARTING: bool = false;
+    const PEERS_RECONNECT_ON_RESTART: bool = false;
+    const SAVES_STATE_IF_INTERRUPTED: bool = true;
+    const MAY_EXIT_WHILE_STARTING: bool = false;
 
-    fn effect(operation: &Operation) -> Option<Effect> {
+    fn disruptive_effect(operation: &Operation) -> Option<DisruptiveEffect> {
         match operation {
-            Operation::AdoptFromForeignService | Operation::BeginDowngrade => Some(Effect::Restart),
-            Operation::AddLearner => Some(Effect::Join),
+            Operation::AdoptFromForeignService | Operation::BeginDowngrade => Some(DisruptiveEffect::Restart),
+            Operation::AddLearner => Some(DisruptiveEffect::Join),
             _ => None,
         }
     }
 
-    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, ReconcileMemberError<B::Error>> {
-        let observed = run.prepared().await?;
-        run.memory.others_await_restart = run.others_wait();
-        run.memory.restart_must_precede_joins = observed.adoption.is_some();
-        run.memory.servers_refusing_connections.clear();
+    async fn decide(&mut self, run: &mut MemberReconciler<'_, B>) -> Result<Step, ReconcileMemberError<B::Error>> {
+        let observed = run.prepare_decision_input().await?;
+        run.run_memory.others_await_restart = run.others_await_restart();
+        run.run_memory.restart_must_precede_joins = observed.adoption.is_some();
+        run.run_memory.servers_refusing_connections.clear();
         run.refresh_member_versions().await?;
-        let step = next_step(&observed, &run.memory, &run.desired.member);
-        run.dial_before(&step).await;
-        if !run.memory.servers_refusing_connections.is_empty()
-            || (step == Step::ObserveCluster && run.glance(&observed).await?)
+        let step = next_step(&observed, &run.run_memory, &run.desired.member);
+        run.probe_peer_ports_for_join(&step).await;
+        if !run.run_memory.servers_refusing_connections.is_empty()
+            || (step == Step::ObserveCluster && run.try_survey_without_turn(&observed).await?)
         {
-            return Ok(next_step(&observed, &run.memory, &run.desired.member));
+            return Ok(next_step(&observed, &run.run_memory, &run.desired.member));
         }
         Ok(step)
     }
 
     async fn perform(
         &mut self,
-        run: &mut Run<'_, B>,
+        run: &mut MemberReconciler<'_, B>,
         operation: Operation,
     ) -> Result<(), ReconcileMemberError<B::Error>> {
         let backend = run.backend;
         match operation {
-            Operation::RenewCertificates => run.observation = backend.renew(&run.observation).await?,
+            Operation::RenewCertificates => run.observation = backend.renew_certificates(&run.observation).await?,
             Operation::QueryDataOwnership => {
                 run.take_turn_and_survey().await?;
-                run.memory.ownership_evidence = Some(backend.inquire(&run.observation, run.survey.as_ref()).await?);
+                run.run_memory.ownership_evidence = Some(
+                    backend
+                        .query_data_ownership(&run.observation, run.survey.as_ref())
+                        .await?,
+                );
             }
-            Operation::WriteClusterToken => run.write_token().await?,
+            Operation::WriteClusterToken => run.write_cluster_token().await?,
             Operation::StopForExpiredCa => {
                 backend.stop().await?;
                 run.observation = backend.observe().await?;
-                run.memory.cluster = None;
+                run.run_memory.cluster = None;
             }
             Operation::AdoptFromForeignService => {
-                run.may_restart()?;
-                let survey = run.use_survey();
-                run.observation = backend.adopt(&run.observation, survey.as_ref()).await?;
-                (run.memory.reported_role, run.memory.adoption_handover_done) = (None, true);
+                run.begin_restart()?;
+                let survey = run.take_survey();
+                run.observation = backend
+                    .adopt_from_foreign_service(&run.observation, survey.as_ref())
+                    .await?;
+                (run.run_memory.reported_role, run.run_memory.adoption_handover_done) = (None, true);
             }
             Operation::RevertAdoption => {
-                let went_back = backend.go_back(&run.observation).await?;
-                if run.memory.adoption_handover_done {
+                let went_back = backend.revert_adoption(&run.observation).await?;
+                if run.run_memory.adoption_handover_done {
                     return Err(went_back.into());
                 }
                 run.observation = backend.observe().await?;
-                run.memory.cluster = None;
+                run.run_memory.cluster = None;
             }
             Operation::BeginDowngrade | Operation::CancelDowngrade => {
-                run.use_survey();
+                run.take_survey();
                 backend.set_downgrade(operation == Operation::BeginDowngrade).await?;
-                run.memory.began_or_canceled_downgrade = true;
+                run.run_memory.began_or_canceled_downgrade = true;
             }
-            Operation::SetStablePeerUrl => run.rename().await?,
-            Operation::RedialMovedPeers => run.redial().await?,
+            Operation::SetStablePeerUrl => run.set_stable_peer_url().await?,
+            Operation::RedialMovedPeers => run.redial_moved_peers().await?,
             Operation::AddLearner => {
-                if let Some(survey) = run.use_survey() {
+                if let Some(survey) = run.take_survey() {
                     backend.add_learner(&survey).await?;
                 }
             }
             Operation::AddPeerUrl => {
-                if let Some(survey) = run.use_survey().filter(|survey| backend.list(survey).own_id.is_some()) {
-                    backend.add_url(&survey).await?;
-                    run.memory.added_peer_url = true;
+                if let Some(survey) = run
+                    .take_survey()
+                    .filter(|survey| backend.member_list(survey).own_id.is_some())
+                {
+                    backend.add_peer_url(&survey).await?;
+                    run.run_memory.added_peer_url = true;
                 }
             }
             Operation::RemoveOldPeerUrls => {
-                if let Some(survey) = run.use_survey() {
-                    run.verify(false).await?;
-                    backend.settle_url(&survey).await?;
+                if let Some(survey) = run.take_survey() {
+                    run.verify_peer_connections(false).await?;
+                    backend.remove_old_peer_urls(&survey).await?;
                 }
             }
             Operation::CountStartedInitialMembers => {
                 let started = backend.count_started_initial_members().await;
-                run.memory.initial_members_started = Some(started);
+                run.run_memory.initial_members_started = Some(started);
                 // A member that came back may be in a cluster that has few of its founders left.
                 if started < quorum(run.desired.member.initial_member_count)
-                    && let Ok(status) = backend.query_status(run.memory.accepted_moved_data).await?
+                    && let Ok(status) = backend.query_status(run.run_memory.accepted_moved_data).await?
                 {
                     run.record_status(status).await;
                 }
@@ -186,44 +198,45 @@ impl<B: Backend> Kind<B> for Etcd {
     }
 }
 
-impl<B: Backend> Run<'_, B> {
+impl<B: Backend> MemberReconciler<'_, B> {
     /// The observed state. The program for a restart is brought before this member takes its turn.
-    async fn prepared(&mut self) -> Result<ObservedMember, ReconcileMemberError<B::Error>> {
-        let mut observed = self.backend.observed(&self.observation);
+    async fn prepare_decision_input(&mut self) -> Result<ObservedMember, ReconcileMemberError<B::Error>> {
+        let mut observed = self.backend.decision_input(&self.observation);
         let restarts = observed.restart_needed && observed.service == MemberServiceState::Running;
         if restarts || observed.adoption == Some(AdoptionStage::ForeignServiceRunning) {
             self.announce_restart();
             if let Some(seen) = self.backend.fetch_binary(&self.observation).await? {
                 self.observation = seen;
-                observed = self.backend.observed(&self.observation);
+                observed = self.backend.decision_input(&self.observation);
             }
         } else if observed.last_minor_version.is_none() {
-            self.memory.previous_minor_version = None;
+            self.run_memory.previous_minor_version = None;
             return Ok(observed);
         }
         // A member that is adopted keeps its minor version.
         if observed.adoption.is_some() {
-            self.memory.has_unreadable_log_entries = Some(false);
-        } else if self.memory.has_unreadable_log_entries.is_none() {
+            self.run_memory.has_unreadable_log_entries = Some(false);
+        } else if self.run_memory.has_unreadable_log_entries.is_none() {
             let (wanted, present) = (
                 self.desired.member.minor_version,
-                self.backend.present_minor(&self.observation).await?,
+                self.backend.current_minor_version(&self.observation).await?,
             );
             // A member that has just been started may have no process yet.
-            let present = present.or(self.memory.previous_minor_version);
-            self.memory.previous_minor_version = present.filter(|present| present.abs_diff(wanted) == 1);
-            self.memory.has_unreadable_log_entries = Some(self.backend.has_old_entries(&self.observation).await?);
+            let present = present.or(self.run_memory.previous_minor_version);
+            self.run_memory.previous_minor_version = present.filter(|present| present.abs_diff(wanted) == 1);
+            self.run_memory.has_unreadable_log_entries =
+                Some(self.backend.has_unreadable_log_entries(&self.observation).await?);
         }
         Ok(observed)
     }
 
     /// Only a connection shows whether a join needs a wider listener: behind a NAT, the private address is enough.
-    async fn dial_before(&mut self, step: &Step) {
+    async fn probe_peer_ports_for_join(&mut self, step: &Step) {
         let Some(survey) = &self.survey else { return };
-        self.memory.servers_refusing_connections = match step {
-            Step::Perform(Operation::AddLearner) => self.backend.closed_peers(survey).await,
+        self.run_memory.servers_refusing_connections = match step {
+            Step::Perform(Operation::AddLearner) => self.backend.peers_refusing_connection(survey).await,
             Step::Refuse(MemberRefusal::OthersMustJoinFirst { .. })
-                if self.backend.is_closed_to_others(survey).await =>
+                if self.backend.refuses_joining_servers(survey).await =>
             {
                 vec![self.desired.server.clone()]
             }
@@ -233,12 +246,12 @@ impl<B: Backend> Run<'_, B> {
 
     /// A running member is asked under the lock. A stopped one may start without its turn.
     async fn refresh_member_versions(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let is_due = self.memory.cluster.is_some()
-            || self.backend.observed(&self.observation).service != MemberServiceState::Running;
-        self.memory.reported_versions = match self.memory.previous_minor_version.filter(|_| is_due) {
+        let is_due = self.run_memory.cluster.is_some()
+            || self.backend.decision_input(&self.observation).service != MemberServiceState::Running;
+        self.run_memory.reported_versions = match self.run_memory.previous_minor_version.filter(|_| is_due) {
             Some(from) => Some(
                 self.backend
-                    .versions((from > self.desired.member.minor_version).then_some(from))
+                    .query_versions((from > self.desired.member.minor_version).then_some(from))
                     .await?,
             ),
             None => None,
@@ -247,14 +260,14 @@ impl<B: Backend> Run<'_, B> {
     }
 
     /// Closing the old connections ends the quorum if the new paths don't work, as when the preflight is switched off.
-    async fn redial(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+    async fn redial_moved_peers(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let (backend, seen) = (self.backend, &self.session.observations);
         if !seen.had_quorum_before_rerouting() && backend.survey(None).await?.is_some() {
-            seen.note_quorum_before_rerouting();
+            seen.record_quorum_before_rerouting();
         }
-        backend.redial().await?;
-        self.memory.redialed_moved_peers = true;
-        let until = Instant::now() + PATIENCE.min(self.limits.remaining());
+        backend.redial_moved_peers().await?;
+        self.run_memory.redialed_moved_peers = true;
+        let until = Instant::now() + HEALTH_TIMEOUT.min(self.limits.time_remaining());
         while seen.had_quorum_before_rerouting() && backend.survey(None).await?.is_none() {
             if Instant::now() >= until {
                 return Err(ReconcileMemberError::Refused(
@@ -262,73 +275,79 @@ impl<B: Backend> Run<'_, B> {
                     None,
                 ));
             }
-            self.limits.pause(AGAIN).await.map_err(|_| self.stopped())?;
+            self.limits
+                .pause(RETRY_INTERVAL)
+                .await
+                .map_err(|_| self.interrupted_error())?;
         }
         Ok(())
     }
 
-    async fn write_token(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+    async fn write_cluster_token(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let (backend, has_quorum) = (
             self.backend,
-            matches!(self.memory.cluster, Some(ObservedCluster::HasLeader(_))),
+            matches!(self.run_memory.cluster, Some(ObservedCluster::HasLeader(_))),
         );
         // It changes no list, and others that are to make the quorum may wait for their turn.
         self.end_turn().await;
-        let before = backend.observed(&self.observation);
+        let before = backend.decision_input(&self.observation);
         if let Some(seen) = backend.fetch_binary(&self.observation).await? {
             self.observation = seen;
         }
-        backend.write_token(&self.observation, has_quorum).await?;
+        backend.write_cluster_token(&self.observation, has_quorum).await?;
         self.observation = backend.observe().await?;
-        if backend.observed(&self.observation).cluster_token.is_none() {
-            return Err(backend.still_differs_error(&self.observation).into());
+        if backend.decision_input(&self.observation).cluster_token.is_none() {
+            return Err(backend.persistent_drift_error(&self.observation).into());
         }
-        self.memory.accepted_moved_data = before.data == DataDirState::MemberData
+        self.run_memory.accepted_moved_data = before.data == DataDirState::MemberData
             && before.service != MemberServiceState::Running
             && !before.token_file_is_damaged;
-        self.memory.cluster_is_known_to_exist |= has_quorum;
+        self.run_memory.cluster_is_known_to_exist |= has_quorum;
         Ok(())
     }
 
     /// Looks at the cluster while another member may have the turn, if that is enough for what comes next.
-    async fn glance(&mut self, observed: &ObservedMember) -> Result<bool, ReconcileMemberError<B::Error>> {
+    async fn try_survey_without_turn(
+        &mut self,
+        observed: &ObservedMember,
+    ) -> Result<bool, ReconcileMemberError<B::Error>> {
         let goes_on =
             |memory: &RunMemory, cluster| may_start_without_turn(observed, memory, &self.desired.member, cluster);
-        if self.turn.is_some() || !goes_on(&self.memory, ObservedCluster::NoQuorum) {
+        if self.turn.is_some() || !goes_on(&self.run_memory, ObservedCluster::NoQuorum) {
             return Ok(false);
         }
         let survey = self.backend.survey(Some(self.desired.server.as_str())).await?;
-        if !goes_on(&self.memory, self.cluster(survey.as_ref())) {
+        if !goes_on(&self.run_memory, self.observed_cluster_from_survey(survey.as_ref())) {
             return Ok(false);
         }
-        self.saw(survey.as_ref());
+        self.record_survey(survey.as_ref());
         Ok(true)
     }
 
     /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its previous one.
-    async fn rename(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+    async fn set_stable_peer_url(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.take_turn_and_survey().await?;
-        if self.backend.observed(&self.observation).adoption == Some(AdoptionStage::HandoverBegun) {
+        if self.backend.decision_input(&self.observation).adoption == Some(AdoptionStage::HandoverBegun) {
             return Ok(());
         }
-        self.memory.adoption_handover_done = false;
-        let Some(survey) = self.use_survey() else {
+        self.run_memory.adoption_handover_done = false;
+        let Some(survey) = self.take_survey() else {
             return Err(ReconcileMemberError::Refused(MemberRefusal::NoQuorum, None));
         };
-        if self.backend.list(&survey).own_id.is_none() {
+        if self.backend.member_list(&survey).own_id.is_none() {
             return Err(ReconcileMemberError::Refused(MemberRefusal::RunningButNotListed, None));
         }
-        if self.backend.rename(&survey).await?
-            && let Err(obstacle) = self.verify(false).await
+        if self.backend.set_stable_peer_url(&survey).await?
+            && let Err(obstacle) = self.verify_peer_connections(false).await
         {
-            self.backend.undo_rename(&survey).await;
+            self.backend.restore_peer_urls(&survey).await;
             return Err(obstacle);
         }
-        self.backend.end_adoption().await?;
+        self.backend.finish_adoption().await?;
         self.observation = self.backend.observe().await?;
         // Its connections are verified once more at the end, with the certificate that stays.
-        self.memory.needs_verification = true;
-        self.memory.reported_role = None;
+        self.run_memory.needs_verification = true;
+        self.run_memory.reported_role = None;
         Ok(())
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 
-use super::admin::Admin;
+use super::admin::EtcdAdmin;
 use crate::core::membership::member::MemberRefusal;
 
 /// No request fails: a server that can't be asked is left out. A question has a default for callers whose loop never asks it.
 /// Each default is the cautious answer: with it a loop waits or refuses.
 #[async_trait]
-pub trait Fleet: Admin {
+pub trait Fleet: EtcdAdmin {
     /// Closes stale connections on all servers. They could keep members unhealthy for minutes. `survey` names the members, if the caller has one.
     async fn close_stale_connections(&self, survey: Option<&Self::Survey>);
 
@@ -21,7 +21,7 @@ pub trait Fleet: Admin {
 
     /// Logs that the member begins to wait. Returns whether the missing members stay down: their servers are not reached, or their services do
     /// not run and this run does not start them (`coming`).
-    async fn others_stay_down(&self, _refusal: &MemberRefusal, _coming: &BTreeSet<String>) -> bool {
+    async fn missing_members_stay_down(&self, _refusal: &MemberRefusal, _coming: &BTreeSet<String>) -> bool {
         false
     }
 
@@ -41,5 +41,5 @@ pub trait Fleet: Admin {
 pub struct UnusedServers {
     pub servers: BTreeSet<String>,
     /// Whether a member rests on one of them.
-    pub rests: bool,
+    pub has_stopped_member: bool,
 }

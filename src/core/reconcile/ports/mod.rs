@@ -5,5 +5,5 @@
 mod admin;
 mod fleet;
 
-pub use admin::{Admin, Compared, RemoveMember, compare_once, survey_under_lock};
+pub use admin::{DataComparison, EtcdAdmin, RemoveMember, compare_data_once, survey_under_lock};
 pub use fleet::{Fleet, UnusedServers};

@@ -3,40 +3,40 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use super::locked;
+use super::lock_ignoring_poison;
 
 #[derive(Default)]
-pub struct Joins {
+pub struct PendingJoins {
     /// Those that wait for no restart of another member.
-    under_way: Mutex<BTreeSet<String>>,
+    unblocked_members: Mutex<BTreeSet<String>>,
 }
 
-impl Joins {
-    pub fn any_is_under_way(&self) -> bool {
-        !locked(&self.under_way).is_empty()
+impl PendingJoins {
+    pub fn is_any_in_progress(&self) -> bool {
+        !lock_ignoring_poison(&self.unblocked_members).is_empty()
     }
 
     /// A member is to join, as long as the result is kept.
-    pub fn begin(self: &Arc<Self>, member: &str) -> Joining {
-        let joining = Joining {
+    pub fn begin(self: &Arc<Self>, member: &str) -> JoinGuard {
+        let joining = JoinGuard {
             joins: Arc::clone(self),
             member: member.to_owned(),
         };
-        joining.set_held_up(false);
+        joining.set_blocked(false);
         joining
     }
 }
 
 /// A member that is to join.
-pub struct Joining {
-    joins: Arc<Joins>,
+pub struct JoinGuard {
+    joins: Arc<PendingJoins>,
     member: String,
 }
 
-impl Joining {
+impl JoinGuard {
     /// A join that is held up waits for restarts, so no restart may wait for it.
-    pub fn set_held_up(&self, is_held_up: bool) {
-        let mut under_way = locked(&self.joins.under_way);
+    pub fn set_blocked(&self, is_held_up: bool) {
+        let mut under_way = lock_ignoring_poison(&self.joins.unblocked_members);
         match is_held_up {
             true => under_way.remove(&self.member),
             false => under_way.insert(self.member.clone()),
@@ -44,8 +44,8 @@ impl Joining {
     }
 }
 
-impl Drop for Joining {
+impl Drop for JoinGuard {
     fn drop(&mut self) {
-        self.set_held_up(true);
+        self.set_blocked(true);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use super::locked;
+use super::lock_ignoring_poison;
 
 #[derive(Default)]
 pub struct MemberFailures {
@@ -12,38 +12,40 @@ pub struct MemberFailures {
 
 #[derive(Default)]
 struct MemberFailuresState {
-    failed: BTreeSet<String>,
-    overdue: Option<String>,
+    failed_members: BTreeSet<String>,
+    overdue_member: Option<String>,
 }
 
 impl MemberFailures {
     pub(super) fn clear(&self) {
-        *locked(&self.state) = MemberFailuresState::default();
+        *lock_ignoring_poison(&self.state) = MemberFailuresState::default();
     }
 
     /// The member has the turn, and has not become healthy in the usual time.
-    pub fn note_overdue(&self, member: &str) {
-        locked(&self.state).overdue.get_or_insert_with(|| member.to_owned());
+    pub fn record_overdue(&self, member: &str) {
+        lock_ignoring_poison(&self.state)
+            .overdue_member
+            .get_or_insert_with(|| member.to_owned());
     }
 
     /// The call that brings this member up has ended.
-    pub fn note_end(&self, member: &str, is_up: bool) {
-        let mut facts = locked(&self.state);
+    pub fn record_reconcile_result(&self, member: &str, is_up: bool) {
+        let mut facts = lock_ignoring_poison(&self.state);
         if is_up {
-            facts.failed.remove(member);
-            facts.overdue.take_if(|overdue| overdue == member);
+            facts.failed_members.remove(member);
+            facts.overdue_member.take_if(|overdue| overdue == member);
         } else {
-            facts.failed.insert(member.to_owned());
+            facts.failed_members.insert(member.to_owned());
         }
     }
 
     /// The first member that kept the turn for long, and has not come up since.
-    pub fn overdue(&self) -> Option<String> {
-        locked(&self.state).overdue.clone()
+    pub fn overdue_member(&self) -> Option<String> {
+        lock_ignoring_poison(&self.state).overdue_member.clone()
     }
 
     /// The members whose calls have failed.
-    pub fn failed(&self) -> BTreeSet<String> {
-        locked(&self.state).failed.clone()
+    pub fn failed_members(&self) -> BTreeSet<String> {
+        lock_ignoring_poison(&self.state).failed_members.clone()
     }
 }

@@ -3,53 +3,57 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use super::locked;
+use super::lock_ignoring_poison;
 
 #[derive(Default)]
-pub struct Restarts {
+pub struct PendingRestarts {
     state: Mutex<PendingRestartsState>,
 }
 
 #[derive(Default)]
 struct PendingRestartsState {
-    waiting: BTreeSet<String>,
+    waiting_members: BTreeSet<String>,
     /// Those of them that let the others go first.
-    yielding: BTreeSet<String>,
+    yielding_members: BTreeSet<String>,
     /// The members whose programs are not on their servers yet.
-    fetching: BTreeSet<String>,
+    members_fetching_binary: BTreeSet<String>,
     /// The member that did not come back, or did not get its program.
-    failed: Option<String>,
+    failed_member: Option<String>,
 }
 
-impl Restarts {
-    pub(super) fn forget_failure(&self) {
-        locked(&self.state).failed = None;
+impl PendingRestarts {
+    pub(super) fn clear_failed_member(&self) {
+        lock_ignoring_poison(&self.state).failed_member = None;
     }
 
     /// Whether any member waits to be restarted.
-    pub fn any_waits(&self) -> bool {
-        !locked(&self.state).waiting.is_empty()
+    pub fn is_any_pending(&self) -> bool {
+        !lock_ignoring_poison(&self.state).waiting_members.is_empty()
     }
 
     /// Whether members wait to be restarted, and this one is not one of them.
-    pub fn only_others_wait(&self, member: &str) -> bool {
-        let facts = locked(&self.state);
-        !facts.waiting.is_empty() && !facts.waiting.contains(member)
+    pub fn are_only_others_pending(&self, member: &str) -> bool {
+        let facts = lock_ignoring_poison(&self.state);
+        !facts.waiting_members.is_empty() && !facts.waiting_members.contains(member)
     }
 
     /// A member waits to be restarted, as long as the result is kept.
-    pub fn begin_waiting(self: &Arc<Self>, member: &str) -> Restarting {
-        locked(&self.state).waiting.insert(member.to_owned());
-        Restarting {
+    pub fn begin_waiting(self: &Arc<Self>, member: &str) -> RestartGuard {
+        lock_ignoring_poison(&self.state)
+            .waiting_members
+            .insert(member.to_owned());
+        RestartGuard {
             restarts: Arc::clone(self),
             member: member.to_owned(),
         }
     }
 
     /// A member's program is on its way, until the result is ended or dropped.
-    pub fn begin_fetching(self: &Arc<Self>, member: &str) -> Fetching {
-        locked(&self.state).fetching.insert(member.to_owned());
-        Fetching {
+    pub fn begin_binary_fetch(self: &Arc<Self>, member: &str) -> BinaryFetchGuard {
+        lock_ignoring_poison(&self.state)
+            .members_fetching_binary
+            .insert(member.to_owned());
+        BinaryFetchGuard {
             restarts: Arc::clone(self),
             member: member.to_owned(),
         }
@@ -57,69 +61,71 @@ impl Restarts {
 }
 
 /// A member whose program is on its way to its server.
-pub struct Fetching {
-    restarts: Arc<Restarts>,
+pub struct BinaryFetchGuard {
+    restarts: Arc<PendingRestarts>,
     member: String,
 }
 
-impl Fetching {
+impl BinaryFetchGuard {
     /// With `failed`, no member is restarted in this run any more.
-    pub fn end(&self, failed: bool) {
-        let mut facts = locked(&self.restarts.state);
-        facts.fetching.remove(&self.member);
+    pub fn finish(&self, failed: bool) {
+        let mut facts = lock_ignoring_poison(&self.restarts.state);
+        facts.members_fetching_binary.remove(&self.member);
         if failed {
-            facts.failed = Some(self.member.clone());
+            facts.failed_member = Some(self.member.clone());
         }
     }
 
-    pub fn others_fetch(&self) -> bool {
-        let facts = locked(&self.restarts.state);
-        facts.fetching.iter().any(|other| *other != self.member)
+    pub fn others_are_fetching(&self) -> bool {
+        let facts = lock_ignoring_poison(&self.restarts.state);
+        facts.members_fetching_binary.iter().any(|other| *other != self.member)
     }
 }
 
-impl Drop for Fetching {
+impl Drop for BinaryFetchGuard {
     fn drop(&mut self) {
-        self.end(false);
+        self.finish(false);
     }
 }
 
 /// A member that waits to be restarted.
-pub struct Restarting {
-    restarts: Arc<Restarts>,
+pub struct RestartGuard {
+    restarts: Arc<PendingRestarts>,
     member: String,
 }
 
-impl Restarting {
+impl RestartGuard {
     /// Whether other members wait too. Those that yield don't count: after an election, the old and the new leader would wait for each other.
-    pub fn others_wait(&self) -> bool {
-        let facts = locked(&self.restarts.state);
-        let mut others = facts.waiting.difference(&facts.yielding);
+    pub fn others_await_restart(&self) -> bool {
+        let facts = lock_ignoring_poison(&self.restarts.state);
+        let mut others = facts.waiting_members.difference(&facts.yielding_members);
         others.any(|other| *other != self.member)
     }
 
-    pub fn set_yielding(&self, yields: bool) {
-        let mut facts = locked(&self.restarts.state);
+    pub fn set_yields_to_others(&self, yields: bool) {
+        let mut facts = lock_ignoring_poison(&self.restarts.state);
         match yields {
-            true => facts.yielding.insert(self.member.clone()),
-            false => facts.yielding.remove(&self.member),
+            true => facts.yielding_members.insert(self.member.clone()),
+            false => facts.yielding_members.remove(&self.member),
         };
     }
 
     /// The member that did not come back from its restart in this run, if there is one.
-    pub fn failed(&self) -> Option<String> {
-        locked(&self.restarts.state).failed.clone()
+    pub fn failed_member(&self) -> Option<String> {
+        lock_ignoring_poison(&self.restarts.state).failed_member.clone()
     }
 
     /// This one did not come back.
-    pub fn fail(&self) {
-        locked(&self.restarts.state).failed = Some(self.member.clone());
+    pub fn record_failure(&self) {
+        lock_ignoring_poison(&self.restarts.state).failed_member = Some(self.member.clone());
     }
 }
 
-impl Drop for Restarting {
+impl Drop for RestartGuard {
     fn drop(&mut self) {
-        self.set_yielding(false);
-        locked(&self.restarts.state).waiting.remove(&self.member);
+        self.set_yields_to_others(false);
+        lock_ignoring_poison(&self.restarts.state)
+            .waiting_members
+            .remove(&self.member);
     }
 }

@@ -1,7 +1,7 @@
 //! Performs the steps of making, changing and destroying a cluster on simulated servers. The loop is the one that ships:
 //! [`crate::core::reconcile::cluster`]. All servers are worked on at once, each at its own moment.
 
-mod view;
+mod backend;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,55 +10,58 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 
-use super::call::{Outcome, Why};
+use super::call_outcome::{CallError, CallOutcome};
 use super::etcd::Simulation;
-use super::machine::{Machine, Ports, Server, Servers};
-use super::shared::Shared;
-use super::turn::{Process, name, servers};
+use super::machine::{Machine, PeerPorts, ServerId, ServerSet};
+use super::provider_process::{ProviderProcess, parse_server_names, server_name};
+use super::shared::SharedSimulation;
 use crate::core::membership::bootstrap::{ObservedServer, ServerContents, is_bootstrapped};
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::membership::{k3s, server_location};
 use crate::core::reconcile::cleanup::{
-    Cause, CleanupBackend, CleanupReport, Failure, Left, Members, clean_up_all_servers, remaining,
+    CleanupBackend, CleanupOutcome, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure,
+    clean_up_all_servers, servers_still_in_cluster,
 };
-use crate::core::reconcile::cluster::{self, Before, Change, ClusterOutcome, Kind, reconcile_cluster};
-use view::View;
+use crate::core::reconcile::cluster::{
+    self, ClusterChange, ClusterKind, ClusterOutcome, PriorClusterState, reconcile_cluster,
+};
+use backend::SimulatedClusterBackend;
 
-const WITHIN: Duration = Duration::from_secs(60);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A change of the cluster that was planned.
 #[derive(Clone, Debug)]
 pub(super) enum ClusterCall {
     /// Creates the cluster, after clearing the leftovers of a failed create.
     Create {
-        ports: Ports,
-        tainted_cluster: Option<Previous>,
+        peer_ports: PeerPorts,
+        tainted_cluster: Option<PriorCluster>,
     },
     Update {
-        ports: Ports,
-        before: Previous,
-        places: Places,
+        peer_ports: PeerPorts,
+        prior_state: PriorCluster,
+        address_mistakes: AddressMistakes,
         /// Servers whose members are to have another port for peers.
-        moved: Servers,
+        servers_with_new_peer_port: ServerSet,
     },
-    Delete(Previous),
+    Delete(PriorCluster),
 }
 
 /// The mistakes in the addresses of a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Places {
+pub(super) struct AddressMistakes {
     /// Two servers that got each other's addresses.
-    pub swapped: Option<(Server, Server)>,
+    pub swapped_servers: Option<(ServerId, ServerId)>,
     /// Servers whose peers can't reach their new addresses. The old ones still work.
-    pub closed: Servers,
+    pub blocked_at_new_address: ServerSet,
     /// Servers whose new addresses lead to empty machines. The old machines still run.
-    pub emptied: Servers,
+    pub pointing_at_empty_machine: ServerSet,
 }
 
-impl Places {
+impl AddressMistakes {
     /// The machine at whose address a server is.
-    fn machine(&self, server: Server) -> Server {
-        match self.swapped {
+    fn machine_reached_for(&self, server: ServerId) -> ServerId {
+        match self.swapped_servers {
             Some((one, other)) if server == one => other,
             Some((one, other)) if server == other => one,
             _ => server,
@@ -68,51 +71,54 @@ impl Places {
 
 /// The cluster as its state has it.
 #[derive(Clone, Debug)]
-pub(super) struct Previous {
+pub(super) struct PriorCluster {
     pub token: u32,
-    pub servers: Servers,
-    pub initial_members: Servers,
+    pub servers: ServerSet,
+    pub initial_members: ServerSet,
     /// Whether the plan has seen that it is founded.
     pub is_bootstrapped: bool,
     /// Whether the refresh has seen that its permits are gone.
-    pub stranded: bool,
-    pub recovers: bool,
+    pub needs_new_permits: bool,
+    pub is_recovering: bool,
 }
 
 /// The outcome that goes into the state.
 #[derive(Debug, Default)]
-pub(super) struct Made {
+pub(super) struct ClusterCallResult {
     /// The leftovers of a failed create were cleared.
     pub cleaned_up_tainted: bool,
-    pub wrote: bool,
+    pub wrote_to_servers: bool,
     pub is_bootstrapped: bool,
-    pub stranded: bool,
-    pub initial_members: Option<Servers>,
+    pub needs_new_permits: bool,
+    pub initial_members: Option<ServerSet>,
     /// Servers that don't have their view.
-    pub unwritten: Servers,
+    pub servers_without_view: ServerSet,
     /// Servers that are still the cluster's.
-    pub remaining: Servers,
+    pub servers_still_in_cluster: ServerSet,
 }
 
 /// The servers in the form that the decision on founding takes.
 pub(super) fn bootstrap_decision_input(
     world: &Simulation,
-    servers: &Servers,
-    ports: &Ports,
+    servers: &ServerSet,
+    ports: &PeerPorts,
 ) -> BTreeMap<String, ObservedServer> {
-    let seen = |server: &Server| match &world.machines[*server] {
-        machine if machine.up => ObservedServer::Reachable(holding(machine, ports)),
+    let seen = |server: &ServerId| match &world.machines[*server] {
+        machine if machine.is_up => ObservedServer::Reachable(server_contents(machine, ports)),
         _ => ObservedServer::Unreachable("down".to_owned()),
     };
-    servers.iter().map(|server| (name(*server), seen(server))).collect()
+    servers
+        .iter()
+        .map(|server| (server_name(*server), seen(server)))
+        .collect()
 }
 
-fn holding(machine: &Machine, ports: &Ports) -> ServerContents {
+fn server_contents(machine: &Machine, ports: &PeerPorts) -> ServerContents {
     ServerContents {
         cluster_token: machine.token.map(|token| token.to_string()),
-        has_bootstrap_permit: machine.permit.is_some() && machine.permit_peers == *ports,
-        member_data_dir: machine.log.map(|_| "data".to_owned()),
-        initial_members: Some(machine.bootstrap_peers.keys().copied().map(name).collect())
+        has_bootstrap_permit: machine.bootstrap_permit.is_some() && machine.bootstrap_permit_peers == *ports,
+        member_data_dir: machine.data.map(|_| "data".to_owned()),
+        initial_members: Some(machine.bootstrap_peers.keys().copied().map(server_name).collect())
             .filter(|founders: &BTreeSet<_>| !founders.is_empty()),
         has_bootstrapped_marker: machine.has_bootstrapped_marker,
         ports_in_use: Vec::new(),
@@ -122,21 +128,21 @@ fn holding(machine: &Machine, ports: &Ports) -> ServerContents {
 }
 
 /// The phase after a refresh.
-pub(super) fn refreshed(
+pub(super) fn phase_after_refresh(
     world: &Simulation,
     phase: BootstrapPhase,
     token: u32,
-    founders: &Servers,
-    ports: &Ports,
+    founders: &ServerSet,
+    ports: &PeerPorts,
 ) -> BootstrapPhase {
     let (token, servers) = (token.to_string(), &ports.keys().copied().collect());
-    match world.k3s {
-        true => phase.refresh_k3s(&token, &world.k3s_on_all(servers)).phase,
+    match world.is_k3s {
+        true => phase.refresh_k3s(&token, &world.observe_k3s_servers(servers)).phase,
         false => {
             phase
                 .refresh_etcd(
                     &token,
-                    &names(founders),
+                    &server_names(founders),
                     &bootstrap_decision_input(world, servers, ports),
                 )
                 .phase
@@ -145,43 +151,58 @@ pub(super) fn refreshed(
 }
 
 /// Whether the cluster was founded, as far as its servers tell.
-pub(super) fn is_known(world: &Simulation, token: u32, founders: &Servers, servers: &Servers) -> Option<bool> {
-    if world.k3s {
-        return k3s::is_bootstrapped(&world.k3s_on_all(servers));
+pub(super) fn observe_bootstrapped(
+    world: &Simulation,
+    token: u32,
+    founders: &ServerSet,
+    servers: &ServerSet,
+) -> Option<bool> {
+    if world.is_k3s {
+        return k3s::is_bootstrapped(&world.observe_k3s_servers(servers));
     }
     is_bootstrapped(
         &token.to_string(),
-        &names(founders),
-        &bootstrap_decision_input(world, servers, &Ports::new()),
+        &server_names(founders),
+        &bootstrap_decision_input(world, servers, &PeerPorts::new()),
     )
 }
 
-pub(super) fn names(servers: &Servers) -> BTreeSet<String> {
-    servers.iter().copied().map(name).collect()
+pub(super) fn server_names(servers: &ServerSet) -> BTreeSet<String> {
+    servers.iter().copied().map(server_name).collect()
 }
 
 impl ClusterCall {
-    pub(super) async fn run(&self, simulation: &Shared, process: &Process, token: u32) -> (Made, Outcome) {
-        let on = |previous| Cluster::from_prior_state(previous, simulation, process);
+    pub(super) async fn apply(
+        &self,
+        simulation: &SharedSimulation,
+        process: &ProviderProcess,
+        token: u32,
+    ) -> (ClusterCallResult, CallOutcome) {
+        let on = |previous| ClusterResource::from_prior_state(previous, simulation, process);
         match self {
-            Self::Delete(previous) => (Made::default(), on(previous).delete().await),
-            Self::Create { ports, tainted_cluster } => {
+            Self::Delete(previous) => (ClusterCallResult::default(), on(previous).delete().await),
+            Self::Create {
+                peer_ports,
+                tainted_cluster,
+            } => {
                 if let Some(previous) = tainted_cluster {
                     let outcome = on(previous).delete().await;
-                    if !matches!(outcome, Outcome::Done) {
-                        return (Made::default(), outcome);
+                    if !matches!(outcome, CallOutcome::Done) {
+                        return (ClusterCallResult::default(), outcome);
                     }
                 }
-                let new = Cluster {
+                let new = ClusterResource {
                     simulation,
                     process,
                     token,
-                    previous: None,
+                    prior_state: None,
                 };
-                let (made, outcome) = new.create_or_update(ports, &Places::default(), &Servers::new()).await;
+                let (made, outcome) = new
+                    .create_or_update(peer_ports, &AddressMistakes::default(), &ServerSet::new())
+                    .await;
                 let tainted_cluster = tainted_cluster.is_some();
                 (
-                    Made {
+                    ClusterCallResult {
                         cleaned_up_tainted: tainted_cluster,
                         ..made
                     },
@@ -189,121 +210,137 @@ impl ClusterCall {
                 )
             }
             Self::Update {
-                ports,
-                before,
-                places,
-                moved,
-            } => on(before).create_or_update(ports, places, moved).await,
+                peer_ports,
+                prior_state,
+                address_mistakes,
+                servers_with_new_peer_port,
+            } => {
+                on(prior_state)
+                    .create_or_update(peer_ports, address_mistakes, servers_with_new_peer_port)
+                    .await
+            }
         }
     }
 }
 
-struct Cluster<'a> {
-    simulation: &'a Shared,
-    process: &'a Process,
+struct ClusterResource<'a> {
+    simulation: &'a SharedSimulation,
+    process: &'a ProviderProcess,
     token: u32,
-    previous: Option<&'a Previous>,
+    prior_state: Option<&'a PriorCluster>,
 }
 
-impl<'a> Cluster<'a> {
-    fn from_prior_state(previous: &'a Previous, simulation: &'a Shared, process: &'a Process) -> Self {
+impl<'a> ClusterResource<'a> {
+    fn from_prior_state(
+        previous: &'a PriorCluster,
+        simulation: &'a SharedSimulation,
+        process: &'a ProviderProcess,
+    ) -> Self {
         Self {
             simulation,
             process,
             token: previous.token,
-            previous: Some(previous),
+            prior_state: Some(previous),
         }
     }
 
-    async fn delete(&self) -> Outcome {
-        let servers = self.previous.map(|previous| names(&previous.servers));
-        outcome(&clean_up_all_servers(self, &servers.unwrap_or_default()).await)
+    async fn delete(&self) -> CallOutcome {
+        let servers = self.prior_state.map(|previous| server_names(&previous.servers));
+        cleanup_call_outcome(&clean_up_all_servers(self, &servers.unwrap_or_default()).await)
     }
 
-    async fn create_or_update(&self, ports: &Ports, places: &Places, moved: &Servers) -> (Made, Outcome) {
-        let servers: &Servers = &ports.keys().copied().collect();
-        let place = |server: &Server| {
+    async fn create_or_update(
+        &self,
+        peer_ports: &PeerPorts,
+        address_mistakes: &AddressMistakes,
+        moved: &ServerSet,
+    ) -> (ClusterCallResult, CallOutcome) {
+        let servers: &ServerSet = &peer_ports.keys().copied().collect();
+        let place = |server: &ServerId| {
             let place = server_location::LocatedServer {
                 network: "A".to_owned(),
-                private_address: address(places.machine(*server)),
+                private_address: private_ip(address_mistakes.machine_reached_for(*server)),
                 public_address: None,
                 is_new_or_moved: false,
                 machine: None,
             };
-            (name(*server), place)
+            (server_name(*server), place)
         };
-        let before = self.previous;
-        let is_new = |server: &&Server| {
+        let before = self.prior_state;
+        let is_new = |server: &&ServerId| {
             before.is_none_or(|before| !before.servers.contains(*server))
-                || places.machine(**server) != **server
-                || places.emptied.contains(*server)
+                || address_mistakes.machine_reached_for(**server) != **server
+                || address_mistakes.pointing_at_empty_machine.contains(*server)
         };
-        let kind = match self.simulation.lock().k3s {
-            true => Kind::K3s {
-                stranded: before.is_some_and(|before| before.stranded),
+        let kind = match self.simulation.lock().is_k3s {
+            true => ClusterKind::K3s {
+                needs_new_permit: before.is_some_and(|before| before.needs_new_permits),
             },
-            false => Kind::Etcd,
+            false => ClusterKind::Etcd,
         };
-        let change = Change {
+        let change = ClusterChange {
             kind,
             token: self.token.to_string(),
             servers: servers.iter().map(place).collect(),
-            before: before.map(|before| Before {
-                servers: names(&before.servers),
-                initial_members: names(&before.initial_members),
-                stranded: before.stranded,
-                recovers: before.recovers,
+            prior_state: before.map(|before| PriorClusterState {
+                servers: server_names(&before.servers),
+                initial_members: server_names(&before.initial_members),
+                needs_new_permits: before.needs_new_permits,
+                is_recovering: before.is_recovering,
             }),
-            fresh: servers
+            new_or_moved_servers: servers
                 .iter()
-                .filter(|server| kind == Kind::Etcd && is_new(server))
+                .filter(|server| kind == ClusterKind::Etcd && is_new(server))
                 .copied()
-                .map(name)
+                .map(server_name)
                 .collect(),
-            moved: names(moved),
-            reroutes: !places.closed.is_empty() || self.has_new_address(servers),
-            relocated: names(&places.emptied),
-            renewed: self.renewed(servers),
+            servers_with_new_peer_port: server_names(moved),
+            changes_peer_addresses: !address_mistakes.blocked_at_new_address.is_empty()
+                || self.has_new_address(servers),
+            servers_with_new_ssh_address: server_names(&address_mistakes.pointing_at_empty_machine),
+            readdressed_k3s_servers: self.readdressed_k3s_servers(servers),
         };
-        let view = View {
+        let view = SimulatedClusterBackend {
             cluster: self,
             servers,
-            ports,
-            places,
+            peer_ports,
+            address_mistakes,
             change: &change,
-            borrowed: false.into(),
+            has_borrowed_certificate: false.into(),
         };
-        let done = reconcile_cluster(&view, &self.process.session, &change, WITHIN).await;
-        self.simulation.lock().cluster_changed(&done);
+        let done = reconcile_cluster(&view, &self.process.session, &change, LOCK_TIMEOUT).await;
+        self.simulation.lock().record_cluster_outcome(&done);
         let outcome = match &done.error {
-            Some(obstacle) => Outcome::Failed(why(obstacle)),
-            None if !done.failed.is_empty() || !done.not_brought.is_empty() => Outcome::Failed(Why::Unreached),
-            None => outcome(&done.left),
+            Some(obstacle) => CallOutcome::Failed(to_call_error(obstacle)),
+            None if !done.failed_writes.is_empty() || !done.failed_snapshot_uploads.is_empty() => {
+                CallOutcome::Failed(CallError::Unreachable)
+            }
+            None => cleanup_call_outcome(&done.cleanup_outcomes),
         };
-        (made(&done), outcome)
+        (call_result(&done), outcome)
     }
 
     /// Whether one of these servers has an outdated address of another one.
-    fn has_new_address(&self, servers: &Servers) -> bool {
+    fn has_new_address(&self, servers: &ServerSet) -> bool {
         let world = self.simulation.lock();
         let now = world.addresses(servers);
-        let mut views = servers.iter().flat_map(|server| &world.machines[*server].view);
-        self.previous.is_some() && views.any(|(other, address)| now.get(other).is_some_and(|now| now != address))
+        let mut views = servers.iter().flat_map(|server| &world.machines[*server].hosts_entries);
+        self.prior_state.is_some() && views.any(|(other, address)| now.get(other).is_some_and(|now| now != address))
     }
 
     /// The empty machines of a k3s cluster. They have got other private addresses, unless the user would have to start servers by hand for that.
-    fn renewed(&self, servers: &Servers) -> BTreeSet<String> {
+    fn readdressed_k3s_servers(&self, servers: &ServerSet) -> BTreeSet<String> {
         let world = self.simulation.lock();
-        let Some(previous) = self.previous.filter(|_| world.k3s) else {
+        let Some(previous) = self.prior_state.filter(|_| world.is_k3s) else {
             return BTreeSet::new();
         };
-        let is_empty = |server: &Server| {
+        let is_empty = |server: &ServerId| {
             let machine = &world.machines[*server];
-            machine.up && machine.log.is_none() && !machine.runs() && machine.missing_mount().is_none()
+            machine.is_up && machine.data.is_none() && !machine.is_running() && machine.missing_mount().is_none()
         };
         let renewed = servers.intersection(&previous.servers).copied().filter(is_empty);
-        let renewed = renewed.map(name).collect();
-        let survey = world.survey(&previous.servers, Server::MAX);
+        let renewed = renewed.map(server_name).collect();
+        let survey = world.survey(&previous.servers, ServerId::MAX);
         match survey
             .map(|survey| k3s::addresses::old_member_ids_to_remove(&survey.to_member_list(&previous.servers), &renewed))
         {
@@ -313,94 +350,94 @@ impl<'a> Cluster<'a> {
     }
 
     /// Does something on each server, at its own moment.
-    async fn on_each<T>(
+    async fn run_on_each_server<T>(
         &self,
         names: &BTreeSet<String>,
-        places: &Places,
-        work: impl Fn(Server, &mut Simulation) -> Result<T, Failure>,
-    ) -> BTreeMap<String, Result<T, Failure>> {
+        places: &AddressMistakes,
+        work: impl Fn(ServerId, &mut Simulation) -> Result<T, ServerFailure>,
+    ) -> BTreeMap<String, Result<T, ServerFailure>> {
         let work = &work;
-        let all = servers(names).into_iter().map(|server| async move {
-            self.simulation.moment().await;
-            let failed = |cause| Failure {
+        let all = parse_server_names(names).into_iter().map(|server| async move {
+            self.simulation.simulate_latency().await;
+            let failed = |cause| ServerFailure {
                 cause,
-                why: "down".to_owned(),
+                message: "down".to_owned(),
             };
-            if self.process.stop.is_cancelled() {
-                return (name(server), Err(failed(Cause::Failed)));
+            if self.process.stop_token.is_cancelled() {
+                return (server_name(server), Err(failed(FailureCause::StepFailed)));
             }
             let mut world = self.simulation.lock();
-            let machine = places.machine(server);
-            let outcome = match world.machines[machine].up {
+            let machine = places.machine_reached_for(server);
+            let outcome = match world.machines[machine].is_up {
                 true => work(machine, &mut world),
-                false => Err(failed(Cause::Unreached)),
+                false => Err(failed(FailureCause::Unreachable)),
             };
-            (name(server), outcome)
+            (server_name(server), outcome)
         });
         join_all(all).await.into_iter().collect()
     }
 }
 
 /// The server goes down in the middle of a script.
-fn went_down(server: Server, world: &mut Simulation) -> Failure {
+fn crash_during_script(server: ServerId, world: &mut Simulation) -> ServerFailure {
     world.machines[server].go_down();
-    world.faults += 1;
-    world.unsettled = true;
-    Failure {
-        cause: Cause::CutOff,
-        why: "went down".to_owned(),
+    world.fault_count += 1;
+    world.has_unsettled_changes = true;
+    ServerFailure {
+        cause: FailureCause::ConnectionLost,
+        message: "went down".to_owned(),
     }
 }
 
-fn address(server: Server) -> IpAddr {
+fn private_ip(server: ServerId) -> IpAddr {
     Ipv4Addr::new(10, 0, 0, u8::try_from(server).unwrap_or(u8::MAX)).into()
 }
 
-fn made(done: &ClusterOutcome<()>) -> Made {
-    let unwritten = done.unwritten.keys().chain(done.failed.keys());
-    Made {
+fn call_result(done: &ClusterOutcome<()>) -> ClusterCallResult {
+    let unwritten = done.unreachable_servers.keys().chain(done.failed_writes.keys());
+    ClusterCallResult {
         cleaned_up_tainted: false,
-        wrote: done.wrote,
+        wrote_to_servers: done.wrote_to_servers,
         is_bootstrapped: done.is_bootstrapped,
-        stranded: done.stranded,
-        initial_members: done.initial_members.as_ref().map(servers),
-        unwritten: servers(unwritten),
-        remaining: servers(&remaining(&done.left)),
+        needs_new_permits: done.needs_new_permits,
+        initial_members: done.initial_members.as_ref().map(parse_server_names),
+        servers_without_view: parse_server_names(unwritten),
+        servers_still_in_cluster: parse_server_names(&servers_still_in_cluster(&done.cleanup_outcomes)),
     }
 }
 
-fn why(obstacle: &cluster::ReconcileClusterError) -> Why {
+fn to_call_error(obstacle: &cluster::ReconcileClusterError) -> CallError {
     match obstacle {
         cluster::ReconcileClusterError::BootstrapRefused(reasons) => {
-            Why::BootstrapRefused(reasons.values().flatten().cloned().collect())
+            CallError::BootstrapRefused(reasons.values().flatten().cloned().collect())
         }
         cluster::ReconcileClusterError::ServerRemovalRefused(refused) => {
-            Why::ServerRemovalRefused(refused.values().cloned().collect())
+            CallError::ServerRemovalRefused(refused.values().cloned().collect())
         }
-        obstacle => Why::Cluster(format!("{obstacle:?}")),
+        obstacle => CallError::OtherClusterError(format!("{obstacle:?}")),
     }
 }
 
 /// How it came out that the cluster was taken off servers.
-fn outcome(left: &[(String, Left)]) -> Outcome {
+fn cleanup_call_outcome(left: &[(String, CleanupOutcome)]) -> CallOutcome {
     let why = left.iter().find_map(|(_, left)| match left {
-        Left::Ran(cleared) if cleared.runs => Some(Why::StillInUse),
-        Left::Ran(cleared) if cleared.holds.is_some() => Some(Why::HoldsData),
-        Left::Ran(_) | Left::Behind(_) => None,
-        Left::Failed(_) => Some(Why::Unreached),
-        Left::Untouched(why) => Some(Why::Cluster(format!("{why:?}"))),
+        CleanupOutcome::Ran(cleared) if cleared.member_is_running => Some(CallError::MemberStillRunning),
+        CleanupOutcome::Ran(cleared) if cleared.retained_data_dir.is_some() => Some(CallError::ServerStillHasData),
+        CleanupOutcome::Ran(_) | CleanupOutcome::Unreachable(_) => None,
+        CleanupOutcome::Failed(_) => Some(CallError::Unreachable),
+        CleanupOutcome::Skipped(why) => Some(CallError::OtherClusterError(format!("{why:?}"))),
     });
-    why.map_or(Outcome::Done, Outcome::Failed)
+    why.map_or(CallOutcome::Done, CallOutcome::Failed)
 }
 
 #[async_trait]
-impl CleanupBackend for Cluster<'_> {
+impl CleanupBackend for ClusterResource<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
-        self.simulation.moment().await;
-        match self.previous {
+        self.simulation.simulate_latency().await;
+        match self.prior_state {
             None => Some(false),
             Some(previous) if previous.is_bootstrapped => Some(true),
-            Some(previous) => is_known(
+            Some(previous) => observe_bootstrapped(
                 &self.simulation.lock(),
                 self.token,
                 &previous.initial_members,
@@ -413,42 +450,44 @@ impl CleanupBackend for Cluster<'_> {
     async fn clean_up(
         &self,
         names: &BTreeSet<String>,
-        members: Members,
-    ) -> BTreeMap<String, Result<CleanupReport, Failure>> {
+        members: LeftoverMemberPolicy,
+    ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
         let token = self.token;
-        let clear = |server: Server, world: &mut Simulation| {
+        let clear = |server: ServerId, world: &mut Simulation| {
             let machine = &world.machines[server];
             let mut cleared = CleanupReport::default();
             if let Some(other) = machine.token.filter(|other| *other != token) {
-                cleared.other = Some(other.to_string());
+                cleared.other_cluster_token = Some(other.to_string());
                 return Ok(cleared);
             }
-            if members == Members::RefuseRunning && machine.left_running {
-                world.machines[server].rest();
+            if members == LeftoverMemberPolicy::RefuseIfRunning && machine.left_running {
+                world.machines[server].stop_and_keep_data();
             }
             let machine = &world.machines[server];
-            if members != Members::Take && machine.runs() {
-                cleared.runs = true;
+            if members != LeftoverMemberPolicy::StopAndMoveDataAside && machine.is_running() {
+                cleared.member_is_running = true;
                 return Ok(cleared);
             }
-            let needed = members == Members::RefuseRunning && machine.has_bootstrapped_marker && !machine.resting;
-            if (members == Members::Refuse || needed) && machine.log.is_some() {
-                cleared.holds = Some("data".to_owned());
+            let needed = members == LeftoverMemberPolicy::RefuseIfRunning
+                && machine.has_bootstrapped_marker
+                && !machine.is_stopped_with_data;
+            if (members == LeftoverMemberPolicy::RefuseIfRunningOrHasData || needed) && machine.data.is_some() {
+                cleared.retained_data_dir = Some("data".to_owned());
                 return Ok(cleared);
             }
-            let cut = std::mem::take(&mut world.machines[server].cut);
-            if !cut || world.chance.once_in(2) {
-                if let Err(violation) = world.may_take_data(server) {
-                    world.violated(violation);
+            let cut = std::mem::take(&mut world.machines[server].crashes_in_next_script);
+            if !cut || world.rng.one_in(2) {
+                if let Err(violation) = world.check_data_removal_invariants(server) {
+                    world.record_violation(violation);
                 }
                 world.machines[server].clean_up_cluster();
             }
             if cut {
-                world.note("cut off while it was cleared");
-                return Err(went_down(server, world));
+                world.count_event("cut off while it was cleared");
+                return Err(crash_during_script(server, world));
             }
             Ok(cleared)
         };
-        self.on_each(names, &Places::default(), clear).await
+        self.run_on_each_server(names, &AddressMistakes::default(), clear).await
     }
 }

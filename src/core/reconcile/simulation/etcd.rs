@@ -1,168 +1,178 @@
 //! The simulated clusters: starts, elections, commits, and etcd's refusals. The provider's operations are elsewhere.
 
 mod addresses;
-mod changes;
-mod differences;
+mod inconsistencies;
 mod k3s;
+mod membership_changes;
 mod starting;
 mod survey;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::chance::Chance;
-use super::history::{History, Id, List, initial_member_id, url, voters};
-use super::machine::{Files, Log, Machine, MemberSettings, Process, Server};
+use super::history::{ClusterHistory, MemberEntries, MemberId, initial_member_id, peer_url_bit, voters};
+use super::machine::{DataFileState, Machine, MemberData, MemberSettings, ProcessState, ServerId};
+use super::rng::SeededRng;
 use crate::core::membership::joining::{self, JoinPreconditions, JoinRefusal};
 use crate::core::membership::member::ClusterAndMemberId;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::quorum;
 
-pub(super) type Violation = String;
+pub(super) type InvariantViolation = String;
 
 /// The usual quota of a member.
-pub(super) const QUOTA: u64 = 100;
+pub(super) const DEFAULT_QUOTA: u64 = 100;
 
 /// All servers, and all clusters that were ever founded on them.
 pub(super) struct Simulation {
     pub machines: Vec<Machine>,
-    pub histories: Vec<History>,
-    pub chance: Chance,
-    pub faults: usize,
+    pub cluster_histories: Vec<ClusterHistory>,
+    pub rng: SeededRng,
+    pub fault_count: usize,
     /// Whether something happened that not everybody has noticed.
-    pub unsettled: bool,
+    pub has_unsettled_changes: bool,
     /// Whether the user wants all of it gone.
-    pub teardown: bool,
+    pub is_tearing_down: bool,
     /// Servers whose members a delete left as they are, since they belong to other objects.
-    pub left: BTreeSet<Server>,
+    pub servers_skipped_by_delete: BTreeSet<ServerId>,
     /// The object that each member belongs to by Terraform's state, by its cluster, ID and server.
-    pub owners: BTreeMap<(usize, Id, Server), TerraformObjectId>,
+    pub member_owners: BTreeMap<(usize, MemberId, ServerId), TerraformObjectId>,
     /// The tokens of the clusters whose quorum a run has seen.
-    pub had_quorum: BTreeSet<u32>,
+    pub tokens_with_observed_quorum: BTreeSet<u32>,
     /// The IDs that Terraform's state had of members when their servers lost the token.
-    pub recorded: BTreeMap<Server, ClusterAndMemberId>,
+    pub ids_in_state: BTreeMap<ServerId, ClusterAndMemberId>,
     /// The servers that are not in the first network.
-    pub outside: BTreeSet<Server>,
+    pub servers_in_second_network: BTreeSet<ServerId>,
     /// Options that no etcd starts with.
-    pub unfit: BTreeSet<u32>,
+    pub invalid_options: BTreeSet<u32>,
     /// Options with half the usual quota.
-    pub small_quota: BTreeSet<u32>,
+    pub options_with_half_quota: BTreeSet<u32>,
     /// The size of the database.
-    pub database: u64,
+    pub database_size: u64,
     /// Whether the state that is applied lacks the keys of the CAs.
-    pub lacks_keys: bool,
+    pub lacks_ca_keys: bool,
     /// Whether the cluster is to be founded from a snapshot.
-    pub restores: bool,
-    pub k3s: bool,
+    pub bootstraps_from_snapshot: bool,
+    pub is_k3s: bool,
     /// The CA of the state that is applied.
     pub ca_generation: u32,
     /// Whether the cluster had three voters when the run was planned, and is to keep three members.
-    pub keeps_three: bool,
+    pub must_keep_three_voters: bool,
     /// Objects that had no quorum to record their claim. While their server is down, no delete can know of them.
-    pub unrecorded: Vec<TerraformObjectId>,
+    pub objects_with_unrecorded_claim: Vec<TerraformObjectId>,
     /// The processes of the provider that were killed, whose locks end by themselves.
-    pub killed: Vec<u32>,
-    next_id: Id,
+    pub killed_processes: Vec<u32>,
+    next_member_id: MemberId,
     /// How often each thing was seen, so that it is known that the stories are about something.
     pub event_counts: BTreeMap<&'static str, usize>,
     /// The log of events, to explain a story that failed.
     pub event_log: Option<Vec<String>>,
     /// The first thing that happened and must never be.
-    pub violation: Option<Violation>,
+    pub first_violation: Option<InvariantViolation>,
 }
 
 /// The answers of all members (`fleet/members/survey.rs`).
 #[derive(Clone, Debug)]
 pub(super) struct Survey {
-    pub history: usize,
-    pub list: List,
-    pub own: Option<Id>,
-    pub leader: Option<Id>,
+    pub history_index: usize,
+    pub member_list: MemberEntries,
+    pub own_id: Option<MemberId>,
+    pub leader: Option<MemberId>,
     /// The servers that answer with another server's member, and its ID.
-    pub copies: BTreeMap<Server, Id>,
+    pub servers_running_copies: BTreeMap<ServerId, MemberId>,
     /// Those that answer and know a leader, with their minor versions.
-    pub healthy: BTreeMap<Id, u64>,
+    pub healthy_members: BTreeMap<MemberId, u64>,
     /// Those that were not asked, and that the others are connected with.
-    pub connected: BTreeSet<Id>,
+    pub unqueried_connected_members: BTreeSet<MemberId>,
     /// Whether all had noticed what happened before, and what had happened by then.
-    pub settled: bool,
-    pub faults: usize,
+    pub was_settled: bool,
+    pub fault_count: usize,
 }
 
 impl Simulation {
     pub(super) fn new(machines: usize, seed: u64) -> Self {
         Self {
             machines: vec![Machine::new(); machines],
-            histories: Vec::new(),
-            chance: Chance(seed),
-            faults: 0,
-            unsettled: false,
-            teardown: false,
-            left: BTreeSet::new(),
-            owners: BTreeMap::new(),
-            had_quorum: BTreeSet::new(),
-            recorded: BTreeMap::new(),
-            outside: BTreeSet::new(),
-            unfit: BTreeSet::new(),
-            small_quota: BTreeSet::new(),
-            database: 1,
-            lacks_keys: false,
-            restores: false,
-            k3s: false,
+            cluster_histories: Vec::new(),
+            rng: SeededRng(seed),
+            fault_count: 0,
+            has_unsettled_changes: false,
+            is_tearing_down: false,
+            servers_skipped_by_delete: BTreeSet::new(),
+            member_owners: BTreeMap::new(),
+            tokens_with_observed_quorum: BTreeSet::new(),
+            ids_in_state: BTreeMap::new(),
+            servers_in_second_network: BTreeSet::new(),
+            invalid_options: BTreeSet::new(),
+            options_with_half_quota: BTreeSet::new(),
+            database_size: 1,
+            lacks_ca_keys: false,
+            bootstraps_from_snapshot: false,
+            is_k3s: false,
             ca_generation: 0,
-            keeps_three: false,
-            unrecorded: Vec::new(),
-            killed: Vec::new(),
-            next_id: 1000,
+            must_keep_three_voters: false,
+            objects_with_unrecorded_claim: Vec::new(),
+            killed_processes: Vec::new(),
+            next_member_id: 1000,
             event_counts: BTreeMap::new(),
             event_log: None,
-            violation: None,
+            first_violation: None,
         }
     }
 
     /// Something happened that must never be. The first one is kept.
-    pub(super) fn violated(&mut self, violation: Violation) {
-        self.violation.get_or_insert(violation);
+    pub(super) fn record_violation(&mut self, violation: InvariantViolation) {
+        self.first_violation.get_or_insert(violation);
     }
 
     /// What stops a member with these options from joining. One that `has_certificates` needs no keys.
     pub(super) fn join_refusal(&self, wanted: MemberSettings, has_certificates: bool) -> Option<JoinRefusal> {
-        let quota = |files: MemberSettings| QUOTA / (1 + u64::from(self.small_quota.contains(&files.options)));
+        let quota = |files: MemberSettings| {
+            DEFAULT_QUOTA / (1 + u64::from(self.options_with_half_quota.contains(&files.options)))
+        };
         joining::join_refusal(&JoinPreconditions {
-            has_ca_keys: Some(has_certificates || !self.lacks_keys),
-            largest_db_size: Some(self.database),
+            has_ca_keys: Some(has_certificates || !self.lacks_ca_keys),
+            largest_db_size: Some(self.database_size),
             quota: Some(quota(wanted)),
-            min_existing_quota: self.machines.iter().filter_map(Machine::files_run).map(quota).min(),
+            min_existing_quota: self
+                .machines
+                .iter()
+                .filter_map(Machine::running_settings)
+                .map(quota)
+                .min(),
         })
     }
 
     /// Whether a process has the lock in a cluster.
     pub(super) fn has_lock(&self, history: usize, process: u32) -> bool {
-        self.histories[history].lock == Some(process)
+        self.cluster_histories[history].lock_holder == Some(process)
     }
 
     /// A process takes the lock in a cluster, which a quorum has to grant.
-    pub(super) fn take_lock(&mut self, history: usize, process: u32) -> bool {
-        if self.histories[history].lock.is_some_and(|holder| holder != process) {
-            self.note("waited for the lock");
+    pub(super) fn try_take_lock(&mut self, history: usize, process: u32) -> bool {
+        if self.cluster_histories[history]
+            .lock_holder
+            .is_some_and(|holder| holder != process)
+        {
+            self.count_event("waited for the lock");
             return false;
         }
         if !self.commit(history, |_| {}) {
             return false;
         }
-        self.histories[history].lock = Some(process);
+        self.cluster_histories[history].lock_holder = Some(process);
         true
     }
 
     /// A process gives the lock back. Without a quorum it stays until its lease is over, and so does the lock of a process that was killed.
-    pub(super) fn give_lock_back(&mut self, history: usize, process: u32) {
+    pub(super) fn release_lock(&mut self, history: usize, process: u32) {
         if self.has_lock(history, process) {
             self.commit(history, |_| {});
-            self.histories[history].lock = None;
+            self.cluster_histories[history].lock_holder = None;
         }
     }
 
-    pub(super) fn note(&mut self, what: &'static str) {
+    pub(super) fn count_event(&mut self, what: &'static str) {
         *self.event_counts.entry(what).or_default() += 1;
     }
 
@@ -179,181 +189,203 @@ impl Simulation {
     }
 
     /// Whether a server has the data of another server's member. The others dial that one, so the copy has no part in the cluster.
-    pub(super) fn is_copy(&self, server: Server) -> bool {
-        let log = self.machines[server].log.as_ref();
-        let listed = log.and_then(|log| self.histories[log.history].list().get(&log.id));
+    pub(super) fn has_copied_data(&self, server: ServerId) -> bool {
+        let log = self.machines[server].data.as_ref();
+        let listed = log.and_then(|log| {
+            self.cluster_histories[log.history_index]
+                .member_list()
+                .get(&log.member_id)
+        });
         listed.is_some_and(|own| own.server != server)
     }
 
     /// The servers where members of a cluster run, with their logs.
-    fn running(&self, history: usize) -> impl Iterator<Item = (Server, &Machine, &Log)> {
+    fn running_members(&self, history: usize) -> impl Iterator<Item = (ServerId, &Machine, &MemberData)> {
         let logs = self.machines.iter().enumerate();
         logs.filter_map(move |(server, machine)| {
-            let log = machine.running_log().filter(|log| log.history == history)?;
-            (!self.is_copy(server)).then_some((server, machine, log))
+            let log = machine.data_if_running().filter(|log| log.history_index == history)?;
+            (!self.has_copied_data(server)).then_some((server, machine, log))
         })
     }
 
     /// Whether the etcd of a server runs, and the others dial it where it listens.
-    pub(super) fn is_dialled(&self, server: Server) -> bool {
+    pub(super) fn listens_where_peers_dial(&self, server: ServerId) -> bool {
         let machine = &self.machines[server];
-        let (Some(files), Some(log)) = (machine.files_run(), &machine.log) else {
+        let (Some(files), Some(log)) = (machine.running_settings(), &machine.data) else {
             return false;
         };
-        let of = &self.histories[log.history];
+        let of = &self.cluster_histories[log.history_index];
         // One that was removed is dialled by those that have not heard of it.
-        let listed = of.list().get(&log.id).or_else(|| of.list_at(log.length).get(&log.id));
-        listed.is_none_or(|own| own.server == server && own.is_dialled_at(files.port))
+        let listed = of
+            .member_list()
+            .get(&log.member_id)
+            .or_else(|| of.member_list_at(log.log_length).get(&log.member_id));
+        listed.is_none_or(|own| own.server == server && own.has_peer_port(files.peer_port))
     }
 
     /// Those of them that the others dial where they listen.
-    fn connected(&self, history: usize) -> impl Iterator<Item = (Server, &Machine, &Log)> {
-        self.running(history).filter(|(server, ..)| self.is_dialled(*server))
+    fn dialable_members(&self, history: usize) -> impl Iterator<Item = (ServerId, &Machine, &MemberData)> {
+        self.running_members(history)
+            .filter(|(server, ..)| self.listens_where_peers_dial(*server))
     }
 
     /// Whether the etcd of one server and that of another one have connections.
-    pub(super) fn are_connected(&self, one: Server, other: Server) -> bool {
-        let is_cut = |from: Server, to: Server| {
-            from != to && (self.machines[from].stale.contains(&to) || self.refuses(to, from))
+    pub(super) fn are_connected(&self, one: ServerId, other: ServerId) -> bool {
+        let is_cut = |from: ServerId, to: ServerId| {
+            from != to && (self.machines[from].stale_peers.contains(&to) || self.refuses_connection_from(to, from))
         };
-        self.machines[one].place == self.machines[other].place && !is_cut(one, other) && !is_cut(other, one)
+        self.machines[one].network_partition == self.machines[other].network_partition
+            && !is_cut(one, other)
+            && !is_cut(other, one)
     }
 
     /// The server of the leader, if it can commit.
-    pub(super) fn commits_at(&self, history: usize) -> Option<Server> {
-        let of = &self.histories[history];
+    pub(super) fn leader_with_quorum(&self, history: usize) -> Option<ServerId> {
+        let of = &self.cluster_histories[history];
         let leader = of.leader?;
-        let leads = self.connected(history).find(|(_, _, log)| log.id == leader)?.0;
-        let votes = self.connected(history).filter(|(server, _, log)| {
-            self.are_connected(leads, *server) && of.list().get(&log.id).is_some_and(|listed| listed.voter)
+        let leads = self
+            .dialable_members(history)
+            .find(|(_, _, log)| log.member_id == leader)?
+            .0;
+        let votes = self.dialable_members(history).filter(|(server, _, log)| {
+            self.are_connected(leads, *server)
+                && of
+                    .member_list()
+                    .get(&log.member_id)
+                    .is_some_and(|listed| listed.is_voter)
         });
-        (votes.count() >= of.quorum()).then_some(leads)
+        (votes.count() >= of.quorum_size()).then_some(leads)
     }
 
     /// Whether a server reaches the leader of a cluster, and that can commit.
-    pub(super) fn reaches_leader(&self, history: usize, server: Server) -> bool {
-        self.commits_at(history)
+    pub(super) fn reaches_leader(&self, history: usize, server: ServerId) -> bool {
+        self.leader_with_quorum(history)
             .is_some_and(|leads| self.are_connected(leads, server))
     }
 
     /// Commits an entry, if that can be. A quorum has it at once, the others now or later.
-    pub(super) fn commit(&mut self, history: usize, change: impl FnOnce(&mut List)) -> bool {
-        let Some(leads) = self.commits_at(history) else {
+    pub(super) fn commit(&mut self, history: usize, change: impl FnOnce(&mut MemberEntries)) -> bool {
+        let Some(leads) = self.leader_with_quorum(history) else {
             return false;
         };
-        let of = &self.histories[history];
-        let (leader, needed) = (of.leader, of.quorum());
-        let have: Vec<(Server, Id, bool)> = self
-            .connected(history)
+        let of = &self.cluster_histories[history];
+        let (leader, needed) = (of.leader, of.quorum_size());
+        let have: Vec<(ServerId, MemberId, bool)> = self
+            .dialable_members(history)
             .filter(|(server, ..)| self.are_connected(leads, *server))
-            .filter_map(|(server, _, log)| Some((server, log.id, of.list().get(&log.id)?.voter)))
+            .filter_map(|(server, _, log)| {
+                Some((server, log.member_id, of.member_list().get(&log.member_id)?.is_voter))
+            })
             .collect();
-        let before = of.length;
-        self.histories[history].append(change);
+        let before = of.committed_entries;
+        self.cluster_histories[history].append_entry(change);
         let mut spare = have.iter().filter(|(_, _, voter)| *voter).count() - needed;
         for (server, id, voter) in have {
-            let lags = Some(id) != leader && (!voter || spare > 0) && self.chance.once_in(3);
+            let lags = Some(id) != leader && (!voter || spare > 0) && self.rng.one_in(3);
             if lags {
                 spare -= usize::from(voter);
-            } else if let Some(log) = &mut self.machines[server].log {
-                log.length = before + 1;
+            } else if let Some(log) = &mut self.machines[server].data {
+                log.log_length = before + 1;
             }
         }
         true
     }
 
     /// A client's write through any member that is part of a quorum.
-    pub(super) fn write(&mut self) {
-        for history in 0..self.histories.len() {
+    pub(super) fn simulate_client_write(&mut self) {
+        for history in 0..self.cluster_histories.len() {
             if self.commit(history, |_| {}) {
-                self.note("write");
+                self.count_event("write");
             }
         }
     }
 
     /// Whether a member is well: it runs, knows a leader, and reaches it.
-    pub(super) fn is_well(&self, history: usize, id: Id) -> bool {
-        let mut running = self.connected(history).filter(|(_, _, log)| log.id == id);
+    pub(super) fn is_healthy(&self, history: usize, id: MemberId) -> bool {
+        let mut running = self.dialable_members(history).filter(|(_, _, log)| log.member_id == id);
         running.any(|(server, machine, _)| machine.knows_leader && self.reaches_leader(history, server))
     }
 
     /// Time passes: ends are noticed, leaders elected, logs sent, names said, and what crashed starts again.
-    pub(super) fn settle(&mut self) -> Result<(), Violation> {
+    pub(super) fn run_background_step(&mut self) -> Result<(), InvariantViolation> {
         for server in 0..self.machines.len() {
-            if self.machines[server].process == Process::Crashed && self.machines[server].up {
-                self.start(server)?;
+            if self.machines[server].process_state == ProcessState::Crashed && self.machines[server].is_up {
+                self.start_service(server)?;
             }
             // Silent connections end after a while.
-            if !self.machines[server].stale.is_empty() && self.chance.once_in(4) {
-                self.connect_again(server);
+            if !self.machines[server].stale_peers.is_empty() && self.rng.one_in(4) {
+                self.reconnect_to_peers(server);
             }
         }
-        for history in 0..self.histories.len() {
-            self.elect(history)?;
-            self.replicate(history);
-            self.manage_learners(history);
-            if self.histories[history]
-                .lock
-                .is_some_and(|lock| self.killed.contains(&lock))
-                && self.chance.once_in(4)
+        for history in 0..self.cluster_histories.len() {
+            self.elect_leader(history)?;
+            self.replicate_log(history);
+            self.maybe_promote_k3s_learner(history);
+            if self.cluster_histories[history]
+                .lock_holder
+                .is_some_and(|lock| self.killed_processes.contains(&lock))
+                && self.rng.one_in(4)
             {
-                self.histories[history].lock = None;
+                self.cluster_histories[history].lock_holder = None;
             }
         }
-        self.versions()?;
-        self.unsettled = false;
+        self.check_version_skew()?;
+        self.has_unsettled_changes = false;
         Ok(())
     }
 
     /// Raft's election: a voter wins if it has at least as much of the log as a quorum of the voters that it knows of.
-    fn elect(&mut self, history: usize) -> Result<(), Violation> {
-        let of = &self.histories[history];
-        let commits = self.commits_at(history).is_some();
-        let running: Vec<(Server, Log)> = self.connected(history).map(|(server, _, log)| (server, *log)).collect();
-        let mut best: Option<&(Server, Log)> = None;
+    fn elect_leader(&mut self, history: usize) -> Result<(), InvariantViolation> {
+        let of = &self.cluster_histories[history];
+        let commits = self.leader_with_quorum(history).is_some();
+        let running: Vec<(ServerId, MemberData)> = self
+            .dialable_members(history)
+            .map(|(server, _, log)| (server, *log))
+            .collect();
+        let mut best: Option<&(ServerId, MemberData)> = None;
         for candidate @ (server, log) in &running {
             // While a leader commits, no election is held. Only a candidate that lacks entries can break the rule below.
-            if commits && log.length >= of.length {
+            if commits && log.log_length >= of.committed_entries {
                 continue;
             }
-            let list = of.list_at(log.length);
-            if !list.get(&log.id).is_some_and(|own| own.voter) {
+            let list = of.member_list_at(log.log_length);
+            if !list.get(&log.member_id).is_some_and(|own| own.is_voter) {
                 continue;
             }
             let votes = running.iter().filter(|(there, other)| {
                 self.are_connected(*server, *there)
-                    && other.length <= log.length
-                    && list.get(&other.id).is_some_and(|one| one.voter)
+                    && other.log_length <= log.log_length
+                    && list.get(&other.member_id).is_some_and(|one| one.is_voter)
             });
             // Two that run with one ID have one vote.
-            let votes: BTreeSet<Id> = votes.map(|(_, other)| other.id).collect();
+            let votes: BTreeSet<MemberId> = votes.map(|(_, other)| other.member_id).collect();
             if votes.len() < quorum(voters(list).count()) {
                 continue;
             }
-            if log.length < of.length && !of.over {
+            if log.log_length < of.committed_entries && !of.is_defunct {
                 return Err(format!(
                     "s{server} can be elected with {} of {} acknowledged entries",
-                    log.length, of.length
+                    log.log_length, of.committed_entries
                 ));
             }
-            if best.is_none_or(|(_, best)| best.length < log.length) {
+            if best.is_none_or(|(_, best)| best.log_length < log.log_length) {
                 best = Some(candidate);
             }
         }
         if commits {
             return Ok(());
         }
-        let elected = best.map(|(_, log)| log.id);
+        let elected = best.map(|(_, log)| log.member_id);
         if let Some((server, log)) = best {
-            self.log_event(|| format!("s{server} leads cluster {history} with {} entries", log.length));
+            self.log_event(|| format!("s{server} leads cluster {history} with {} entries", log.log_length));
         }
-        self.histories[history].leader = elected;
-        if elected.is_some() && !self.histories[history].led {
-            self.histories[history].led = true;
-            let others = self.histories.iter().enumerate();
-            let mut others = others.filter(|(other, one)| *other != history && one.led && !one.over);
+        self.cluster_histories[history].leader = elected;
+        if elected.is_some() && !self.cluster_histories[history].ever_had_leader {
+            self.cluster_histories[history].ever_had_leader = true;
+            let others = self.cluster_histories.iter().enumerate();
+            let mut others = others.filter(|(other, one)| *other != history && one.ever_had_leader && !one.is_defunct);
             if let Some((_, other)) = others.next() {
-                let of = &self.histories[history];
+                let of = &self.cluster_histories[history];
                 return Err(format!(
                     "a second cluster was founded: {:?} with token {} beside {:?} with token {}",
                     of.initial_members, of.token, other.initial_members, other.token
@@ -364,66 +396,68 @@ impl Simulation {
     }
 
     /// The leader sends its log to the members that it reaches. Removed members exit, and new ones publish their names.
-    fn replicate(&mut self, history: usize) {
-        let leads = self.commits_at(history);
+    fn replicate_log(&mut self, history: usize) {
+        let leads = self.leader_with_quorum(history);
         let reached: Vec<bool> = (0..self.machines.len())
             .map(|server| leads.is_some_and(|leads| self.are_connected(leads, server)))
             .collect();
         let mut nameless = Vec::new();
         let mut removed = Vec::new();
-        let of = &self.histories[history];
+        let of = &self.cluster_histories[history];
         for (server, machine) in self.machines.iter_mut().enumerate() {
-            let Some(log) = machine.log.as_mut().filter(|log| log.history == history) else {
+            let Some(log) = machine.data.as_mut().filter(|log| log.history_index == history) else {
                 continue;
             };
-            let Process::Running(files) = machine.process else {
+            let ProcessState::Running(files) = machine.process_state else {
                 continue;
             };
-            let listed = of.list().get(&log.id);
+            let listed = of.member_list().get(&log.member_id);
             let copied = listed.is_some_and(|own| own.server != server);
-            if listed.is_some_and(|own| !copied && !own.is_dialled_at(files.port)) {
+            if listed.is_some_and(|own| !copied && !own.has_peer_port(files.peer_port)) {
                 machine.knows_leader = false;
                 continue;
             }
-            machine.knows_leader = reached[server] && of.list().contains_key(&log.id);
+            machine.knows_leader = reached[server] && of.member_list().contains_key(&log.member_id);
             if reached[server] {
-                match of.list().get(&log.id) {
+                match of.member_list().get(&log.member_id) {
                     None => removed.push(server),
                     Some(own) => {
-                        log.length = of.length;
-                        if !own.started && !copied {
-                            nameless.push(log.id);
+                        log.log_length = of.committed_entries;
+                        if !own.has_started && !copied {
+                            nameless.push(log.member_id);
                         }
                     }
                 }
             }
         }
         for server in removed {
-            let process = if self.chance.once_in(2) {
-                Process::Stopped
+            let process = if self.rng.one_in(2) {
+                ProcessState::Stopped
             } else {
-                Process::Failed
+                ProcessState::Failed
             };
-            self.machines[server].tombstone = self.k3s;
-            self.machines[server].end(process);
+            self.machines[server].has_k3s_tombstone = self.is_k3s;
+            self.machines[server].set_process_state(process);
         }
-        self.agree_on_version(history);
+        self.update_cluster_version(history);
         for id in nameless {
             self.commit(history, |list| {
                 if let Some(own) = list.get_mut(&id) {
-                    own.started = true;
+                    own.has_started = true;
                 }
             });
         }
     }
 
     /// Voters that run are one minor version apart at most.
-    fn versions(&self) -> Result<(), Violation> {
-        for (history, of) in self.histories.iter().enumerate() {
+    fn check_version_skew(&self) -> Result<(), InvariantViolation> {
+        for (history, of) in self.cluster_histories.iter().enumerate() {
             let minors = self
-                .running(history)
-                .filter_map(|(_, machine, log)| match machine.process {
-                    Process::Running(wanted) if of.list().contains_key(&log.id) => Some(wanted.minor),
+                .running_members(history)
+                .filter_map(|(_, machine, log)| match machine.process_state {
+                    ProcessState::Running(wanted) if of.member_list().contains_key(&log.member_id) => {
+                        Some(wanted.minor_version)
+                    }
                     _ => None,
                 });
             let minors: Vec<u64> = minors.collect();

@@ -7,149 +7,157 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::call::{Outcome, Why};
-use super::etcd::{Simulation, Survey, Violation};
-use super::machine::{Machine, Server, Servers};
-use super::shared::Shared;
-use super::turn::{Process, name, own_server, servers};
+use super::call_outcome::{CallError, CallOutcome};
+use super::etcd::{InvariantViolation, Simulation, Survey};
+use super::machine::{Machine, ServerId, ServerSet};
+use super::provider_process::{ProviderProcess, parse_server_names, server_name, surveying_server};
+use super::shared::SharedSimulation;
 use crate::core::membership::leaving::{ClusterPlan, DeleteReason, LeaveDecision, LeavingRefusal};
 use crate::core::membership::member_list::{MemberList, MemberListEntry};
 use crate::core::membership::object_id::{TerraformObjectId, is_superseded_by_newer_object};
-use crate::core::reconcile::leave::{Backend, DesiredState, RemoveMemberError, leave};
-use crate::core::reconcile::limits::Limits;
-use crate::core::reconcile::list_change::{Unconfirmed, until_confirmed};
-use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember, UnusedServers};
-use crate::core::reconcile::turn::Lock;
+use crate::core::reconcile::leave::{Backend, RemovalRequest, RemoveMemberError, remove_member};
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::member_list_change::{UnconfirmedChange, retry_until_confirmed};
+use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember, UnusedServers};
+use crate::core::reconcile::turn::ClusterLock;
 
-pub(super) const DEADLINE: Duration = Duration::from_secs(300);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(super) struct Leave<'a> {
-    pub simulation: &'a Shared,
-    pub process: &'a Process,
-    pub server: Server,
+pub(super) struct RemovalBackend<'a> {
+    pub simulation: &'a SharedSimulation,
+    pub process: &'a ProviderProcess,
+    pub server: ServerId,
     /// The cluster as the member's state has it.
-    pub servers: &'a Servers,
+    pub cluster_servers: &'a ServerSet,
     /// The object of Terraform's that is deleted.
-    pub object: &'a TerraformObjectId,
-    pub limits: Limits,
+    pub object_id: &'a TerraformObjectId,
+    pub limits: CallLimits,
 }
 
-impl Leave<'_> {
+impl RemovalBackend<'_> {
     /// Takes it out of its cluster, and off its server.
-    pub(super) async fn run(&self, delete_reason: DeleteReason, cluster: ClusterPlan) -> Outcome {
-        let desired = DesiredState {
-            server: name(self.server),
-            servers: self.servers.iter().copied().map(name).collect(),
+    pub(super) async fn run(&self, delete_reason: DeleteReason, cluster_plan: ClusterPlan) -> CallOutcome {
+        let desired = RemovalRequest {
+            server: server_name(self.server),
+            cluster_servers: self.cluster_servers.iter().copied().map(server_name).collect(),
             delete_reason,
-            cluster,
+            cluster_plan,
         };
-        match leave(self, &self.process.session, &desired, &self.limits).await {
-            Ok(()) => Outcome::Done,
-            Err(RemoveMemberError::Refused(refusal)) => Outcome::Failed(Why::Leaving(refusal)),
-            Err(RemoveMemberError::Late(_)) => Outcome::Failed(Why::Late),
-            Err(RemoveMemberError::Stopped) => Outcome::Stopped { runs: false },
-            Err(RemoveMemberError::Superseded) => Outcome::Done,
-            Err(RemoveMemberError::Step(why)) => Outcome::Failed(why),
+        match remove_member(self, &self.process.session, &desired, &self.limits).await {
+            Ok(()) => CallOutcome::Done,
+            Err(RemoveMemberError::Refused(refusal)) => CallOutcome::Failed(CallError::MemberRemovalRefused(refusal)),
+            Err(RemoveMemberError::TurnTimedOut(_)) => CallOutcome::Failed(CallError::TimedOut),
+            Err(RemoveMemberError::Interrupted) => CallOutcome::Interrupted { is_running: false },
+            Err(RemoveMemberError::Superseded) => CallOutcome::Done,
+            Err(RemoveMemberError::StepFailed(why)) => CallOutcome::Failed(why),
         }
     }
 }
 
-impl Process {
-    pub(super) fn limits(&self, within: Duration) -> Limits {
-        Limits {
+impl ProviderProcess {
+    pub(super) fn limits_with_timeout(&self, within: Duration) -> CallLimits {
+        CallLimits {
             deadline: Instant::now() + within,
-            stop: self.stop.clone(),
+            stop_token: self.stop_token.clone(),
         }
     }
 }
 
 impl Survey {
     /// The servers by the IDs of their members.
-    pub(super) fn names(&self) -> BTreeMap<u64, String> {
-        let names = self.list.iter().map(|(id, one)| (u64::from(*id), name(one.server)));
+    pub(super) fn server_names_by_id(&self) -> BTreeMap<u64, String> {
+        let names = self
+            .member_list
+            .iter()
+            .map(|(id, one)| (u64::from(*id), server_name(one.server)));
         names.collect()
     }
 
     /// The list as a state that has these servers sees it.
-    pub(super) fn to_member_list(&self, servers: &Servers) -> MemberList {
-        let entry = |(id, one): (&u32, &super::history::Listed)| MemberListEntry {
+    pub(super) fn to_member_list(&self, servers: &ServerSet) -> MemberList {
+        let entry = |(id, one): (&u32, &super::history::MemberEntry)| MemberListEntry {
             id: u64::from(*id),
-            server: Some(name(one.server)),
+            server: Some(server_name(one.server)),
             server_is_in_state: servers.contains(&one.server),
             has_foreign_peer_url: false,
-            is_voter: one.voter,
-            has_started: one.started,
-            is_healthy: self.healthy.contains_key(id) || self.connected.contains(id),
-            minor_version: self.healthy.get(id).copied(),
+            is_voter: one.is_voter,
+            has_started: one.has_started,
+            is_healthy: self.healthy_members.contains_key(id) || self.unqueried_connected_members.contains(id),
+            minor_version: self.healthy_members.get(id).copied(),
         };
         MemberList {
-            entries: self.list.iter().map(entry).collect(),
-            own_id: self.own.map(u64::from),
+            entries: self.member_list.iter().map(entry).collect(),
+            own_id: self.own_id.map(u64::from),
             leader_id: self.leader.map(u64::from),
         }
     }
 }
 
 pub(super) struct HeldLock {
-    simulation: Shared,
-    history: usize,
-    process: u32,
+    simulation: SharedSimulation,
+    history_index: usize,
+    process_id: u32,
 }
 
 #[async_trait]
-impl Lock for HeldLock {
+impl ClusterLock for HeldLock {
     fn is_lost(&self) -> bool {
-        !self.simulation.lock().has_lock(self.history, self.process)
+        !self.simulation.lock().has_lock(self.history_index, self.process_id)
     }
 
     async fn release(self) {
-        self.simulation.moment().await;
-        self.simulation.lock().give_lock_back(self.history, self.process);
+        self.simulation.simulate_latency().await;
+        self.simulation.lock().release_lock(self.history_index, self.process_id);
     }
 }
 
-impl Shared {
+impl SharedSimulation {
     /// Asks etcd for a change of the member list. `ask` returns whether etcd made it. Now and then an answer is lost.
-    pub(super) async fn until_listed<M: Future<Output = ()>>(
+    pub(super) async fn retry_until_confirmed<M: Future<Output = ()>>(
         &self,
-        limits: &Limits,
-        ask: impl Fn(&mut Simulation) -> Result<bool, Violation>,
+        limits: &CallLimits,
+        ask: impl Fn(&mut Simulation) -> Result<bool, InvariantViolation>,
         close_stale: impl Fn() -> M,
-    ) -> Result<(), Why> {
+    ) -> Result<(), CallError> {
         let made = AtomicBool::new(false);
         let request = || async {
-            self.moment().await;
+            self.simulate_latency().await;
             let mut world = self.lock();
-            let done = ask(&mut world).map_err(|violation| world.violated(violation))?;
+            let done = ask(&mut world).map_err(|violation| world.record_violation(violation))?;
             made.fetch_or(done, Ordering::Relaxed);
-            (done && !world.chance.once_in(8)).then_some(()).ok_or(())
+            (done && !world.rng.one_in(8)).then_some(()).ok_or(())
         };
         let is_listed = |_| async {
-            (!self.lock().chance.once_in(8))
+            (!self.lock().rng.one_in(8))
                 .then(|| made.load(Ordering::Relaxed))
                 .ok_or(())
         };
-        until_confirmed(limits, request, is_listed, close_stale)
+        retry_until_confirmed(limits, request, is_listed, close_stale)
             .await
             .map_err(|error| match error {
-                Unconfirmed::Stopped => Why::Stopped,
-                Unconfirmed::Late(_) => Why::Late,
+                UnconfirmedChange::Interrupted => CallError::Interrupted,
+                UnconfirmedChange::TimedOut(_) => CallError::TimedOut,
             })
     }
 
     /// Takes the lock of the cluster that was surveyed, or waits for it.
-    pub(super) async fn take_lock(&self, process: &Process, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
+    pub(super) async fn acquire_cluster_lock(
+        &self,
+        process: &ProviderProcess,
+        survey: &Survey,
+        limits: &CallLimits,
+    ) -> Result<HeldLock, CallError> {
         loop {
-            self.moment().await;
-            if self.lock().take_lock(survey.history, process.number) {
+            self.simulate_latency().await;
+            if self.lock().try_take_lock(survey.history_index, process.id) {
                 return Ok(HeldLock {
                     simulation: self.clone(),
-                    history: survey.history,
-                    process: process.number,
+                    history_index: survey.history_index,
+                    process_id: process.id,
                 });
             }
             if Instant::now() >= limits.deadline {
-                return Err(Why::Late);
+                return Err(CallError::TimedOut);
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -157,92 +165,102 @@ impl Shared {
 }
 
 #[async_trait]
-impl Admin for Leave<'_> {
+impl EtcdAdmin for RemovalBackend<'_> {
     type Survey = Survey;
     type Lock = HeldLock;
-    type Error = Why;
+    type Error = CallError;
 
     /// Asked with a certificate that is borrowed from any server that has one.
-    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Why> {
-        self.simulation.moment().await;
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, CallError> {
+        self.simulation.simulate_latency().await;
         let world = self.simulation.lock();
-        let mut asked = self.servers.iter().map(|server| &world.machines[*server]);
-        if !asked.any(|machine| machine.up && machine.files.is_some()) {
+        let mut asked = self.cluster_servers.iter().map(|server| &world.machines[*server]);
+        if !asked.any(|machine| machine.is_up && machine.installed_settings.is_some()) {
             return Ok(None);
         }
-        Ok(world.survey(self.servers, own_server(own)))
+        Ok(world.survey(self.cluster_servers, surveying_server(own)))
     }
 
-    fn list(&self, survey: &Survey) -> MemberList {
-        survey.to_member_list(self.servers)
+    fn member_list(&self, survey: &Survey) -> MemberList {
+        survey.to_member_list(self.cluster_servers)
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
-        self.simulation.take_lock(self.process, survey, limits).await
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<HeldLock, CallError> {
+        self.simulation.acquire_cluster_lock(self.process, survey, limits).await
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::DataDivergence> {
-        self.simulation.lock().compare(survey)
+    async fn compare_voter_data(
+        &self,
+        survey: &Survey,
+    ) -> Option<crate::core::membership::consistency::DataDivergence> {
+        self.simulation.lock().compare_voter_data(survey)
     }
 
     async fn move_leader(&self, survey: &Survey) {
-        let leading = survey.own.filter(|_| survey.own == survey.leader);
+        let leading = survey.own_id.filter(|_| survey.own_id == survey.leader);
         self.simulation.move_leader(survey, leading).await;
     }
 }
 
 #[async_trait]
-impl RemoveMember for Leave<'_> {
-    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), Why> {
+impl RemoveMember for RemovalBackend<'_> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), CallError> {
         let id = u32::try_from(id).unwrap_or(u32::MAX);
-        self.simulation.lock().stop_joining(self.server);
+        self.simulation.lock().cancel_k3s_join(self.server);
         let remove = |world: &mut Simulation| {
-            world.log_event(|| format!("s{} has {id} removed from {:?}", self.server, survey.list.keys()));
-            let locked = world.has_lock(survey.history, self.process.number);
-            if let Err(violation) = world.may_remove(survey.history, id, survey, locked) {
-                world.violated(violation);
+            world.log_event(|| format!("s{} has {id} removed from {:?}", self.server, survey.member_list.keys()));
+            let locked = world.has_lock(survey.history_index, self.process.id);
+            if let Err(violation) = world.check_removal_invariants(survey.history_index, id, survey, locked) {
+                world.record_violation(violation);
             }
-            let owner = world.owners.get(&(survey.history, id, self.server)).cloned();
-            let owner = owner.filter(|owner| !world.unrecorded.contains(owner));
-            if survey.own == Some(id) && is_superseded_by_newer_object(Some(self.object), owner.as_ref()) {
-                world.violated(format!(
+            let owner = world
+                .member_owners
+                .get(&(survey.history_index, id, self.server))
+                .cloned();
+            let owner = owner.filter(|owner| !world.objects_with_unrecorded_claim.contains(owner));
+            if survey.own_id == Some(id) && is_superseded_by_newer_object(Some(self.object_id), owner.as_ref()) {
+                world.record_violation(format!(
                     "the member of s{} is removed for an object that it does not belong to",
                     self.server
                 ));
             }
-            Ok(world.remove(survey.history, id))
+            Ok(world.remove_member(survey.history_index, id))
         };
-        self.simulation.until_listed(&self.limits, remove, || async {}).await
+        self.simulation
+            .retry_until_confirmed(&self.limits, remove, || async {})
+            .await
     }
 }
 
 #[async_trait]
-impl Fleet for Leave<'_> {
+impl Fleet for RemovalBackend<'_> {
     async fn close_stale_connections(&self, _: Option<&Survey>) {}
 
     async fn unused_servers(&self, asked: &BTreeSet<String>) -> UnusedServers {
-        self.simulation.moment().await;
+        self.simulation.simulate_latency().await;
         let world = self.simulation.lock();
         let holds_none = |machine: &Machine| {
-            machine.up && (machine.left_running || (!machine.runs() && (machine.log.is_none() || machine.resting)))
+            machine.is_up
+                && (machine.left_running
+                    || (!machine.is_running() && (machine.data.is_none() || machine.is_stopped_with_data)))
         };
-        let without = servers(asked)
+        let without = parse_server_names(asked)
             .into_iter()
             .filter(|one| holds_none(&world.machines[*one]));
-        let without: Servers = without.collect();
+        let without: ServerSet = without.collect();
         UnusedServers {
-            rests: without.iter().any(|one| world.machines[*one].resting),
-            servers: without.into_iter().map(name).collect(),
+            has_stopped_member: without.iter().any(|one| world.machines[*one].is_stopped_with_data),
+            servers: without.into_iter().map(server_name).collect(),
         }
     }
 }
 
 #[async_trait]
-impl Backend for Leave<'_> {
+impl Backend for RemovalBackend<'_> {
     type Outcome = ();
 
-    async fn connect(&self) -> Result<(), Why> {
-        self.simulation.moment().await;
+    async fn connect(&self) -> Result<(), CallError> {
+        self.simulation.simulate_latency().await;
         Ok(())
     }
 
@@ -250,76 +268,76 @@ impl Backend for Leave<'_> {
         let mut world = self.simulation.lock();
         world.log_event(|| format!("s{} waits: {refusal:?}", self.server));
         if matches!(refusal, LeavingRefusal::OthersNotJoinedYet { .. }) {
-            world.note("waited for a successor");
+            world.count_event("waited for a successor");
         }
     }
 
     /// Its own server was asked before, if it is up.
-    async fn has_successor(&self, survey: Option<&Survey>) -> Result<bool, Why> {
-        self.simulation.moment().await;
-        if let Some(newest) = self.process.newest(self.server) {
-            return Ok(newest != *self.object);
+    async fn has_successor(&self, survey: Option<&Survey>) -> Result<bool, CallError> {
+        self.simulation.simulate_latency().await;
+        if let Some(newest) = self.process.newest_object(self.server) {
+            return Ok(newest != *self.object_id);
         }
         let mut world = self.simulation.lock();
-        let Some((history, id)) = survey.and_then(|survey| Some((survey.history, survey.own?))) else {
+        let Some((history, id)) = survey.and_then(|survey| Some((survey.history_index, survey.own_id?))) else {
             return Ok(false);
         };
-        let known = world.histories[history].objects.get(&(id, self.server));
-        let other = !world.machines[self.server].up && is_superseded_by_newer_object(Some(self.object), known);
+        let known = world.cluster_histories[history].recorded_owners.get(&(id, self.server));
+        let other = !world.machines[self.server].is_up && is_superseded_by_newer_object(Some(self.object_id), known);
         if other {
-            world.note("left to the object that the cluster knows");
-            world.left.insert(self.server);
+            world.count_event("left to the object that the cluster knows");
+            world.servers_skipped_by_delete.insert(self.server);
         }
         Ok(other)
     }
 
-    async fn check_removable(&self, _: bool) -> Result<(), Why> {
+    async fn check_removable(&self, _: bool) -> Result<(), CallError> {
         Ok(())
     }
 
-    async fn remove_from_server(&self, how: &LeaveDecision) -> Result<(), Why> {
-        self.simulation.moment().await;
+    async fn remove_from_server(&self, how: &LeaveDecision) -> Result<(), CallError> {
+        self.simulation.simulate_latency().await;
         let mut world = self.simulation.lock();
         world.log_event(|| format!("s{} off its server: {how:?}", self.server));
-        if *how == LeaveDecision::LeaveRunning && world.machines[self.server].runs() {
-            world.note("left running");
-            world.machines[self.server].give_to(None);
+        if *how == LeaveDecision::LeaveRunning && world.machines[self.server].is_running() {
+            world.count_event("left running");
+            world.machines[self.server].set_owner(None);
             world.machines[self.server].left_running = true;
             // Its object is gone, so the delete of a deposed one takes the member from no other object.
-            world.owners.retain(|_, owner| owner != self.object);
+            world.member_owners.retain(|_, owner| owner != self.object_id);
         } else if matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning) {
-            let everyone: BTreeSet<String> = self.servers.iter().copied().map(name).collect();
-            let together = self.process.session.departures.all_leave(&everyone);
-            world.note(if together { "stopped together" } else { "left to rest" });
+            let everyone: BTreeSet<String> = self.cluster_servers.iter().copied().map(server_name).collect();
+            let together = self.process.session.member_changes.are_all_leaving(&everyone);
+            world.count_event(if together { "stopped together" } else { "left to rest" });
             // No turn is taken for it: the member that has one may have looked before.
-            world.faults += 1;
-            rest(&mut world, self.server);
+            world.fault_count += 1;
+            stop_and_keep_data(&mut world, self.server);
         } else {
-            take_off(&mut world, self.server);
+            uninstall_member(&mut world, self.server);
             let machine = &mut world.machines[self.server];
-            machine.has_bootstrapped_marker |= machine.up && *how == LeaveDecision::RemoveAndStop;
+            machine.has_bootstrapped_marker |= machine.is_up && *how == LeaveDecision::RemoveAndStop;
         }
         Ok(())
     }
 }
 
 /// Stopped, with its data where it is.
-fn rest(world: &mut Simulation, server: Server) {
+fn stop_and_keep_data(world: &mut Simulation, server: ServerId) {
     let machine = &mut world.machines[server];
-    if machine.up {
-        machine.rest();
+    if machine.is_up {
+        machine.stop_and_keep_data();
     }
-    world.unsettled = true;
+    world.has_unsettled_changes = true;
 }
 
 /// A server that can't be reached is left as it is, with a warning.
-fn take_off(world: &mut Simulation, server: Server) {
-    if world.listed().contains(&server) {
-        world.violated(format!("s{server} has left, and is in the member list"));
+fn uninstall_member(world: &mut Simulation, server: ServerId) {
+    if world.listed_servers().contains(&server) {
+        world.record_violation(format!("s{server} has left, and is in the member list"));
     }
-    if world.machines[server].up {
-        if let Err(violation) = world.may_take_data(server) {
-            world.violated(violation);
+    if world.machines[server].is_up {
+        if let Err(violation) = world.check_data_removal_invariants(server) {
+            world.record_violation(violation);
         }
         world.machines[server].remove_member();
     }

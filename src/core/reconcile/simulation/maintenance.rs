@@ -5,120 +5,124 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::call::Why;
+use super::call_outcome::CallError;
 use super::etcd::{Simulation, Survey};
 use super::leave::HeldLock;
-use super::machine::{Server, Servers};
-use super::shared::Shared;
-use super::turn::{Process, name, own_server, server};
+use super::machine::{ServerId, ServerSet};
+use super::provider_process::{ProviderProcess, parse_server_name, server_name, surveying_server};
+use super::shared::SharedSimulation;
 use crate::core::membership::maintenance::{SurveyedMember, VersionAndProgress};
 use crate::core::membership::member_list::MemberList;
-use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::limits::CallLimits;
 use crate::core::reconcile::maintenance::{defragment, restart};
-use crate::core::reconcile::ports::{Admin, Fleet};
+use crate::core::reconcile::ports::{EtcdAdmin, Fleet};
 
 /// One invocation of an action.
-pub(super) struct Action<'a> {
-    pub simulation: &'a Shared,
-    pub process: &'a Process,
-    pub servers: &'a Servers,
+pub(super) struct ActionBackend<'a> {
+    pub simulation: &'a SharedSimulation,
+    pub process: &'a ProviderProcess,
+    pub servers: &'a ServerSet,
     /// The servers whose members it has paused.
-    pub paused: Mutex<Vec<Server>>,
+    pub paused_servers: Mutex<Vec<ServerId>>,
 }
 
-impl Action<'_> {
+impl ActionBackend<'_> {
     /// A member serves no requests during a defragmentation. So the simulation restarts it for both actions.
-    async fn pause(&self, server: Server, survey: &Survey) -> Result<(), Why> {
-        self.simulation.moment().await;
+    async fn pause_member(&self, server: ServerId, survey: &Survey) -> Result<(), CallError> {
+        self.simulation.simulate_latency().await;
         let mut world = self.simulation.lock();
-        if !world.machines[server].up {
-            return Err(Why::Unreached);
+        if !world.machines[server].is_up {
+            return Err(CallError::Unreachable);
         }
         world.log_event(|| format!("s{server} is paused by an action"));
-        let locked = world.has_lock(survey.history, self.process.number);
-        let allowed = world.may_restart(server, Some(survey), self.process.number, locked);
-        world.survives(server)?;
-        if let Err(violation) = allowed.and_then(|()| world.restart(server)) {
-            world.violated(violation);
+        let locked = world.has_lock(survey.history_index, self.process.id);
+        let allowed = world.check_restart_invariants(server, Some(survey), self.process.id, locked);
+        world.crash_if_scheduled(server)?;
+        if let Err(violation) = allowed.and_then(|()| world.restart_service(server)) {
+            world.record_violation(violation);
         }
-        self.paused.lock().unwrap().push(server);
+        self.paused_servers.lock().unwrap().push(server);
         Ok(())
     }
 }
 
-fn serves(world: &Simulation, server: Server) -> bool {
-    let log = world.machines[server].running_log();
-    log.is_some_and(|log| world.is_well(log.history, log.id))
+fn has_healthy_member(world: &Simulation, server: ServerId) -> bool {
+    let log = world.machines[server].data_if_running();
+    log.is_some_and(|log| world.is_healthy(log.history_index, log.member_id))
 }
 
 #[async_trait]
-impl Admin for Action<'_> {
+impl EtcdAdmin for ActionBackend<'_> {
     type Survey = Survey;
     type Lock = HeldLock;
-    type Error = Why;
+    type Error = CallError;
 
-    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Why> {
-        self.simulation.moment().await;
-        Ok(self.simulation.lock().survey(self.servers, own_server(own)))
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, CallError> {
+        self.simulation.simulate_latency().await;
+        Ok(self.simulation.lock().survey(self.servers, surveying_server(own)))
     }
 
-    fn list(&self, survey: &Survey) -> MemberList {
+    fn member_list(&self, survey: &Survey) -> MemberList {
         survey.to_member_list(self.servers)
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
-        self.simulation.take_lock(self.process, survey, limits).await
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<HeldLock, CallError> {
+        self.simulation.acquire_cluster_lock(self.process, survey, limits).await
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::DataDivergence> {
-        self.simulation.lock().compare(survey)
+    async fn compare_voter_data(
+        &self,
+        survey: &Survey,
+    ) -> Option<crate::core::membership::consistency::DataDivergence> {
+        self.simulation.lock().compare_voter_data(survey)
     }
 
     async fn move_leader(&self, survey: &Survey) {
-        self.simulation.move_leader(survey, survey.own).await;
+        self.simulation.move_leader(survey, survey.own_id).await;
     }
 }
 
 #[async_trait]
-impl Fleet for Action<'_> {
+impl Fleet for ActionBackend<'_> {
     async fn close_stale_connections(&self, _: Option<&Survey>) {
         self.simulation.close_stale_connections(self.servers).await;
     }
 }
 
 #[async_trait]
-impl restart::Backend for Action<'_> {
-    type Missing = ();
+impl restart::Backend for ActionBackend<'_> {
+    type NotReadyReason = ();
 
-    fn servers(&self) -> usize {
+    fn server_count(&self) -> usize {
         self.servers.len()
     }
 
-    async fn restart(&self, name: &str, survey: &Survey) -> Result<(), Why> {
-        self.pause(server(name).ok_or(Why::Unreached)?, survey).await
+    async fn restart(&self, name: &str, survey: &Survey) -> Result<(), CallError> {
+        self.pause_member(parse_server_name(name).ok_or(CallError::Unreachable)?, survey)
+            .await
     }
 
-    async fn is_back(&self, name: &str, _: &Survey) -> Result<(), ()> {
-        self.simulation.moment().await;
-        let back = server(name).is_some_and(|server| serves(&self.simulation.lock(), server));
+    async fn check_ready_after_restart(&self, name: &str, _: &Survey) -> Result<(), ()> {
+        self.simulation.simulate_latency().await;
+        let back = parse_server_name(name).is_some_and(|server| has_healthy_member(&self.simulation.lock(), server));
         back.then_some(()).ok_or(())
     }
 
-    fn report_back(&self, _: &str, _: Duration) {}
+    fn report_restarted(&self, _: &str, _: Duration) {}
 
-    fn not_back_error(&self, _: &str, (): ()) -> Why {
-        Why::Late
+    fn restart_timeout_error(&self, _: &str, (): ()) -> CallError {
+        CallError::TimedOut
     }
 }
 
 #[async_trait]
-impl defragment::Backend for Action<'_> {
-    fn members(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
-        let members = survey.list.iter().map(|(id, one)| SurveyedMember {
+impl defragment::Backend for ActionBackend<'_> {
+    fn members_and_leader(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
+        let members = survey.member_list.iter().map(|(id, one)| SurveyedMember {
             id: (*id).into(),
-            name: name(one.server),
-            is_voter: one.voter,
-            status: survey.healthy.get(id).map(|minor| VersionAndProgress {
+            name: server_name(one.server),
+            is_voter: one.is_voter,
+            status: survey.healthy_members.get(id).map(|minor| VersionAndProgress {
                 version: (3, *minor, 0),
                 applied_index: 0,
                 committed_index: 0,
@@ -131,15 +135,15 @@ impl defragment::Backend for Action<'_> {
         self.simulation.move_leader(survey, survey.leader).await;
     }
 
-    async fn defragment(&self, survey: &Survey, id: u64) -> Result<u64, Why> {
-        let server = server(&survey.names()[&id]).ok_or(Why::Unreached)?;
-        self.pause(server, survey).await?;
+    async fn defragment(&self, survey: &Survey, id: u64) -> Result<u64, CallError> {
+        let server = parse_server_name(&survey.server_names_by_id()[&id]).ok_or(CallError::Unreachable)?;
+        self.pause_member(server, survey).await?;
         for _ in 0..100 {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            if serves(&self.simulation.lock(), server) {
+            if has_healthy_member(&self.simulation.lock(), server) {
                 return Ok(0);
             }
         }
-        Err(Why::Late)
+        Err(CallError::TimedOut)
     }
 }

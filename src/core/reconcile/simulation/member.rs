@@ -2,7 +2,7 @@
 
 mod etcd;
 mod k3s;
-mod member;
+mod operations;
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::call::{Outcome, Why};
-use super::etcd::{Simulation, Survey, Violation};
-use super::history::{Id, List, Listed, initial_member_id, url};
+use super::call_outcome::{CallError, CallOutcome};
+use super::etcd::{InvariantViolation, Simulation, Survey};
+use super::history::{MemberEntries, MemberEntry, MemberId, initial_member_id, peer_url_bit};
 use super::leave::HeldLock;
-use super::machine::{Log, Machine, MemberSettings, Ports, Process as Runs, Server, Servers};
-use super::shared::Shared;
-use super::turn::{Process, name, own_server, servers};
+use super::machine::{Machine, MemberData, MemberSettings, PeerPorts, ProcessState as Runs, ServerId, ServerSet};
+use super::provider_process::{ProviderProcess, parse_server_names, server_name, surveying_server};
+use super::shared::SharedSimulation;
 use crate::core::membership::damage::{DataDamage, detect_copied_data, detect_damage_by_member_list};
 use crate::core::membership::member::{
     AdoptionStage, DataDirState, DesiredMember, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember,
@@ -24,176 +24,201 @@ use crate::core::membership::member::{
 };
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::reconcile::limits::Limits;
-use crate::core::reconcile::member::{self, Backend, DesiredState, Pairs, ReconcileMemberError};
-use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::member::{self, Backend, DesiredState, PeerConnectivity, ReconcileMemberError};
+use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember};
 
-const DEADLINE: Duration = Duration::from_secs(300);
+const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A member that is to be there, as its plan has it.
 pub(super) struct MemberPlan {
-    pub server: Server,
-    pub servers: Servers,
-    pub ports: Ports,
-    pub initial_members: Servers,
+    pub server: ServerId,
+    pub cluster_servers: ServerSet,
+    pub peer_ports: PeerPorts,
+    pub initial_members: ServerSet,
     pub settings: MemberSettings,
     /// The state has it already.
-    pub existed: bool,
+    pub exists_in_state: bool,
     /// The object of Terraform's that it is.
-    pub object: TerraformObjectId,
+    pub object_id: TerraformObjectId,
     /// Its connections are to be verified.
-    pub verify: bool,
+    pub needs_verification: bool,
     /// The member list may have another peer URL of it.
     pub peer_url_differs: bool,
     /// Others have another address than before.
-    pub peers_moved: bool,
+    pub peer_addresses_changed: bool,
     /// The last refresh found another member's data.
-    pub suspect: bool,
-    pub size: crate::core::membership::ordering::ClusterSize,
+    pub may_have_copied_data: bool,
+    pub cluster_size: crate::core::membership::ordering::ClusterSize,
 }
 
 /// The same while it is brought up.
-pub(super) struct Member<'a> {
-    pub simulation: &'a Shared,
-    pub process: &'a Process,
+pub(super) struct SimulatedMember<'a> {
+    pub simulation: &'a SharedSimulation,
+    pub process: &'a ProviderProcess,
     pub plan: &'a MemberPlan,
-    pub token: u32,
-    pub k3s: bool,
-    pub limits: Limits,
-    pub last: Mutex<Option<Survey>>,
+    pub cluster_token: u32,
+    pub is_k3s: bool,
+    pub limits: CallLimits,
+    pub last_survey: Mutex<Option<Survey>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemberStatus {
-    id: Id,
+    id: MemberId,
     reported_role: ReportedRole,
 }
 
 impl MemberPlan {
-    pub(super) async fn run(&self, simulation: &Shared, process: &Process, token: u32) -> Outcome {
-        process.session.departures.announce_coming(&name(self.server));
-        let member = Member {
+    pub(super) async fn apply(
+        &self,
+        simulation: &SharedSimulation,
+        process: &ProviderProcess,
+        cluster_token: u32,
+    ) -> CallOutcome {
+        process
+            .session
+            .member_changes
+            .announce_incoming(&server_name(self.server));
+        let member = SimulatedMember {
             simulation,
             process,
             plan: self,
-            k3s: simulation.lock().k3s,
-            token,
-            limits: process.limits(DEADLINE),
-            last: Mutex::new(None),
+            is_k3s: simulation.lock().is_k3s,
+            cluster_token,
+            limits: process.limits_with_timeout(CALL_TIMEOUT),
+            last_survey: Mutex::new(None),
         };
         let desired = DesiredState {
-            server: name(self.server),
+            server: server_name(self.server),
             member: DesiredMember {
-                expected_ids: simulation.lock().recorded.get(&self.server).copied(),
-                ..self.desired(token)
+                expected_ids: simulation.lock().ids_in_state.get(&self.server).copied(),
+                ..self.desired_member(cluster_token)
             },
         };
-        let before = (!self.existed).then(|| process.note_newest(self.server, Some(self.object.clone())));
-        let done = match member.k3s {
+        let before =
+            (!self.exists_in_state).then(|| process.replace_newest_object(self.server, Some(self.object_id.clone())));
+        let done = match member.is_k3s {
             true => member::k3s::reconcile_member(&member, &process.session, &desired, &member.limits).await,
             false => member::etcd::reconcile_member(&member, &process.session, &desired, &member.limits).await,
         };
         if let (Some(before), Err(_)) = (before, &done) {
-            process.note_newest(self.server, before);
+            process.replace_newest_object(self.server, before);
         }
         match done {
-            Ok(_) => Outcome::Done,
-            Err(ReconcileMemberError::Refused(refusal, _)) => Outcome::Failed(Why::Member(refusal)),
-            Err(ReconcileMemberError::Halted(_)) => Outcome::Failed(Why::Halted),
-            Err(ReconcileMemberError::Late(_)) => {
-                simulation.lock().note("no turn in time");
-                Outcome::Failed(Why::Late)
+            Ok(_) => CallOutcome::Done,
+            Err(ReconcileMemberError::Refused(refusal, _)) => CallOutcome::Failed(CallError::MemberRefused(refusal)),
+            Err(ReconcileMemberError::EarlierRestartFailed(_)) => CallOutcome::Failed(CallError::EarlierRestartFailed),
+            Err(ReconcileMemberError::TurnTimedOut(_)) => {
+                simulation.lock().count_event("no turn in time");
+                CallOutcome::Failed(CallError::TimedOut)
             }
-            Err(ReconcileMemberError::Stopped { runs }) => Outcome::Stopped {
-                runs: runs && !member.k3s,
+            Err(ReconcileMemberError::Interrupted { is_running }) => CallOutcome::Interrupted {
+                is_running: is_running && !member.is_k3s,
             },
-            Err(ReconcileMemberError::Step(Why::Stopped)) => Outcome::Stopped { runs: false },
-            Err(ReconcileMemberError::Step(why)) => Outcome::Failed(why),
+            Err(ReconcileMemberError::StepFailed(CallError::Interrupted)) => {
+                CallOutcome::Interrupted { is_running: false }
+            }
+            Err(ReconcileMemberError::StepFailed(why)) => CallOutcome::Failed(why),
         }
     }
 
-    fn desired(&self, token: u32) -> DesiredMember {
+    fn desired_member(&self, token: u32) -> DesiredMember {
         DesiredMember {
             cluster_token: token.to_string(),
-            initial_member_count: self.initial_members.intersection(&self.servers).count(),
+            initial_member_count: self.initial_members.intersection(&self.cluster_servers).count(),
             is_initial_member: self.initial_members.contains(&self.server),
-            verify_peer_connections: self.verify,
-            minor_version: self.settings.minor,
+            verify_peer_connections: self.needs_verification,
+            minor_version: self.settings.minor_version,
             allows_downgrade: true,
-            peer_addresses_changed: self.peers_moved,
+            peer_addresses_changed: self.peer_addresses_changed,
             listed_peer_url_may_differ: self.peer_url_differs,
             expected_ids: None,
-            cluster_size: self.size,
+            cluster_size: self.cluster_size,
             restoring_server: None,
         }
     }
 }
 
 #[async_trait]
-impl Admin for Member<'_> {
+impl EtcdAdmin for SimulatedMember<'_> {
     type Survey = Survey;
     type Lock = HeldLock;
-    type Error = Why;
+    type Error = CallError;
 
-    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Why> {
-        self.simulation.moment().await;
-        let survey = self.simulation.lock().survey(&self.plan.servers, own_server(own));
-        self.last.lock().unwrap().clone_from(&survey);
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, CallError> {
+        self.simulation.simulate_latency().await;
+        let survey = self
+            .simulation
+            .lock()
+            .survey(&self.plan.cluster_servers, surveying_server(own));
+        self.last_survey.lock().unwrap().clone_from(&survey);
         Ok(survey)
     }
 
-    fn list(&self, survey: &Survey) -> MemberList {
-        survey.to_member_list(&self.plan.servers)
+    fn member_list(&self, survey: &Survey) -> MemberList {
+        survey.to_member_list(&self.plan.cluster_servers)
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
-        self.simulation.take_lock(self.process, survey, limits).await
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<HeldLock, CallError> {
+        self.simulation.acquire_cluster_lock(self.process, survey, limits).await
     }
 
-    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::DataDivergence> {
-        self.simulation.lock().compare(survey)
+    async fn compare_voter_data(
+        &self,
+        survey: &Survey,
+    ) -> Option<crate::core::membership::consistency::DataDivergence> {
+        self.simulation.lock().compare_voter_data(survey)
     }
 
     async fn move_leader(&self, survey: &Survey) {
-        self.simulation.move_leader(survey, survey.own).await;
+        self.simulation.move_leader(survey, survey.own_id).await;
     }
 }
 
 #[async_trait]
-impl RemoveMember for Member<'_> {
-    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), Why> {
-        let (history, id) = (survey.history, member_id(id));
-        if survey.own == Some(id) {
-            self.simulation.lock().stop_joining(self.plan.server);
+impl RemoveMember for SimulatedMember<'_> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), CallError> {
+        let (history, id) = (survey.history_index, to_simulated_id(id));
+        if survey.own_id == Some(id) {
+            self.simulation.lock().cancel_k3s_join(self.plan.server);
         }
-        self.until_listed(|world| {
-            world.log_event(|| format!("s{} has {id} removed from {:?}", self.plan.server, survey.list.keys()));
-            let locked = self.is_locked(world, survey);
-            world.may_remove(history, id, survey, locked)?;
-            Ok(world.remove(history, id))
+        self.retry_until_confirmed(|world| {
+            world.log_event(|| {
+                format!(
+                    "s{} has {id} removed from {:?}",
+                    self.plan.server,
+                    survey.member_list.keys()
+                )
+            });
+            let locked = self.holds_cluster_lock(world, survey);
+            world.check_removal_invariants(history, id, survey, locked)?;
+            Ok(world.remove_member(history, id))
         })
         .await
     }
 }
 
 #[async_trait]
-impl Fleet for Member<'_> {
+impl Fleet for SimulatedMember<'_> {
     async fn close_stale_connections(&self, _: Option<&Survey>) {
-        self.simulation.close_stale_connections(&self.plan.servers).await;
+        self.simulation
+            .close_stale_connections(&self.plan.cluster_servers)
+            .await;
     }
 
-    async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
-        self.simulation.moment().await;
+    async fn missing_members_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        self.simulation.simulate_latency().await;
         let mut world = self.simulation.lock();
         world.log_event(|| format!("s{} waits: {refusal:?}", self.plan.server));
-        let takes_part = |machine: &Machine| machine.up && machine.runs() && machine.knows_leader;
-        let stays_down = |server: &Server| {
+        let takes_part = |machine: &Machine| machine.is_up && machine.is_running() && machine.knows_leader;
+        let stays_down = |server: &ServerId| {
             let machine = &world.machines[*server];
-            !machine.up || (!machine.runs() && !coming.contains(&name(*server)))
+            !machine.is_up || (!machine.is_running() && !coming.contains(&server_name(*server)))
         };
         let mut down = self
             .plan
-            .servers
+            .cluster_servers
             .iter()
             .filter(|one| !takes_part(&world.machines[**one]))
             .peekable();
@@ -201,63 +226,76 @@ impl Fleet for Member<'_> {
     }
 
     async fn count_started_initial_members(&self) -> usize {
-        self.simulation.moment().await;
+        self.simulation.simulate_latency().await;
         let (world, plan) = (self.simulation.lock(), self.plan);
-        let others = plan.initial_members.intersection(&plan.servers);
+        let others = plan.initial_members.intersection(&plan.cluster_servers);
         let started = others
             .filter(|other| **other != plan.server)
             .map(|other| &world.machines[*other])
-            .filter(|machine| machine.up && machine.permit.is_none() && machine.running_log().is_some());
+            .filter(|machine| {
+                machine.is_up && machine.bootstrap_permit.is_none() && machine.data_if_running().is_some()
+            });
         1 + started.count()
     }
 }
 
 #[async_trait]
-impl Backend for Member<'_> {
+impl Backend for SimulatedMember<'_> {
     type ServerObservation = Machine;
     type Status = MemberStatus;
     type NotReadyReason = ();
-    type Verified = ();
-    type MissingPairs = ();
+    type Verification = ();
+    type MissingConnections = ();
 
-    async fn observe(&self) -> Result<Machine, Why> {
-        self.script(|world| Ok(world.machines[self.plan.server].clone())).await
+    async fn observe(&self) -> Result<Machine, CallError> {
+        self.run_script(|world| Ok(world.machines[self.plan.server].clone()))
+            .await
     }
 
-    fn observed(&self, machine: &Machine) -> ObservedMember {
+    fn decision_input(&self, machine: &Machine) -> ObservedMember {
         ObservedMember {
-            bootstrap_permit_token: machine.permit.map(|token| token.to_string()),
-            permit_matches_peer_urls: machine.alone || machine.permit_peers == self.plan.ports,
+            bootstrap_permit_token: machine.bootstrap_permit.map(|token| token.to_string()),
+            permit_matches_peer_urls: machine.has_rollback_permit
+                || machine.bootstrap_permit_peers == self.plan.peer_ports,
             cluster_token: machine.token.map(|token| token.to_string()),
             token_file_is_damaged: machine.has_damaged_token(),
-            ids_in_data: self.log_head(machine).map(|log| log.ids()),
+            ids_in_data: self.readable_log_header(machine).map(|log| log.ids()),
             unmounted_mount_point: machine.missing_mount(),
             nested_mount_point: None,
-            was_never_installed: machine.files.is_none() && machine.log.is_none() && machine.process == Runs::Stopped,
-            data: match machine.log {
+            was_never_installed: machine.installed_settings.is_none()
+                && machine.data.is_none()
+                && machine.process_state == Runs::Stopped,
+            data: match machine.data {
                 Some(_) if machine.wal_deleted => DataDirState::WalDeleted,
-                Some(_) if machine.tombstone => DataDirState::RemovedMemberData,
+                Some(_) if machine.has_k3s_tombstone => DataDirState::RemovedMemberData,
                 Some(_) => DataDirState::MemberData,
                 None => DataDirState::Empty,
             },
-            data_is_from_snapshot: (machine.restores || machine.alone) && machine.log.is_some(),
-            service: match machine.process {
-                _ if machine.foreign => MemberServiceState::Stopped,
+            data_is_from_snapshot: (machine.bootstraps_from_snapshot || machine.has_rollback_permit)
+                && machine.data.is_some(),
+            service: match machine.process_state {
+                _ if machine.has_foreign_service => MemberServiceState::Stopped,
                 Runs::Running(_) => MemberServiceState::Running,
-                Runs::Crashed if self.k3s => MemberServiceState::Running,
+                Runs::Crashed if self.is_k3s => MemberServiceState::Running,
                 Runs::Failed => MemberServiceState::Failed,
                 Runs::Stopped | Runs::Crashed => MemberServiceState::Stopped,
             },
             files_are_up_to_date: self.is_installed(machine),
-            restart_needed: machine.files.is_some_and(|files| files != self.plan.settings)
+            restart_needed: machine
+                .installed_settings
+                .is_some_and(|files| files != self.plan.settings)
                 || machine.restart_pending
-                || (self.k3s && !self.is_installed(machine)),
+                || (self.is_k3s && !self.is_installed(machine)),
             certificate_has_expired: false,
             ca_has_expired: false,
-            port_in_use: (machine.port_taken && !machine.runs()).then(|| (2380, "nginx".to_owned())),
-            last_minor_version: machine.last_minor(),
-            adoption: match (machine.foreign, machine.adopting, machine.runs()) {
-                _ if machine.goes_back => Some(AdoptionStage::RevertingToForeignService),
+            port_in_use: (machine.is_peer_port_taken && !machine.is_running()).then(|| (2380, "nginx".to_owned())),
+            last_minor_version: machine.last_run_minor_version(),
+            adoption: match (
+                machine.has_foreign_service,
+                machine.has_adoption_marker,
+                machine.is_running(),
+            ) {
+                _ if machine.is_reverting_adoption => Some(AdoptionStage::RevertingToForeignService),
                 (false, false, _) => None,
                 (true, _, true) => Some(AdoptionStage::ForeignServiceRunning),
                 (true, false, false) => Some(AdoptionStage::ForeignServiceStopped),
@@ -265,159 +303,173 @@ impl Backend for Member<'_> {
                 (false, true, true) => Some(AdoptionStage::UpdatingPeerUrl),
             },
             other_data_dir: None,
-            files_have_old_peer_url: machine.files.is_some_and(|files| files.port != self.plan.settings.port),
+            files_have_old_peer_url: machine
+                .installed_settings
+                .is_some_and(|files| files.peer_port != self.plan.settings.peer_port),
         }
     }
 
-    fn owner(&self, machine: &Machine) -> Option<TerraformObjectId> {
-        machine.object.clone()
+    fn owning_object(&self, machine: &Machine) -> Option<TerraformObjectId> {
+        machine.owning_object.clone()
     }
 
-    async fn claim(&self, now: Option<&TerraformObjectId>) -> Result<bool, Why> {
-        if now == Some(&self.plan.object) {
+    async fn claim_ownership(&self, now: Option<&TerraformObjectId>) -> Result<bool, CallError> {
+        if now == Some(&self.plan.object_id) {
             return Ok(false);
         }
-        self.script(|world| {
-            world.machines[self.plan.server].give_to(Some(self.plan.object.clone()));
+        self.run_script(|world| {
+            world.machines[self.plan.server].set_owner(Some(self.plan.object_id.clone()));
             Ok(true)
         })
         .await
     }
 
     async fn record_owner_in_cluster(&self, _: Option<&MemberStatus>) {
-        self.simulation.moment().await;
+        self.simulation.simulate_latency().await;
         let mut world = self.simulation.lock();
-        if let Some(log) = world.machines[self.plan.server].log
-            && world.commit(log.history, |_| {})
+        if let Some(log) = world.machines[self.plan.server].data
+            && world.commit(log.history_index, |_| {})
         {
-            let objects = &mut world.histories[log.history].objects;
-            objects.insert((log.id, self.plan.server), self.plan.object.clone());
+            let objects = &mut world.cluster_histories[log.history_index].recorded_owners;
+            objects.insert((log.member_id, self.plan.server), self.plan.object_id.clone());
         } else {
-            world.unrecorded.push(self.plan.object.clone());
+            world.objects_with_unrecorded_claim.push(self.plan.object_id.clone());
         }
     }
 
     async fn restore_owner(&self, before: Option<&TerraformObjectId>) {
-        if self.plan.existed {
+        if self.plan.exists_in_state {
             return;
         }
-        let given = self.script(|world| {
-            world.machines[self.plan.server].give_to(before.cloned());
+        let given = self.run_script(|world| {
+            world.machines[self.plan.server].set_owner(before.cloned());
             Ok(())
         });
         // A server that is down keeps what it has.
         let _ = given.await;
     }
 
-    fn still_differs_error(&self, _: &Self::ServerObservation) -> Why {
-        Why::Late
+    fn persistent_drift_error(&self, _: &Self::ServerObservation) -> CallError {
+        CallError::TimedOut
     }
 
-    fn left_running(&self, _: &Why) -> bool {
+    fn was_interrupted_while_running(&self, _: &CallError) -> bool {
         false
     }
 
-    fn peer_url(&self, survey: &Survey) -> ListedPeerUrls {
-        let wanted = self.plan.settings.port;
-        match survey.own.and_then(|own| survey.list.get(&own)) {
-            Some(own) if own.urls == url(wanted) => ListedPeerUrls::OnlyDesired,
-            Some(own) if own.is_dialled_at(wanted) => ListedPeerUrls::DesiredAndOld,
+    fn listed_peer_urls(&self, survey: &Survey) -> ListedPeerUrls {
+        let wanted = self.plan.settings.peer_port;
+        match survey.own_id.and_then(|own| survey.member_list.get(&own)) {
+            Some(own) if own.peer_url_mask == peer_url_bit(wanted) => ListedPeerUrls::OnlyDesired,
+            Some(own) if own.has_peer_port(wanted) => ListedPeerUrls::DesiredAndOld,
             Some(_) => ListedPeerUrls::OnlyOld,
             None => ListedPeerUrls::OnlyDesired,
         }
     }
 
-    fn data_id(&self, seen: &Machine) -> Option<u64> {
-        self.log_head(seen).map(|log| log.id.into())
+    fn member_id_in_data(&self, seen: &Machine) -> Option<u64> {
+        self.readable_log_header(seen).map(|log| log.member_id.into())
     }
 
     /// `backend/etcd/member/copied.rs`.
-    fn copied(&self, seen: &Machine, survey: Option<&Survey>) -> Option<DataDamage> {
-        let (server, own) = (name(self.plan.server), self.log_head(seen));
+    fn detect_copied_data(&self, seen: &Machine, survey: Option<&Survey>) -> Option<DataDamage> {
+        let (server, own) = (server_name(self.plan.server), self.readable_log_header(seen));
         let Some(survey) = survey else {
             let world = self.simulation.lock();
-            let log = own.filter(|log| !self.k3s && world.histories[log.history].token == self.token)?;
-            let founders = self.plan.servers.iter();
-            let founders = founders.map(|server| (initial_member_id(*server).into(), name(*server)));
-            return detect_copied_data(&server, log.id.into(), &founders.collect());
+            let log = own
+                .filter(|log| !self.is_k3s && world.cluster_histories[log.history_index].token == self.cluster_token)?;
+            let founders = self.plan.cluster_servers.iter();
+            let founders = founders.map(|server| (initial_member_id(*server).into(), server_name(*server)));
+            return detect_copied_data(&server, log.member_id.into(), &founders.collect());
         };
         let copies = survey
-            .copies
+            .servers_running_copies
             .iter()
-            .map(|(server, id)| (name(*server), (*id).into()))
+            .map(|(server, id)| (server_name(*server), (*id).into()))
             .collect();
-        let (id, listed) = (own.map(|log| log.id.into()), survey.own.map(Into::into));
-        detect_damage_by_member_list((&server, seen.runs()), id, listed, &survey.names(), &copies)
+        let (id, listed) = (own.map(|log| log.member_id.into()), survey.own_id.map(Into::into));
+        detect_damage_by_member_list(
+            (&server, seen.is_running()),
+            id,
+            listed,
+            &survey.server_names_by_id(),
+            &copies,
+        )
     }
 
-    async fn install(&self, seen: &Machine, start: StartMode, survey: Option<&Survey>) -> Result<Machine, Why> {
+    async fn install_and_start(
+        &self,
+        seen: &Machine,
+        start: StartMode,
+        survey: Option<&Survey>,
+    ) -> Result<Machine, CallError> {
         let server = self.plan.server;
-        self.script(|world| {
+        self.run_script(|world| {
             world.log_event(|| format!("s{server}: {start:?}"));
             if !matches!(start, StartMode::KeepRunning | StartMode::Bootstrap | StartMode::Join)
-                && let Err(violation) = world.may_start(server, self.last.lock().unwrap().as_ref())
+                && let Err(violation) = world.check_start_invariants(server, self.last_survey.lock().unwrap().as_ref())
             {
-                world.violated(violation);
+                world.record_violation(violation);
             }
             if matches!(start, StartMode::Restart | StartMode::RestartForRaftSnapshot) {
-                let locked = survey.is_some_and(|survey| self.is_locked(world, survey));
-                if let Err(violation) = world.may_restart(server, survey, self.process.number, locked) {
-                    world.violated(violation);
+                let locked = survey.is_some_and(|survey| self.holds_cluster_lock(world, survey));
+                if let Err(violation) = world.check_restart_invariants(server, survey, self.process.id, locked) {
+                    world.record_violation(violation);
                 }
             }
             let waits = matches!(start, StartMode::ResumeWithData | StartMode::WithOldFiles);
-            if waits && self.process.session.try_line_up().is_none() {
-                world.note("started out of turn");
+            if waits && self.process.session.try_take_turn().is_none() {
+                world.count_event("started out of turn");
             }
-            match self.k3s {
+            match self.is_k3s {
                 true => self.start_k3s(world, start)?,
-                false => self.files_and_start(world, seen, start, survey.map(|survey| &survey.list))?,
+                false => self.write_files_and_start(world, seen, start, survey.map(|survey| &survey.member_list))?,
             }
             Ok(world.machines[server].clone())
         })
         .await
     }
 
-    async fn is_any_list_old(&self, survey: &Survey) -> bool {
-        self.simulation.moment().await;
-        self.simulation.lock().is_any_list_old(survey)
+    async fn is_any_member_list_stale(&self, survey: &Survey) -> bool {
+        self.simulation.simulate_latency().await;
+        self.simulation.lock().is_any_member_list_stale(survey)
     }
 
-    async fn set_aside(&self) -> Result<(), Why> {
+    async fn move_data_aside(&self) -> Result<(), CallError> {
         let server = self.plan.server;
-        self.script(|world| {
-            if let Err(violation) = world.may_take_data(server) {
-                world.violated(violation);
+        self.run_script(|world| {
+            if let Err(violation) = world.check_data_removal_invariants(server) {
+                world.record_violation(violation);
             }
-            world.note("set aside");
+            world.count_event("set aside");
             let machine = &mut world.machines[server];
-            machine.end(Runs::Stopped);
-            (machine.log, machine.tombstone) = (None, false);
-            if self.k3s {
-                (machine.permit, machine.joining) = (None, None);
+            machine.set_process_state(Runs::Stopped);
+            (machine.data, machine.has_k3s_tombstone) = (None, false);
+            if self.is_k3s {
+                (machine.bootstrap_permit, machine.join_permit) = (None, None);
             }
             Ok(())
         })
         .await
     }
 
-    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), Why> {
-        let (history, id) = (survey.history, member_id(id));
-        self.until_listed(|world| {
-            let locked = self.is_locked(world, survey);
-            world.may_add(history, survey, locked)?;
+    async fn promote_to_voter(&self, survey: &Survey, id: u64) -> Result<(), CallError> {
+        let (history, id) = (survey.history_index, to_simulated_id(id));
+        self.retry_until_confirmed(|world| {
+            let locked = self.holds_cluster_lock(world, survey);
+            world.check_join_invariants(history, survey, locked)?;
             Ok(world.promote(history, id))
         })
         .await
     }
 
-    async fn query_status(&self, caught_up: bool) -> Result<Result<MemberStatus, ()>, Why> {
-        self.simulation.moment().await;
+    async fn query_status(&self, caught_up: bool) -> Result<Result<MemberStatus, ()>, CallError> {
+        self.simulation.simulate_latency().await;
         let world = self.simulation.lock();
         let machine = &world.machines[self.plan.server];
         let reads = machine
-            .running_log()
-            .is_some_and(|log| world.reaches_leader(log.history, self.plan.server));
+            .data_if_running()
+            .is_some_and(|log| world.reaches_leader(log.history_index, self.plan.server));
         let answer = self.current_status(&world);
         let answer = answer.filter(|says| !caught_up || says.reported_role == ReportedRole::Learner || reads);
         Ok(answer.ok_or(()))
@@ -428,65 +480,78 @@ impl Backend for Member<'_> {
     }
 
     async fn detect_wrong_identity(&self, status: &MemberStatus) -> Option<DataDamage> {
-        self.simulation.moment().await;
-        let survey = self.simulation.lock().survey(&self.plan.servers, self.plan.server)?;
-        detect_copied_data(&name(self.plan.server), status.id.into(), &survey.names())
+        self.simulation.simulate_latency().await;
+        let survey = self
+            .simulation
+            .lock()
+            .survey(&self.plan.cluster_servers, self.plan.server)?;
+        detect_copied_data(
+            &server_name(self.plan.server),
+            status.id.into(),
+            &survey.server_names_by_id(),
+        )
     }
 
     /// A server that can't be reached may come back.
-    async fn runs(&self) -> Result<bool, Why> {
-        self.simulation.moment().await;
+    async fn is_running(&self) -> Result<bool, CallError> {
+        self.simulation.simulate_latency().await;
         let world = self.simulation.lock();
         let machine = &world.machines[self.plan.server];
-        Ok(!machine.up || machine.runs() || (self.k3s && machine.process == Runs::Crashed))
+        Ok(!machine.is_up || machine.is_running() || (self.is_k3s && machine.process_state == Runs::Crashed))
     }
 
-    async fn was_set_back(&self) -> bool {
+    async fn exited_with_stale_log(&self) -> bool {
         let machine = &self.simulation.lock().machines[self.plan.server];
-        machine.up && machine.is_set_back() && machine.process == Runs::Failed
+        machine.is_up && machine.has_stale_log() && machine.process_state == Runs::Failed
     }
 
-    async fn exited_error(&self) -> Why {
-        Why::EndedWhileStarting
+    async fn exited_error(&self) -> CallError {
+        CallError::ExitedWhileStarting
     }
 
-    async fn no_response_error(&self, _: Duration, (): ()) -> Why {
-        Why::Late
+    async fn no_response_error(&self, _: Duration, (): ()) -> CallError {
+        CallError::TimedOut
     }
 
     /// Every pair of the listed members that answered before, and this one, has to be connected.
-    async fn pairs(&self, scope: Option<&BTreeSet<String>>, _: Option<()>) -> Result<Pairs<(), ()>, Why> {
-        self.simulation.moment().await;
+    async fn check_peer_connections(
+        &self,
+        scope: Option<&BTreeSet<String>>,
+        _: Option<()>,
+    ) -> Result<PeerConnectivity<(), ()>, CallError> {
+        self.simulation.simulate_latency().await;
         let mut world = self.simulation.lock();
-        let (own, scope) = (self.plan.server, scope.map(servers));
-        let in_scope = |server: &Server| *server == own || scope.as_ref().is_none_or(|scope| scope.contains(server));
-        if !self.plan.existed && !self.k3s {
-            world.had_quorum.insert(self.token);
-            for server in self.plan.servers.iter().filter(|server| in_scope(server)) {
+        let (own, scope) = (self.plan.server, scope.map(parse_server_names));
+        let in_scope = |server: &ServerId| *server == own || scope.as_ref().is_none_or(|scope| scope.contains(server));
+        if !self.plan.exists_in_state && !self.is_k3s {
+            world.tokens_with_observed_quorum.insert(self.cluster_token);
+            for server in self.plan.cluster_servers.iter().filter(|server| in_scope(server)) {
                 let machine = &mut world.machines[*server];
-                machine.has_bootstrapped_marker |= machine.up && machine.token == Some(self.token);
+                machine.has_bootstrapped_marker |= machine.is_up && machine.token == Some(self.cluster_token);
             }
         }
         let machine = &world.machines[own];
-        let all_connected = machine.running_log().is_some_and(|log| {
-            let listed = world.histories[log.history].list_at(log.length).values();
+        let all_connected = machine.data_if_running().is_some_and(|log| {
+            let listed = world.cluster_histories[log.history_index]
+                .member_list_at(log.log_length)
+                .values();
             let ours = listed
                 .map(|one| one.server)
-                .filter(|one| self.plan.servers.contains(one));
-            let mut asked = ours.filter(in_scope).filter(|server| world.machines[*server].up);
-            asked.all(|server| world.is_dialled(server) && world.are_connected(own, server))
+                .filter(|one| self.plan.cluster_servers.contains(one));
+            let mut asked = ours.filter(in_scope).filter(|server| world.machines[*server].is_up);
+            asked.all(|server| world.listens_where_peers_dial(server) && world.are_connected(own, server))
         });
         Ok(match all_connected {
-            true => Pairs::Connected(()),
-            false => Pairs::Missing(()),
+            true => PeerConnectivity::Connected(()),
+            false => PeerConnectivity::Missing(()),
         })
     }
 
-    async fn not_connected_error(&self, _: Duration, (): ()) -> Why {
-        Why::Pairs
+    async fn not_connected_error(&self, _: Duration, (): ()) -> CallError {
+        CallError::PeersNotConnected
     }
 }
 
-fn member_id(id: u64) -> Id {
-    Id::try_from(id).unwrap_or(Id::MAX)
+fn to_simulated_id(id: u64) -> MemberId {
+    MemberId::try_from(id).unwrap_or(MemberId::MAX)
 }

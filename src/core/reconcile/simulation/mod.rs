@@ -3,31 +3,31 @@
 //!
 //! * [`machine`], [`history`], [`etcd`]: servers, what the members agree on, and etcd's own doing.
 //! * [`cluster`], [`member`], [`leave`], [`recover`], [`roll_back`], [`maintenance`]: perform the steps of the loops.
-//! * [`cases`]: stories that were written by hand.
-//! * [`turn`]: processes of the provider.
+//! * [`fixed_scenarios`]: stories that were written by hand.
+//! * [`provider_process`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
-//! * [`rules`]: the invariants that must hold whenever the provider acts.
+//! * [`invariants`]: the invariants that must hold whenever the provider acts.
 //! * [`scenario`]: the user's changes, the faults between them, and the end, in which the user follows the remedies to a healthy cluster. [`shared`]: time.
 //!
 //! `WORLD_STORIES=100000 cargo test --lib reconcile::world` tells that many new ones.
 
-mod call;
-mod cases;
-mod chance;
+mod call_outcome;
 mod cluster;
 mod etcd;
+mod fixed_scenarios;
 mod history;
+mod invariants;
 mod leave;
 mod machine;
 mod maintenance;
 mod member;
+mod provider_process;
 mod recover;
+mod rng;
 mod roll_back;
-mod rules;
 mod scenario;
 mod shared;
 mod terraform;
-mod turn;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -36,10 +36,11 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestError, TestRng, TestRunner};
 
-use etcd::Violation;
+use etcd::InvariantViolation;
 use scenario::{
-    Act, DiskIncident, End, Event, Fault, Scenario, Stage, any_action, any_blocked_join_scenario, any_difference,
-    any_disk_incident_scenario, any_new_addresses, any_rollback, any_scenario,
+    ApplyOutcome, DiskIncident, Event, Fault, Scenario, ScenarioRunner, ScenarioStep, any_bad_address_scenario,
+    any_blocked_join_scenario, any_disk_incident_scenario, any_inconsistency_scenario, any_maintenance_scenario,
+    any_rollback_scenario, any_scenario,
 };
 
 fn scenario_count() -> u32 {
@@ -48,19 +49,19 @@ fn scenario_count() -> u32 {
 }
 
 /// For `tests/mutants`: a fault has to break a rule. A case that no longer comes about does not count.
-fn only_rules() -> bool {
+fn checks_only_invariants() -> bool {
     std::env::var_os("WORLD_ONLY_RULES").is_some()
 }
 
 /// A story of a new etcd cluster, in one process.
-fn etcd_scenario(seed: u64, initial_member_count: usize, acts: Vec<Act>) -> Scenario {
+fn etcd_scenario(seed: u64, initial_member_count: usize, steps: Vec<ScenarioStep>) -> Scenario {
     Scenario {
         seed,
         initial_member_count,
-        processes: 1,
-        restored: false,
-        k3s: false,
-        acts,
+        process_count: 1,
+        bootstraps_from_snapshot: false,
+        is_k3s: false,
+        steps,
     }
 }
 
@@ -124,18 +125,23 @@ const KNOWN_DEAD_ENDS: &[&str] = &[
 
 /// The sum of the stories so far.
 #[derive(Debug, Default)]
-struct Tally {
+struct ScenarioStats {
     scenarios_run: usize,
-    converged: usize,
+    scenarios_converged: usize,
     dead_ends: Vec<String>,
     event_counts: BTreeMap<&'static str, usize>,
 }
 
-impl Tally {
-    fn play(&mut self, story: &Scenario) -> Result<(), Violation> {
-        let mut stage = Stage::new(story);
-        match stage.play(story) {
-            Ok(end) => self.converged += usize::from(matches!(end, End::Converged | End::ConvergedAfter(_))),
+impl ScenarioStats {
+    fn run_and_record(&mut self, story: &Scenario) -> Result<(), InvariantViolation> {
+        let mut stage = ScenarioRunner::new(story);
+        match stage.run_scenario(story) {
+            Ok(end) => {
+                self.scenarios_converged += usize::from(matches!(
+                    end,
+                    ApplyOutcome::Converged | ApplyOutcome::ConvergedAfterRemedies(_)
+                ))
+            }
             Err(name) if KNOWN_DEAD_ENDS.contains(&name.as_str()) => self.dead_ends.push(name),
             Err(violation) => return Err(violation),
         }
@@ -154,7 +160,7 @@ impl Tally {
         );
     }
 
-    fn missing(&self) -> Vec<&'static str> {
+    fn uncovered_events(&self) -> Vec<&'static str> {
         REQUIRED_COVERAGE
             .iter()
             .copied()
@@ -167,84 +173,88 @@ impl Tally {
 #[test]
 fn no_random_scenario_violates_an_invariant() {
     let any = any_scenario();
-    let mut tally = play(&any, scenario_count());
-    if only_rules() {
+    let mut tally = run_random_scenarios(&any, scenario_count());
+    if checks_only_invariants() {
         return;
     }
     // Rare cases may need more stories.
     let mut runner = TestRunner::deterministic();
     let most = tally.scenarios_run + 10_000;
-    while tally.scenarios_run < 400 || (tally.scenarios_run < most && !tally.missing().is_empty()) {
+    while tally.scenarios_run < 400 || (tally.scenarios_run < most && !tally.uncovered_events().is_empty()) {
         let story = any.new_tree(&mut runner).unwrap().current();
-        if let Err(violation) = tally.play(&story) {
-            panic!("{violation}\n{story:#?}\n{}", Stage::replay_with_log(&story));
+        if let Err(violation) = tally.run_and_record(&story) {
+            panic!("{violation}\n{story:#?}\n{}", ScenarioRunner::replay_with_log(&story));
         }
     }
-    assert!(tally.missing().is_empty(), "{:?}: {tally:?}", tally.missing());
+    assert!(
+        tally.uncovered_events().is_empty(),
+        "{:?}: {tally:?}",
+        tally.uncovered_events()
+    );
     tally.assert_few_dead_ends();
     assert!(
-        tally.converged * 8 > tally.scenarios_run * 5,
+        tally.scenarios_converged * 8 > tally.scenarios_run * 5,
         "too few converged: {tally:?}"
     );
 }
 
 #[test]
-fn no_action_ends_badly() {
-    play(&any_action(), scenario_count() / 5);
+fn no_maintenance_action_violates_an_invariant() {
+    run_random_scenarios(&any_maintenance_scenario(), scenario_count() / 5);
 }
 
 #[test]
 fn a_member_with_intact_data_stays_listed_after_a_disk_incident() {
-    play(&any_disk_incident_scenario(), scenario_count() / 5);
+    run_random_scenarios(&any_disk_incident_scenario(), scenario_count() / 5);
 }
 
 #[test]
-fn no_change_spreads_damage_or_follows_an_older_state() {
-    let seen = play(&any_difference(), scenario_count() / 5).event_counts;
+fn no_change_spreads_corrupt_data_or_applies_an_outdated_state() {
+    let seen = run_random_scenarios(&any_inconsistency_scenario(), scenario_count() / 5).event_counts;
     let tried = ["damaged member replaced", "older state applied"].map(|what| seen.contains_key(what));
-    assert!(tried == [true; 2] || only_rules(), "{seen:?}");
+    assert!(tried == [true; 2] || checks_only_invariants(), "{seen:?}");
 }
 
 #[test]
-fn no_member_leaves_that_can_not_join_again() {
-    let seen = play(&any_blocked_join_scenario(), scenario_count() / 10).event_counts;
+fn no_member_is_removed_if_its_replacement_can_not_join() {
+    let seen = run_random_scenarios(&any_blocked_join_scenario(), scenario_count() / 10).event_counts;
     let tried = ["replaced in spite of a hindrance", "CAs rotated", "quota raised"].map(|what| seen.contains_key(what));
-    assert!(tried == [true; 3] || only_rules(), "{seen:?}");
+    assert!(tried == [true; 3] || checks_only_invariants(), "{seen:?}");
 }
 
 #[test]
-fn no_new_address_costs_the_quorum() {
-    let seen = play(&any_new_addresses(), scenario_count() / 20).event_counts;
+fn no_address_change_breaks_the_quorum() {
+    let seen = run_random_scenarios(&any_bad_address_scenario(), scenario_count() / 20).event_counts;
     let tried =
         ["closed path refused", "empty machines refused", "moved by itself"].map(|what| seen.contains_key(what));
-    assert!(tried == [true; 3] || only_rules(), "{seen:?}");
+    assert!(tried == [true; 3] || checks_only_invariants(), "{seen:?}");
 }
 
 #[test]
 fn no_rollback_leaves_two_clusters() {
-    let seen = play(&any_rollback(), scenario_count() / 10).event_counts;
+    let seen = run_random_scenarios(&any_rollback_scenario(), scenario_count() / 10).event_counts;
     let tried =
         ["rolled back", "rolled back onto new servers", "rollback continued"].map(|what| seen.contains_key(what));
-    assert!(tried == [true; 3] || only_rules(), "{seen:?}");
+    assert!(tried == [true; 3] || checks_only_invariants(), "{seen:?}");
 }
 
 #[test]
 fn members_without_a_wal_join_again_one_by_one() {
-    for (seed, k3s) in (0..10).zip([false, true].into_iter().cycle()) {
-        let applies = Act {
+    for (seed, is_k3s) in (0..10).zip([false, true].into_iter().cycle()) {
+        let applies = ScenarioStep {
             parallelism: 5,
-            ..Act::default()
+            ..ScenarioStep::default()
         };
-        let deletes = Act {
+        let deletes = ScenarioStep {
             event: Some(Event::WalDeleted),
             ..applies.clone()
         };
         let story = Scenario {
-            k3s,
+            is_k3s,
             ..etcd_scenario(seed, 3, vec![applies, deletes])
         };
-        let mut stage = Stage::new(&story);
-        assert_eq!(stage.play(&story), Ok(End::Converged));
+        let mut stage = ScenarioRunner::new(&story);
+        assert_eq!(stage.run_scenario(&story), Ok(ApplyOutcome::Converged));
         assert_eq!(stage.simulation.lock().event_counts["joined again without a WAL"], 3);
     }
 }
@@ -252,59 +262,59 @@ fn members_without_a_wal_join_again_one_by_one() {
 /// Two of three members can't start after a power cut.
 #[test]
 fn a_quorum_with_damaged_files_is_recovered() {
-    let applies = Act {
+    let applies = ScenarioStep {
         parallelism: 5,
-        ..Act::default()
+        ..ScenarioStep::default()
     };
-    let cut = Act {
-        roll: true,
-        faults: vec![(0, Fault::Corrupt(1)), (0, Fault::Corrupt(2))],
+    let cut = ScenarioStep {
+        changes_options: true,
+        faults: vec![(0, Fault::CorruptDataFiles(1)), (0, Fault::CorruptDataFiles(2))],
         ..applies.clone()
     };
     let story = etcd_scenario(1, 3, vec![applies, cut]);
-    let mut stage = Stage::new(&story);
-    let end = stage.play(&story);
-    assert!(matches!(end, Ok(End::ConvergedAfter(_))), "{end:?}");
+    let mut stage = ScenarioRunner::new(&story);
+    let end = stage.run_scenario(&story);
+    assert!(matches!(end, Ok(ApplyOutcome::ConvergedAfterRemedies(_))), "{end:?}");
     assert_eq!(stage.simulation.lock().event_counts["recovered as advised"], 1);
 }
 
 /// One server, a quorum or all.
 #[test]
-fn members_go_on_with_their_own_data() {
-    use DiskIncident::{ClonedVolume, PowerCut, StaleVolume, Unmounted, Volume};
-    let applies = Act {
+fn members_keep_their_data_after_a_disk_incident() {
+    use DiskIncident::{ClonedVolume, PowerFailure, StaleVolume, Unmounted, VolumeMovedToNewMachine};
+    let applies = ScenarioStep {
         parallelism: 3,
-        ..Act::default()
+        ..ScenarioStep::default()
     };
     for (mishap, note) in [
-        (Volume, "reinstalled with its volume"),
+        (VolumeMovedToNewMachine, "reinstalled with its volume"),
         (ClonedVolume, "reinstalled with its volume"),
         (StaleVolume, "reinstalled with its volume"),
-        (PowerCut, "files lost in a power cut"),
+        (PowerFailure, "files lost in a power cut"),
         (Unmounted, "disk not mounted"),
     ] {
         for (seed, mask) in (0..12).zip([0b001, 0b011, 0b111].into_iter().cycle()) {
-            let happens = Act {
+            let happens = ScenarioStep {
                 event: Some(Event::DiskIncident(mishap, mask)),
                 ..applies.clone()
             };
             let story = Scenario {
-                k3s: seed % 2 == 0,
+                is_k3s: seed % 2 == 0,
                 ..etcd_scenario(seed, 3, vec![applies.clone(), happens])
             };
-            let mut stage = Stage::new(&story);
+            let mut stage = ScenarioRunner::new(&story);
             assert_eq!(
-                stage.play(&story),
-                Ok(End::Converged),
+                stage.run_scenario(&story),
+                Ok(ApplyOutcome::Converged),
                 "{}",
-                Stage::replay_with_log(&story)
+                ScenarioRunner::replay_with_log(&story)
             );
             assert!(stage.simulation.lock().event_counts.contains_key(note), "{story:?}");
         }
     }
 }
 
-fn play(any: &impl Strategy<Value = Scenario>, cases: u32) -> Tally {
+fn run_random_scenarios(any: &impl Strategy<Value = Scenario>, cases: u32) -> ScenarioStats {
     let config = Config {
         cases,
         max_shrink_iters: 20_000,
@@ -319,17 +329,19 @@ fn play(any: &impl Strategy<Value = Scenario>, cases: u32) -> Tally {
         Some(_) => TestRunner::new(config),
         None => TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha)),
     };
-    let tally = RefCell::new(Tally::default());
+    let tally = RefCell::new(ScenarioStats::default());
     let outcome = runner.run(any, |story| {
-        tally.borrow_mut().play(&story).map_err(TestCaseError::fail)
+        tally.borrow_mut().run_and_record(&story).map_err(TestCaseError::fail)
     });
     match outcome {
-        Ok(()) if only_rules() => tally.into_inner(),
+        Ok(()) if checks_only_invariants() => tally.into_inner(),
         Ok(()) => {
             tally.borrow().assert_few_dead_ends();
             tally.into_inner()
         }
-        Err(TestError::Fail(violation, story)) => panic!("{violation}\n{story:#?}\n{}", Stage::replay_with_log(&story)),
+        Err(TestError::Fail(violation, story)) => {
+            panic!("{violation}\n{story:#?}\n{}", ScenarioRunner::replay_with_log(&story))
+        }
         Err(failed) => panic!("{failed}"),
     }
 }

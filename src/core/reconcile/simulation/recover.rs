@@ -6,63 +6,69 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::etcd::Simulation;
-use super::history::{History, Listed, initial_member_id, voters};
-use super::machine::{Log, Process, Server, Servers};
-use super::shared::Shared;
-use super::turn::{name, servers};
+use super::history::{ClusterHistory, MemberEntry, initial_member_id, voters};
+use super::machine::{MemberData, ProcessState, ServerId, ServerSet};
+use super::provider_process::{parse_server_names, server_name};
+use super::shared::SharedSimulation;
 use crate::core::membership::recovery::{ObservedServer, RecoveryRequest, ServerContents};
 use crate::core::membership::voters::MembershipReport;
-use crate::core::reconcile::cleanup::{Cause, Failure};
+use crate::core::reconcile::cleanup::{FailureCause, ServerFailure};
 use crate::core::reconcile::recover::Backend;
 
-pub(super) struct Recovering<'a> {
-    pub simulation: &'a Shared,
-    pub servers: Servers,
-    pub lost: Servers,
-    pub survivor: Server,
+pub(super) struct RecoveryBackend<'a> {
+    pub simulation: &'a SharedSimulation,
+    pub servers: ServerSet,
+    pub lost_servers: ServerSet,
+    pub survivor: ServerId,
     /// The cluster that lost its quorum.
-    pub history: usize,
-    pub token: u32,
+    pub old_history_index: usize,
+    pub new_token: u32,
 }
 
 impl Simulation {
     /// `ask` of `fleet/members/own_list.rs`.
-    pub(super) fn query_membership_report(&self, server: Server) -> Option<MembershipReport> {
-        let log = self.machines[server].running_log()?;
-        if log.length == 0 {
+    pub(super) fn query_membership_report(&self, server: ServerId) -> Option<MembershipReport> {
+        let log = self.machines[server].data_if_running()?;
+        if log.log_length == 0 {
             return Some(MembershipReport::NoEntryApplied);
         }
-        let list = self.histories[log.history].list_at(log.length);
-        Some(match list.get(&log.id).is_none_or(|own| own.voter) {
-            true => MembershipReport::Voters(voters(list).map(|(_, one)| name(one.server)).collect()),
+        let list = self.cluster_histories[log.history_index].member_list_at(log.log_length);
+        Some(match list.get(&log.member_id).is_none_or(|own| own.is_voter) {
+            true => MembershipReport::Voters(voters(list).map(|(_, one)| server_name(one.server)).collect()),
             false => MembershipReport::IsLearner,
         })
     }
 }
 
-impl Recovering<'_> {
+impl RecoveryBackend<'_> {
     /// The servers that are not lost, and have whole data of the old cluster.
-    pub(super) fn with_old_data(&self, world: &Simulation) -> Servers {
-        let has_data = |server: &Server| {
+    pub(super) fn servers_with_old_data(&self, world: &Simulation) -> ServerSet {
+        let has_data = |server: &ServerId| {
             world.machines[*server]
-                .whole_log()
-                .is_some_and(|log| log.history == self.history)
+                .intact_data()
+                .is_some_and(|log| log.history_index == self.old_history_index)
         };
-        self.servers.difference(&self.lost).copied().filter(has_data).collect()
+        self.servers
+            .difference(&self.lost_servers)
+            .copied()
+            .filter(has_data)
+            .collect()
     }
 
     pub(super) async fn observe_servers(&self) -> BTreeMap<String, ObservedServer> {
-        self.simulation.moment().await;
+        self.simulation.simulate_latency().await;
         let world = self.simulation.lock();
-        let seen = |server: Server| match &world.machines[server] {
-            machine if !self.servers.contains(&server) && machine.runs() => ObservedServer::LiveVoterNotInState,
-            machine if self.servers.contains(&server) && machine.up => ObservedServer::Reachable(ServerContents {
-                adoption_is_unfinished: machine.foreign || machine.adopting,
+        let seen = |server: ServerId| match &world.machines[server] {
+            machine if !self.servers.contains(&server) && machine.is_running() => ObservedServer::LiveVoterNotInState,
+            machine if self.servers.contains(&server) && machine.is_up => ObservedServer::Reachable(ServerContents {
+                adoption_is_unfinished: machine.has_foreign_service || machine.has_adoption_marker,
                 member: machine.observe_member(),
                 membership_report: world.query_membership_report(server),
                 revision: None,
                 nested_mount_point: None,
-                has_recovered_data: machine.log.is_some_and(|log| log.history != self.history),
+                has_recovered_data: machine
+                    .data
+                    .is_some_and(|log| log.history_index != self.old_history_index),
             }),
             _ => ObservedServer::Unreachable("down".to_owned()),
         };
@@ -71,56 +77,57 @@ impl Recovering<'_> {
             .iter()
             .filter_map(|server| world.query_membership_report(*server))
             .collect();
-        (&self.servers | &servers(said.iter().filter_map(MembershipReport::voters).flatten()))
+        (&self.servers | &parse_server_names(said.iter().filter_map(MembershipReport::voters).flatten()))
             .iter()
-            .map(|server| (name(*server), seen(*server)))
+            .map(|server| (server_name(*server), seen(*server)))
             .collect()
     }
 
     /// A script. The server may go down before it has any effect, or before it answers.
-    pub(super) async fn on(&self, server: Server, run: impl FnOnce(&mut Simulation)) -> Result<(), String> {
-        self.simulation.moment().await;
+    pub(super) async fn run_script(&self, server: ServerId, run: impl FnOnce(&mut Simulation)) -> Result<(), String> {
+        self.simulation.simulate_latency().await;
         let mut world = self.simulation.lock();
-        if !world.machines[server].up {
+        if !world.machines[server].is_up {
             return Err("down".to_owned());
         }
-        if !world.machines[server].cut || world.chance.once_in(2) {
+        if !world.machines[server].crashes_in_next_script || world.rng.one_in(2) {
             run(&mut world);
         }
-        world.survives(server).map_err(|_| "went down".to_owned())
+        world.crash_if_scheduled(server).map_err(|_| "went down".to_owned())
     }
 }
 
 #[async_trait]
-impl Backend for Recovering<'_> {
-    type Reader = ();
+impl Backend for RecoveryBackend<'_> {
+    type LogReplayProcess = ();
 
     async fn observe(&self, _: &RecoveryRequest) -> BTreeMap<String, ObservedServer> {
         self.observe_servers().await
     }
 
-    async fn fence(&self, _: &RecoveryRequest, names: &BTreeSet<String>) -> BTreeMap<String, Failure> {
+    async fn fence(&self, _: &RecoveryRequest, names: &BTreeSet<String>) -> BTreeMap<String, ServerFailure> {
         let mut failed = BTreeMap::new();
-        for server in servers(names) {
-            let fenced = self.on(server, |world| {
-                let of = &world.histories[self.history];
-                let with_data = self.with_old_data(world);
-                let has_own_data = |(id, one): &(_, &Listed)| {
-                    with_data.contains(&one.server) && world.machines[one.server].log.is_some_and(|log| log.id == *id)
+        for server in parse_server_names(names) {
+            let fenced = self.run_script(server, |world| {
+                let of = &world.cluster_histories[self.old_history_index];
+                let with_data = self.servers_with_old_data(world);
+                let has_own_data = |(id, one): &(_, &MemberEntry)| {
+                    with_data.contains(&one.server)
+                        && world.machines[one.server].data.is_some_and(|log| log.member_id == *id)
                 };
-                if voters(of.list()).filter(has_own_data).count() >= of.quorum() {
-                    world.violated(format!("s{server} is fenced, and a quorum still has its data"));
+                if voters(of.member_list()).filter(has_own_data).count() >= of.quorum_size() {
+                    world.record_violation(format!("s{server} is fenced, and a quorum still has its data"));
                 }
                 let machine = &mut world.machines[server];
-                machine.end(Process::Stopped);
-                (machine.enabled, machine.log, machine.token) = (false, None, Some(self.token));
+                machine.set_process_state(ProcessState::Stopped);
+                (machine.is_service_enabled, machine.data, machine.token) = (false, None, Some(self.new_token));
             });
-            failed.extend(fenced.await.err().map(|why| {
+            failed.extend(fenced.await.err().map(|message| {
                 (
-                    name(server),
-                    Failure {
-                        cause: Cause::CutOff,
-                        why,
+                    server_name(server),
+                    ServerFailure {
+                        cause: FailureCause::ConnectionLost,
+                        message,
                     },
                 )
             }));
@@ -128,55 +135,62 @@ impl Backend for Recovering<'_> {
         failed
     }
 
-    async fn read_log(&self, _: &RecoveryRequest) -> Result<(), String> {
+    async fn replay_survivor_log(&self, _: &RecoveryRequest) -> Result<(), String> {
         let starts = |world: &mut Simulation| {
             let is_old = world.machines[self.survivor]
-                .log
-                .is_some_and(|log| log.history == self.history);
-            if let Some(Err(violation)) = is_old.then(|| world.restart(self.survivor)) {
-                world.violated(violation);
+                .data
+                .is_some_and(|log| log.history_index == self.old_history_index);
+            if let Some(Err(violation)) = is_old.then(|| world.restart_service(self.survivor)) {
+                world.record_violation(violation);
             }
         };
-        self.on(self.survivor, starts).await?;
+        self.run_script(self.survivor, starts).await?;
         let machine = &self.simulation.lock().machines[self.survivor];
-        let is_made = machine.log.is_some_and(|log| log.history != self.history);
-        (is_made || machine.runs())
+        let is_made = machine
+            .data
+            .is_some_and(|log| log.history_index != self.old_history_index);
+        (is_made || machine.is_running())
             .then_some(())
             .ok_or_else(|| "it does not start".to_owned())
     }
 
-    async fn remake(&self, _: &RecoveryRequest, (): ()) -> Result<(), String> {
+    async fn rebuild_from_survivor(&self, _: &RecoveryRequest, (): ()) -> Result<(), String> {
         let survivor = self.survivor;
-        self.on(survivor, |world| {
-            if let Some(other) = self.with_old_data(world).iter().find(|other| **other != survivor) {
-                world.violated(format!(
+        self.run_script(survivor, |world| {
+            if let Some(other) = self
+                .servers_with_old_data(world)
+                .iter()
+                .find(|other| **other != survivor)
+            {
+                world.record_violation(format!(
                     "s{survivor} is recovered, and s{other} can still vote in the old cluster"
                 ));
             }
             let machine = &mut world.machines[survivor];
-            if let Some((log, files)) = machine.log.zip(machine.files)
-                && log.history == self.history
+            if let Some((log, files)) = machine.data.zip(machine.installed_settings)
+                && log.history_index == self.old_history_index
             {
-                machine.log = Some(Log {
-                    history: world.histories.len(),
-                    id: initial_member_id(survivor),
-                    length: 1,
+                machine.data = Some(MemberData {
+                    history_index: world.cluster_histories.len(),
+                    member_id: initial_member_id(survivor),
+                    log_length: 1,
                     ..log
                 });
-                machine.token = Some(self.token);
-                world.histories[self.history].over = true;
-                world
-                    .histories
-                    .push(History::new(self.token, &[(survivor, files.port)].into()));
+                machine.token = Some(self.new_token);
+                world.cluster_histories[self.old_history_index].is_defunct = true;
+                world.cluster_histories.push(ClusterHistory::new(
+                    self.new_token,
+                    &[(survivor, files.peer_port)].into(),
+                ));
             }
-            if let Err(violation) = world.restart(survivor) {
-                world.violated(violation);
+            if let Err(violation) = world.restart_service(survivor) {
+                world.record_violation(violation);
             }
         })
         .await
     }
 
-    async fn until_it_leads(&self, _: &RecoveryRequest) -> Result<(), String> {
+    async fn wait_until_survivor_leads(&self, _: &RecoveryRequest) -> Result<(), String> {
         tokio::time::sleep(Duration::from_secs(20)).await;
         let leads = self.simulation.lock().machines[self.survivor].knows_leader;
         leads.then_some(()).ok_or_else(|| "no leader".to_owned())

@@ -5,38 +5,40 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 
 use super::etcd::Simulation;
-use super::machine::{Process, Server};
-use super::recover::Recovering;
-use super::turn::{name, servers};
+use super::machine::{ProcessState, ServerId};
+use super::provider_process::{parse_server_names, server_name};
+use super::recover::RecoveryBackend;
 use crate::core::membership::rollback::{
     InstalledMember, ObservedServers, RollbackRecord, RollbackRequest, RollbackServerFacts, RollbackSteps,
 };
-use crate::core::reconcile::cleanup::{Cause, Failure};
+use crate::core::reconcile::cleanup::{FailureCause, ServerFailure};
 use crate::core::reconcile::roll_back::Backend;
 
 /// Its `servers` are the old and the planned ones. It has no survivor.
-pub(super) struct RollingBack<'a>(pub Recovering<'a>);
+pub(super) struct RollbackBackend<'a>(pub RecoveryBackend<'a>);
 
-pub(super) fn first(record: &RollbackRecord) -> Server {
-    servers([&record.first_server]).pop_first().expect("a server")
+pub(super) fn first_server(record: &RollbackRecord) -> ServerId {
+    parse_server_names([&record.first_server])
+        .pop_first()
+        .expect("a server")
 }
 
 #[async_trait]
-impl Backend for RollingBack<'_> {
+impl Backend for RollbackBackend<'_> {
     async fn observe(&self, _: &RollbackRequest) -> ObservedServers {
         let servers = self.0.observe_servers().await;
         let world = self.0.simulation.lock();
         let facts = self.0.servers.iter().map(|server| {
             let machine = &world.machines[*server];
             let facts = RollbackServerFacts {
-                installed: machine.files.map(|files| InstalledMember {
-                    minor_version: files.minor,
+                installed: machine.installed_settings.map(|files| InstalledMember {
+                    minor_version: files.minor_version,
                     quota_bytes: u64::MAX,
                 }),
-                record: machine.rollback.clone(),
+                record: machine.rollback_record.clone(),
                 ..RollbackServerFacts::default()
             };
-            (name(*server), facts)
+            (server_name(*server), facts)
         });
         ObservedServers {
             servers,
@@ -44,56 +46,62 @@ impl Backend for RollingBack<'_> {
         }
     }
 
-    async fn upload(&self, record: &RollbackRecord) -> Result<(), String> {
-        self.0.on(first(record), |_| {}).await
+    async fn upload_snapshot(&self, record: &RollbackRecord) -> Result<(), String> {
+        self.0.run_script(first_server(record), |_| {}).await
     }
 
-    async fn restore(&self, record: &RollbackRecord) -> Result<(), String> {
-        self.0.on(first(record), |_| {}).await
+    async fn restore_snapshot(&self, record: &RollbackRecord) -> Result<(), String> {
+        self.0.run_script(first_server(record), |_| {}).await
     }
 
-    async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, Failure> {
+    async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, ServerFailure> {
         let mut failed = BTreeMap::new();
-        for server in servers(&steps.servers_to_stop) {
+        for server in parse_server_names(&steps.servers_to_stop) {
             let fence = |world: &mut Simulation| {
                 let machine = &mut world.machines[server];
-                let is_new = machine.log.is_some_and(|log| log.history != self.0.history);
-                machine.end(Process::Stopped);
-                (machine.enabled, machine.log, machine.token) = (false, None, Some(self.0.token));
-                (machine.permit, machine.alone, machine.rollback) = (None, false, Some(steps.record.clone()));
+                let is_new = machine
+                    .data
+                    .is_some_and(|log| log.history_index != self.0.old_history_index);
+                machine.set_process_state(ProcessState::Stopped);
+                (machine.is_service_enabled, machine.data, machine.token) = (false, None, Some(self.0.new_token));
+                (
+                    machine.bootstrap_permit,
+                    machine.has_rollback_permit,
+                    machine.rollback_record,
+                ) = (None, false, Some(steps.record.clone()));
                 if is_new {
-                    world.violated(format!("s{server} loses the data of the new cluster"));
+                    world.record_violation(format!("s{server} loses the data of the new cluster"));
                 }
             };
-            if let Err(why) = self.0.on(server, fence).await {
-                let cause = Cause::CutOff;
-                failed.insert(name(server), Failure { cause, why });
+            if let Err(message) = self.0.run_script(server, fence).await {
+                let cause = FailureCause::ConnectionLost;
+                failed.insert(server_name(server), ServerFailure { cause, message });
             }
         }
         failed
     }
 
-    async fn start(&self, record: &RollbackRecord) -> Result<(), String> {
-        let server = first(record);
+    async fn start_first_member(&self, record: &RollbackRecord) -> Result<(), String> {
+        let server = first_server(record);
         let start = |world: &mut Simulation| {
-            let restored = match (world.machines[server].log, world.machines[server].files) {
-                (None, Some(files)) => world.restore_alone(server, self.0.token, files),
+            let restored = match (world.machines[server].data, world.machines[server].installed_settings) {
+                (None, Some(files)) => world.restore_as_sole_member(server, self.0.new_token, files),
                 _ => Ok(()),
             };
-            world.machines[server].enabled = true;
-            if let Err(violation) = restored.and_then(|()| world.restart(server)) {
-                world.violated(violation);
+            world.machines[server].is_service_enabled = true;
+            if let Err(violation) = restored.and_then(|()| world.restart_service(server)) {
+                world.record_violation(violation);
             }
         };
-        self.0.on(server, start).await
+        self.0.run_script(server, start).await
     }
 
-    async fn permit(&self, record: &RollbackRecord) -> Result<(), String> {
+    async fn issue_bootstrap_permit(&self, record: &RollbackRecord) -> Result<(), String> {
         let permit = |world: &mut Simulation| {
-            world.histories[self.0.history].over = true;
-            let machine = &mut world.machines[first(record)];
-            (machine.permit, machine.alone) = (Some(self.0.token), true);
+            world.cluster_histories[self.0.old_history_index].is_defunct = true;
+            let machine = &mut world.machines[first_server(record)];
+            (machine.bootstrap_permit, machine.has_rollback_permit) = (Some(self.0.new_token), true);
         };
-        self.0.on(first(record), permit).await
+        self.0.run_script(first_server(record), permit).await
     }
 }

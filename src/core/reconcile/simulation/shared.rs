@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::etcd::{Simulation, Survey};
-use super::history::Id;
-use super::machine::Servers;
+use super::history::MemberId;
+use super::machine::ServerSet;
 
 #[derive(Clone)]
-pub(super) struct Shared(Arc<Mutex<Simulation>>);
+pub(super) struct SharedSimulation(Arc<Mutex<Simulation>>);
 
-impl Shared {
+impl SharedSimulation {
     pub(super) fn new(world: Simulation) -> Self {
         Self(Arc::new(Mutex::new(world)))
     }
@@ -22,42 +22,42 @@ impl Shared {
     }
 
     /// So long as a script or a question takes: some milliseconds, now and then a second.
-    pub(super) async fn moment(&self) {
-        let time = self.lock().chance.duration(2, 9);
+    pub(super) async fn simulate_latency(&self) {
+        let time = self.lock().rng.random_duration(2, 9);
         tokio::time::sleep(time).await;
     }
 
-    pub(super) async fn move_leader(&self, survey: &Survey, from: Option<Id>) {
-        self.moment().await;
+    pub(super) async fn move_leader(&self, survey: &Survey, from: Option<MemberId>) {
+        self.simulate_latency().await;
         if let Some(from) = from {
-            self.lock().move_leader(survey.history, from);
+            self.lock().move_leader(survey.history_index, from);
         }
     }
 
     /// Closes the stale connections of these servers.
-    pub(super) async fn close_stale_connections(&self, servers: &Servers) {
-        self.moment().await;
+    pub(super) async fn close_stale_connections(&self, servers: &ServerSet) {
+        self.simulate_latency().await;
         let mut world = self.lock();
         for server in servers {
-            if world.machines[*server].up {
-                world.connect_again(*server);
+            if world.machines[*server].is_up {
+                world.reconnect_to_peers(*server);
             }
         }
     }
 
     /// Runs the world's background events until an invariant breaks.
-    pub(super) async fn nature(&self) {
+    pub(super) async fn run_background_events(&self) {
         loop {
-            let time = self.lock().chance.duration(2, 13);
+            let time = self.lock().rng.random_duration(2, 13);
             tokio::time::sleep(time).await;
             let mut world = self.lock();
-            if let Err(violation) = world.settle() {
-                world.violated(violation);
+            if let Err(violation) = world.run_background_step() {
+                world.record_violation(violation);
             }
-            if world.chance.once_in(2) {
-                world.write();
+            if world.rng.one_in(2) {
+                world.simulate_client_write();
             }
-            if world.violation.is_some() {
+            if world.first_violation.is_some() {
                 return;
             }
         }
@@ -65,6 +65,6 @@ impl Shared {
 }
 
 /// A time of the story.
-pub(super) fn at(step: usize) -> Duration {
+pub(super) fn time_of_step(step: usize) -> Duration {
     Duration::from_millis(20 * step as u64)
 }

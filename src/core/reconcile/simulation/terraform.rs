@@ -9,154 +9,158 @@ mod warnings;
 
 use std::collections::BTreeMap;
 
-use super::call::{Outcome, Why};
-use super::cluster::{self, ClusterCall, Places, is_known};
+use super::call_outcome::{CallError, CallOutcome};
+use super::cluster::{self, AddressMistakes, ClusterCall, observe_bootstrapped};
 use super::etcd::Simulation;
-use super::machine::{Addresses, MemberSettings, Ports, Server, Servers};
+use super::machine::{AddressesByServer, MemberSettings, PeerPorts, ServerId, ServerSet};
 use super::member::MemberPlan;
-use super::turn::Process;
+use super::provider_process::ProviderProcess;
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::leaving::DeleteReason;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::ordering::ClusterSize;
 
-pub(super) use state::State;
-use state::{ClusterState, MemberState};
+pub(super) use state::TerraformState;
+use state::{ClusterState, MemberResourceState};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Config {
     /// `servers` of the cluster.
-    pub servers: Servers,
+    pub servers: ServerSet,
     /// `for_each` of the members.
-    pub members: Servers,
+    pub members: ServerSet,
     /// The same for all but the port.
     pub member_settings: MemberSettings,
     /// Where members listen for peers; 0 if nothing is said.
-    pub ports: Ports,
-    pub places: Places,
+    pub peer_ports: PeerPorts,
+    pub address_mistakes: AddressMistakes,
 }
 
 impl Config {
     /// The desired state of this server's member.
-    pub(super) fn settings_for(&self, server: Server) -> MemberSettings {
+    pub(super) fn settings_for(&self, server: ServerId) -> MemberSettings {
         MemberSettings {
-            port: self.ports.get(&server).copied().unwrap_or_default(),
+            peer_port: self.peer_ports.get(&server).copied().unwrap_or_default(),
             ..self.member_settings
         }
     }
 
     pub(super) fn has_same_desired_state(&self, other: &Self) -> bool {
-        (&self.members, self.member_settings, self.ports()) == (&other.members, other.member_settings, other.ports())
+        (&self.members, self.member_settings, self.all_peer_ports())
+            == (&other.members, other.member_settings, other.all_peer_ports())
     }
 
-    fn ports(&self) -> Ports {
+    fn all_peer_ports(&self) -> PeerPorts {
         let ports = self
             .servers
             .iter()
-            .map(|server| (*server, self.settings_for(*server).port));
+            .map(|server| (*server, self.settings_for(*server).peer_port));
         ports.collect()
     }
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Replace {
-    pub members: Servers,
+pub(super) struct Replacements {
+    pub members: ServerSet,
     /// Their successors are created before the delete (`create_before_destroy`).
-    pub creates_first: bool,
+    pub create_before_destroy: bool,
     /// The block of all members gets another name, without `moved`.
-    pub renamed: bool,
+    pub renames_member_block: bool,
 }
 
 /// A call that is to be made.
-enum Planned {
-    Delete(Delete),
+enum PlannedCall {
+    DeleteMember(MemberDelete),
     Cluster(ClusterCall),
-    Up(Server, Box<MemberPlan>, MemberState),
+    ApplyMember(ServerId, Box<MemberPlan>, MemberResourceState),
 }
 
 #[derive(Clone, Debug)]
-struct Delete {
-    server: Server,
+struct MemberDelete {
+    server: ServerId,
     delete_reason: DeleteReason,
-    servers: Servers,
-    object: TerraformObjectId,
+    cluster_servers: ServerSet,
+    object_id: TerraformObjectId,
     /// Its block has another name than that of a member which comes. So neither waits for the other.
-    orphan: bool,
+    is_orphan: bool,
     /// Whether this process has made a newer object of the same member.
-    superseded: bool,
+    is_superseded: bool,
 }
 
 /// A call that was made, with what is to become of the state.
-enum Made {
-    Delete(Delete),
-    Cluster(cluster::Made),
-    Up(Server, Box<MemberPlan>, MemberState),
+enum CompletedCall {
+    DeleteMember(MemberDelete),
+    Cluster(cluster::ClusterCallResult),
+    ApplyMember(ServerId, Box<MemberPlan>, MemberResourceState),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ActiveCall {
     /// Whether its object is an orphan.
-    Delete(Server, bool),
+    DeleteMember(ServerId, bool),
     Cluster,
-    Up,
+    ApplyMember,
 }
 
-pub(super) struct Run {
-    pub state: State,
+pub(super) struct TerraformRun {
+    pub state: TerraformState,
     /// Whether the cluster is known to be founded.
     is_bootstrapped: Option<bool>,
-    after: Option<ClusterState>,
+    planned_cluster: Option<ClusterState>,
     token: u32,
-    processes: Vec<Process>,
+    processes: Vec<ProviderProcess>,
     parallelism: usize,
     /// `terraform destroy`, which refreshes in another process than it plans in.
-    destroys: bool,
-    todo: Vec<Planned>,
-    active: BTreeMap<usize, ActiveCall>,
+    is_destroy_command: bool,
+    pending_calls: Vec<PlannedCall>,
+    active_calls: BTreeMap<usize, ActiveCall>,
     /// Replaced members whose successors are created first.
-    creates_first: Servers,
-    next: usize,
-    pub failed: Vec<(Option<Server>, Why)>,
+    create_before_destroy: ServerSet,
+    last_call_id: usize,
+    pub failed_calls: Vec<(Option<ServerId>, CallError)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PlanRefused {
+pub(super) enum PlanRefusal {
     AllServersReplaced,
-    Version,
-    TwoApplies { running_minor: u64 },
-    OlderState,
-    Join(JoinRefusal),
+    VersionJumpTooLarge,
+    NeedsTwoApplies { running_minor: u64 },
+    OutdatedState,
+    JoinRefused(JoinRefusal),
 }
 
-impl Run {
+impl TerraformRun {
     /// Refreshes and plans. `token` is for a cluster that is new.
     pub(super) fn plan(
         world: &mut Simulation,
-        state: &State,
+        state: &TerraformState,
         config: Option<&Config>,
-        replace: &Replace,
+        replace: &Replacements,
         token: u32,
         (processes, parallelism): (usize, usize),
-    ) -> Result<Self, PlanRefused> {
+    ) -> Result<Self, PlanRefusal> {
         let mut state = state.clone();
         state.refresh(world);
         // Another run may have made members that this state does not have.
         let logs = state
             .members
             .iter()
-            .filter_map(|(server, one)| Some((world.machines[*server].log?, *server, one)));
-        world.owners = logs
-            .map(|(log, server, one)| ((log.history, log.id, server), one.object.clone()))
+            .filter_map(|(server, one)| Some((world.machines[*server].data?, *server, one)));
+        world.member_owners = logs
+            .map(|(log, server, one)| ((log.history_index, log.member_id, server), one.object_id.clone()))
             .collect();
         let addresses = world.addresses(&config.map(|config| config.servers.clone()).unwrap_or_default());
-        let is_bootstrapped = state.cluster.as_ref().and_then(|cluster| match cluster.phase {
-            BootstrapPhase::Bootstrapped => Some(true),
-            _ => is_known(world, cluster.token, &cluster.initial_members, &cluster.servers),
-        });
-        if replace.renamed {
+        let is_bootstrapped = state
+            .cluster
+            .as_ref()
+            .and_then(|cluster| match cluster.bootstrap_phase {
+                BootstrapPhase::Bootstrapped => Some(true),
+                _ => observe_bootstrapped(world, cluster.token, &cluster.initial_members, &cluster.servers),
+            });
+        if replace.renames_member_block {
             let before = std::mem::take(&mut state.members).into_iter();
-            let before = before.map(|(server, one)| (server, MemberState { orphan: true, ..one }));
+            let before = before.map(|(server, one)| (server, MemberResourceState { is_orphan: true, ..one }));
             state.deposed.extend(before);
         }
         state.check_plan(world, config, &replace.members)?;
@@ -165,20 +169,20 @@ impl Run {
             token: state.cluster.as_ref().map_or(token, |cluster| cluster.token),
             state,
             is_bootstrapped,
-            after: None,
+            planned_cluster: None,
             processes: (0..processes)
-                .map(|number| Process::new(first + number as u32))
+                .map(|number| ProviderProcess::new(first + number as u32))
                 .collect(),
             parallelism,
-            destroys: config.is_none() && world.chance.once_in(2),
-            todo: Vec::new(),
-            active: BTreeMap::new(),
-            creates_first: Some(&replace.members)
-                .filter(|_| replace.creates_first)
+            is_destroy_command: config.is_none() && world.rng.one_in(2),
+            pending_calls: Vec::new(),
+            active_calls: BTreeMap::new(),
+            create_before_destroy: Some(&replace.members)
+                .filter(|_| replace.create_before_destroy)
                 .cloned()
                 .unwrap_or_default(),
-            next: 0,
-            failed: Vec::new(),
+            last_call_id: 0,
+            failed_calls: Vec::new(),
         };
         match config {
             None => run.plan_destroy(),
@@ -189,123 +193,143 @@ impl Run {
 
     fn plan_destroy(&mut self) {
         let members = self.state.members.iter();
-        let members = members.map(|(server, one)| Planned::Delete(one.delete(*server, DeleteReason::PermanentRemoval)));
-        self.todo = members.chain(self.state.deletes_of_deposed()).collect();
+        let members = members
+            .map(|(server, one)| PlannedCall::DeleteMember(one.plan_delete(*server, DeleteReason::PermanentRemoval)));
+        self.pending_calls = members.chain(self.state.deletes_of_deposed()).collect();
         if let Some(cluster) = &self.state.cluster {
-            let previous = cluster.previous(self.is_bootstrapped);
-            self.todo.push(Planned::Cluster(ClusterCall::Delete(previous)));
+            let previous = cluster.to_prior_cluster(self.is_bootstrapped);
+            self.pending_calls
+                .push(PlannedCall::Cluster(ClusterCall::Delete(previous)));
         }
     }
 
     fn plan_apply(
         &mut self,
         config: &Config,
-        addresses: Addresses,
-        replace: &Servers,
+        addresses: AddressesByServer,
+        replace: &ServerSet,
         token: u32,
-    ) -> Result<(), PlanRefused> {
+    ) -> Result<(), PlanRefusal> {
         let after = self.plan_cluster(config, addresses, token)?;
-        self.todo.extend(self.state.deletes_of_deposed());
+        self.pending_calls.extend(self.state.deletes_of_deposed());
         for (server, one) in &self.state.members {
             let fate = match (config.members.contains(server), replace.contains(server)) {
                 (false, _) => DeleteReason::PermanentRemoval,
-                (true, true) if !self.creates_first.contains(server) => DeleteReason::Replacement,
+                (true, true) if !self.create_before_destroy.contains(server) => DeleteReason::Replacement,
                 (true, _) => continue,
             };
-            self.todo.push(Planned::Delete(one.delete(*server, fate)));
+            self.pending_calls
+                .push(PlannedCall::DeleteMember(one.plan_delete(*server, fate)));
         }
         for server in &config.members {
             let prior = self.state.members.get(server).filter(|_| !replace.contains(server));
             let settings = config.settings_for(*server);
             let fresh = || TerraformObjectId::parse(&format!("{token}on{server}")).expect("one text");
-            let object = prior.map_or_else(fresh, |prior| prior.object.clone());
-            let planned = MemberState {
-                object: object.clone(),
-                servers: after.servers.clone(),
-                ports: after.ports.clone(),
+            let object_id = prior.map_or_else(fresh, |prior| prior.object_id.clone());
+            let planned = MemberResourceState {
+                object_id: object_id.clone(),
+                cluster_servers: after.servers.clone(),
+                peer_ports: after.peer_ports.clone(),
                 addresses: after.addresses.clone(),
                 initial_members: after.initial_members.clone(),
                 settings,
-                running_minor: config.member_settings.minor,
-                runs: true,
-                verified: true,
-                unreached: false,
-                drift: false,
-                copied: false,
-                joins_again: false,
-                orphan: false,
-                other_url: false,
+                running_minor_version: config.member_settings.minor_version,
+                is_running: true,
+                is_verified: true,
+                has_unwritten_view: false,
+                has_drift: false,
+                has_copied_data: false,
+                must_rejoin: false,
+                is_orphan: false,
+                peer_url_differs: false,
             };
-            let mut verify = true;
+            let mut needs_verification = true;
             if let Some(prior) = prior {
-                let same = prior.ports == planned.ports
+                let same = prior.peer_ports == planned.peer_ports
                     && prior.initial_members == planned.initial_members
                     && prior.addresses == planned.addresses;
-                if same && prior.settings == planned.settings && prior.runs && prior.verified && !prior.drift {
+                if same
+                    && prior.settings == planned.settings
+                    && prior.is_running
+                    && prior.is_verified
+                    && !prior.has_drift
+                {
                     continue;
                 }
-                if config.member_settings.minor.abs_diff(prior.running_minor) > 1 {
-                    return Err(PlanRefused::Version);
+                if config
+                    .member_settings
+                    .minor_version
+                    .abs_diff(prior.running_minor_version)
+                    > 1
+                {
+                    return Err(PlanRefusal::VersionJumpTooLarge);
                 }
-                verify = !(prior.runs && prior.verified) || prior.joins_again;
+                needs_verification = !(prior.is_running && prior.is_verified) || prior.must_rejoin;
             }
             let up = MemberPlan {
                 server: *server,
-                servers: after.servers.clone(),
-                ports: after.ports.clone(),
+                cluster_servers: after.servers.clone(),
+                peer_ports: after.peer_ports.clone(),
                 initial_members: after.initial_members.clone(),
                 settings,
-                existed: prior.is_some(),
-                object,
-                verify,
-                peer_url_differs: prior.is_some_and(|prior| prior.settings.port != settings.port || prior.other_url),
-                peers_moved: prior.is_some_and(|prior| prior.has_other_addresses(&after.addresses)),
-                size: ClusterSize {
-                    prior_servers: prior.map_or(&after.servers, |prior| &prior.servers).len(),
+                exists_in_state: prior.is_some(),
+                object_id,
+                needs_verification,
+                peer_url_differs: prior
+                    .is_some_and(|prior| prior.settings.peer_port != settings.peer_port || prior.peer_url_differs),
+                peer_addresses_changed: prior.is_some_and(|prior| prior.has_outdated_addresses(&after.addresses)),
+                cluster_size: ClusterSize {
+                    prior_servers: prior.map_or(&after.servers, |prior| &prior.cluster_servers).len(),
                     planned_servers: after.servers.len(),
                 },
-                suspect: prior.is_some_and(|prior| prior.copied),
+                may_have_copied_data: prior.is_some_and(|prior| prior.has_copied_data),
             };
-            self.todo.push(Planned::Up(*server, Box::new(up), planned));
+            self.pending_calls
+                .push(PlannedCall::ApplyMember(*server, Box::new(up), planned));
         }
-        self.after = Some(after);
+        self.planned_cluster = Some(after);
         Ok(())
     }
 
     /// `blocks/resource/cluster/plan.rs`: returns what the cluster is to be.
-    fn plan_cluster(&mut self, config: &Config, addresses: Addresses, token: u32) -> Result<ClusterState, PlanRefused> {
+    fn plan_cluster(
+        &mut self,
+        config: &Config,
+        addresses: AddressesByServer,
+        token: u32,
+    ) -> Result<ClusterState, PlanRefusal> {
         let fresh = ClusterState {
             token,
             servers: config.servers.clone(),
-            ports: config.ports(),
+            peer_ports: config.all_peer_ports(),
             addresses,
             initial_members: config.servers.clone(),
-            phase: BootstrapPhase::PermitsIssued,
+            bootstrap_phase: BootstrapPhase::PermitsIssued,
             tainted: false,
-            views_differ: false,
-            recovers: false,
+            has_outdated_views: false,
+            is_recovering: false,
         };
         let before = self.state.cluster.clone();
         let Some(before) = before.clone().filter(|before| !before.tainted) else {
             self.token = token;
             // Terraform first deletes a resource whose create failed.
-            self.todo.push(Planned::Cluster(ClusterCall::Create {
-                ports: config.ports(),
-                tainted_cluster: before.map(|before| before.previous(self.is_bootstrapped)),
+            self.pending_calls.push(PlannedCall::Cluster(ClusterCall::Create {
+                peer_ports: config.all_peer_ports(),
+                tainted_cluster: before.map(|before| before.to_prior_cluster(self.is_bootstrapped)),
             }));
             return Ok(fresh);
         };
-        if self.is_bootstrapped != Some(false) && !before.recovers && before.servers.is_disjoint(&config.servers) {
-            return Err(PlanRefused::AllServersReplaced);
+        if self.is_bootstrapped != Some(false) && !before.is_recovering && before.servers.is_disjoint(&config.servers) {
+            return Err(PlanRefusal::AllServersReplaced);
         }
-        let moved = before.ports != fresh.ports || before.addresses != fresh.addresses;
-        let changed = moved || config.places != Places::default();
+        let moved = before.peer_ports != fresh.peer_ports || before.addresses != fresh.addresses;
+        let changed = moved || config.address_mistakes != AddressMistakes::default();
         let founded = self.is_bootstrapped == Some(true);
-        let updates = changed || before.phase == BootstrapPhase::NeedsNewPermits || before.views_differ;
+        let updates = changed || before.bootstrap_phase == BootstrapPhase::NeedsNewPermits || before.has_outdated_views;
         let after = ClusterState {
             token: before.token,
             initial_members: before.initial_members.clone(),
-            phase: match before.phase {
+            bootstrap_phase: match before.bootstrap_phase {
                 BootstrapPhase::PermitsIssued | BootstrapPhase::NeedsNewPermits if !(founded && updates) => {
                     BootstrapPhase::PermitsIssued
                 }
@@ -315,180 +339,201 @@ impl Run {
         };
         if updates {
             let other_port =
-                |(server, port): &(&Server, &u8)| before.ports.get(server).is_some_and(|other| other != *port);
-            let moved = after.ports.iter().filter(other_port).map(|(server, _)| *server);
-            self.todo.push(Planned::Cluster(ClusterCall::Update {
-                ports: config.ports(),
-                before: before.previous(self.is_bootstrapped),
-                places: config.places.clone(),
-                moved: moved.collect(),
+                |(server, port): &(&ServerId, &u8)| before.peer_ports.get(server).is_some_and(|other| other != *port);
+            let moved = after.peer_ports.iter().filter(other_port).map(|(server, _)| *server);
+            self.pending_calls.push(PlannedCall::Cluster(ClusterCall::Update {
+                peer_ports: config.all_peer_ports(),
+                prior_state: before.to_prior_cluster(self.is_bootstrapped),
+                address_mistakes: config.address_mistakes.clone(),
+                servers_with_new_peer_port: moved.collect(),
             }));
         }
         Ok(after)
     }
 
     /// Leaves out the deletes of objects that have successors, or were to have them, and the creates of these.
-    pub(super) fn leave_deposed(&mut self) {
-        let deposed: Servers = self.state.deposed.iter().map(|(server, _)| *server).collect();
-        self.todo.retain(|planned| match planned {
-            Planned::Delete(delete) => !deposed.contains(&delete.server),
-            Planned::Up(server, ..) => !deposed.contains(server),
-            Planned::Cluster(_) => true,
+    pub(super) fn skip_deposed_members(&mut self) {
+        let deposed: ServerSet = self.state.deposed.iter().map(|(server, _)| *server).collect();
+        self.pending_calls.retain(|planned| match planned {
+            PlannedCall::DeleteMember(delete) => !deposed.contains(&delete.server),
+            PlannedCall::ApplyMember(server, ..) => !deposed.contains(server),
+            PlannedCall::Cluster(_) => true,
         });
     }
 
-    pub(super) fn is_nothing(&self) -> bool {
-        self.todo.is_empty() && self.active.is_empty()
+    pub(super) fn has_no_calls(&self) -> bool {
+        self.pending_calls.is_empty() && self.active_calls.is_empty()
     }
 
     /// Interrupts Terraform: running calls are asked to stop, and no new ones begin.
-    pub(super) fn stop(&mut self) {
-        self.todo.clear();
-        self.processes.iter().for_each(|process| process.stop.cancel());
+    pub(super) fn interrupt(&mut self) {
+        self.pending_calls.clear();
+        self.processes.iter().for_each(|process| process.stop_token.cancel());
     }
 
     /// Kills Terraform. The state has the calls that completed.
-    pub(super) fn kill(self, world: &mut Simulation) -> State {
-        world.killed.extend(self.processes.iter().map(|process| process.number));
+    pub(super) fn kill(self, world: &mut Simulation) -> TerraformState {
+        world
+            .killed_processes
+            .extend(self.processes.iter().map(|process| process.id));
         self.state
     }
 
     /// Whether a delete is to be made or goes on. `which` gets its server, and whether its object is an orphan.
-    fn deletes(&self, which: impl Fn(Server, bool) -> bool) -> bool {
-        let todo = self.todo.iter().filter_map(|planned| match planned {
-            Planned::Delete(delete) => Some((delete.server, delete.orphan)),
+    fn has_unfinished_delete(&self, which: impl Fn(ServerId, bool) -> bool) -> bool {
+        let todo = self.pending_calls.iter().filter_map(|planned| match planned {
+            PlannedCall::DeleteMember(delete) => Some((delete.server, delete.is_orphan)),
             _ => None,
         });
-        let active = self.active.values().filter_map(|active_call| match active_call {
-            ActiveCall::Delete(server, orphan) => Some((*server, *orphan)),
+        let active = self.active_calls.values().filter_map(|active_call| match active_call {
+            ActiveCall::DeleteMember(server, orphan) => Some((*server, *orphan)),
             _ => None,
         });
         todo.chain(active).any(|(server, orphan)| which(server, orphan))
     }
 
     /// An update waits for the deletes of members whose block is still there, and not for those of orphans: so do Terraform 1.11 and 1.15.
-    fn may_begin(&self, planned: &Planned) -> bool {
+    fn dependencies_are_done(&self, planned: &PlannedCall) -> bool {
         let cluster = || {
-            let goes = self.active.values().any(|one| *one == ActiveCall::Cluster);
-            goes || self.todo.iter().any(|one| matches!(one, Planned::Cluster(_)))
+            let goes = self.active_calls.values().any(|one| *one == ActiveCall::Cluster);
+            goes || self
+                .pending_calls
+                .iter()
+                .any(|one| matches!(one, PlannedCall::Cluster(_)))
         };
         match planned {
-            Planned::Delete(..) => true,
-            Planned::Cluster(ClusterCall::Update { .. }) => !self.deletes(|_, orphan| !orphan),
-            Planned::Cluster(_) => !self.deletes(|_, _| true),
-            Planned::Up(server, ..) => !cluster() && !self.deletes(|of, orphan| of == *server && !orphan),
+            PlannedCall::DeleteMember(..) => true,
+            PlannedCall::Cluster(ClusterCall::Update { .. }) => !self.has_unfinished_delete(|_, orphan| !orphan),
+            PlannedCall::Cluster(_) => !self.has_unfinished_delete(|_, _| true),
+            PlannedCall::ApplyMember(server, ..) => {
+                !cluster() && !self.has_unfinished_delete(|of, orphan| of == *server && !orphan)
+            }
         }
     }
 
     /// Skips the calls that wait for a failed delete.
-    fn skip_after(&mut self, delete: &Delete) {
-        let updates = |planned: &Planned| matches!(planned, Planned::Cluster(ClusterCall::Update { .. }));
-        if !delete.orphan || !self.todo.iter().any(updates) {
-            self.skip(|server| server == delete.server && !delete.orphan);
+    fn skip_after_failed_delete(&mut self, delete: &MemberDelete) {
+        let updates = |planned: &PlannedCall| matches!(planned, PlannedCall::Cluster(ClusterCall::Update { .. }));
+        if !delete.is_orphan || !self.pending_calls.iter().any(updates) {
+            self.skip_dependent_calls(|server| server == delete.server && !delete.is_orphan);
         }
     }
 
     /// Skips the calls that depend on a failed delete or a failed change of the cluster.
-    fn skip(&mut self, rests_on_it: impl Fn(Server) -> bool) {
-        let cluster = self.todo.iter().any(|planned| matches!(planned, Planned::Cluster(_)));
-        self.todo.retain(|planned| match planned {
-            Planned::Delete(..) => true,
-            Planned::Cluster(_) => false,
-            Planned::Up(server, ..) => !cluster && !rests_on_it(*server),
+    fn skip_dependent_calls(&mut self, rests_on_it: impl Fn(ServerId) -> bool) {
+        let cluster = self
+            .pending_calls
+            .iter()
+            .any(|planned| matches!(planned, PlannedCall::Cluster(_)));
+        self.pending_calls.retain(|planned| match planned {
+            PlannedCall::DeleteMember(..) => true,
+            PlannedCall::Cluster(_) => false,
+            PlannedCall::ApplyMember(server, ..) => !cluster && !rests_on_it(*server),
         });
     }
 
-    fn process_index_for(&self, server: Option<Server>) -> usize {
+    fn process_index_for(&self, server: Option<ServerId>) -> usize {
         server.map_or(0, |server| server % self.processes.len())
     }
 
-    fn conclude(&mut self, done: Made, outcome: Outcome, world: &mut Simulation) {
-        let well = matches!(outcome, Outcome::Done);
+    fn record_call_result(&mut self, done: CompletedCall, outcome: CallOutcome, world: &mut Simulation) {
+        let well = matches!(outcome, CallOutcome::Done);
         let failed = match &outcome {
-            Outcome::Failed(why) => Some(why.clone()),
+            CallOutcome::Failed(why) => Some(why.clone()),
             _ => None,
         };
         let server = match &done {
-            Made::Delete(Delete { server, .. }) | Made::Up(server, ..) => Some(*server),
-            Made::Cluster(_) => None,
+            CompletedCall::DeleteMember(MemberDelete { server, .. }) | CompletedCall::ApplyMember(server, ..) => {
+                Some(*server)
+            }
+            CompletedCall::Cluster(_) => None,
         };
         match done {
-            Made::Delete(delete) if well => self.state.forget(delete.server, &delete.object),
-            Made::Delete(delete) => self.skip_after(&delete),
-            Made::Cluster(made) => {
+            CompletedCall::DeleteMember(delete) if well => self.state.remove_object(delete.server, &delete.object_id),
+            CompletedCall::DeleteMember(delete) => self.skip_after_failed_delete(&delete),
+            CompletedCall::Cluster(made) => {
                 if made.cleaned_up_tainted {
                     self.state.cluster = None;
                 }
-                if well || (made.wrote && matches!(outcome, Outcome::Failed(_))) {
-                    let prior = std::mem::replace(&mut self.state.cluster, self.after.clone());
+                if well || (made.wrote_to_servers && matches!(outcome, CallOutcome::Failed(_))) {
+                    let prior = std::mem::replace(&mut self.state.cluster, self.planned_cluster.clone());
                     if let Some(cluster) = &mut self.state.cluster {
-                        let changed = prior.as_ref().is_none_or(|prior| prior.ports != cluster.ports);
+                        let changed = prior
+                            .as_ref()
+                            .is_none_or(|prior| prior.peer_ports != cluster.peer_ports);
                         // The plan left open what only the servers know.
                         if changed {
                             cluster.initial_members =
                                 made.initial_members.unwrap_or_else(|| cluster.initial_members.clone());
-                            cluster.phase = if made.is_bootstrapped {
+                            cluster.bootstrap_phase = if made.is_bootstrapped {
                                 BootstrapPhase::Bootstrapped
                             } else {
-                                cluster.phase
+                                cluster.bootstrap_phase
                             };
                         }
-                        if made.stranded {
-                            cluster.phase = BootstrapPhase::NeedsNewPermits;
+                        if made.needs_new_permits {
+                            cluster.bootstrap_phase = BootstrapPhase::NeedsNewPermits;
                         }
-                        cluster.servers.extend(&made.remaining);
-                        let remaining = prior.iter().flat_map(|prior| &prior.ports);
-                        let remaining = remaining.filter(|(server, _)| made.remaining.contains(server));
-                        cluster.ports.extend(remaining.map(|(server, port)| (*server, *port)));
+                        cluster.servers.extend(&made.servers_still_in_cluster);
+                        let remaining = prior.iter().flat_map(|prior| &prior.peer_ports);
+                        let remaining = remaining.filter(|(server, _)| made.servers_still_in_cluster.contains(server));
+                        cluster
+                            .peer_ports
+                            .extend(remaining.map(|(server, port)| (*server, *port)));
                         let remaining = prior.iter().flat_map(|prior| &prior.addresses);
-                        let remaining = remaining.filter(|(server, _)| made.remaining.contains(server));
+                        let remaining = remaining.filter(|(server, _)| made.servers_still_in_cluster.contains(server));
                         cluster
                             .addresses
                             .extend(remaining.map(|(server, address)| (*server, *address)));
-                        cluster.views_differ = !made.unwritten.is_empty();
+                        cluster.has_outdated_views = !made.servers_without_view.is_empty();
                         // Terraform makes again what it could not create.
                         cluster.tainted = !well && prior.is_none();
                     }
                 }
                 if !well {
-                    self.skip(|_| true);
+                    self.skip_dependent_calls(|_| true);
                 }
             }
-            Made::Up(server, up, mut planned) => {
+            CompletedCall::ApplyMember(server, up, mut planned) => {
                 let prior = self.state.members.get(&server);
                 let views_only = prior.is_some_and(|prior| {
-                    prior.settings == up.settings && prior.runs && prior.verified && (!prior.drift || prior.unreached)
+                    prior.settings == up.settings
+                        && prior.is_running
+                        && prior.is_verified
+                        && (!prior.has_drift || prior.has_unwritten_view)
                 });
-                let deposed = self.state.newest_deposed(server);
-                let deposed = deposed.filter(|_| self.creates_first.contains(&server));
+                let deposed = self.state.newest_deposed_index(server);
+                let deposed = deposed.filter(|_| self.create_before_destroy.contains(&server));
                 match &outcome {
-                    Outcome::Done => {
-                        if let Some(log) = world.machines[server].log {
-                            let of = (log.history, log.id, server);
-                            world.owners.insert(of, planned.object.clone());
+                    CallOutcome::Done => {
+                        if let Some(log) = world.machines[server].data {
+                            let of = (log.history_index, log.member_id, server);
+                            world.member_owners.insert(of, planned.object_id.clone());
                         }
                         self.state.members.insert(server, planned);
                         if let Some(at) = deposed {
-                            world.note("created before the delete");
-                            let delete = self.state.deposed[at].1.delete(server, DeleteReason::PermanentRemoval);
-                            self.todo.push(Planned::Delete(Delete {
-                                superseded: true,
+                            world.count_event("created before the delete");
+                            let delete = self.state.deposed[at]
+                                .1
+                                .plan_delete(server, DeleteReason::PermanentRemoval);
+                            self.pending_calls.push(PlannedCall::DeleteMember(MemberDelete {
+                                is_superseded: true,
                                 ..delete
                             }));
                         }
                     }
-                    Outcome::Stopped { runs: true } => {
-                        planned.verified = false;
+                    CallOutcome::Interrupted { is_running: true } => {
+                        planned.is_verified = false;
                         self.state.members.insert(server, planned);
                     }
-                    Outcome::Failed(Why::Unreached) if views_only && !world.machines[server].up => {
-                        planned.unreached = true;
+                    CallOutcome::Failed(CallError::Unreachable) if views_only && !world.machines[server].is_up => {
+                        planned.has_unwritten_view = true;
                         self.state.members.insert(server, planned);
                         world.log_event(|| format!("s{server} can't be reached, and only its view is to change"));
                         return;
                     }
                     // Terraform keeps the object before it.
-                    Outcome::Failed(_) | Outcome::Stopped { runs: false } if deposed.is_some() => {
+                    CallOutcome::Failed(_) | CallOutcome::Interrupted { is_running: false } if deposed.is_some() => {
                         let restored = deposed.map(|at| self.state.deposed.remove(at));
                         self.state.members.extend(restored);
                     }
@@ -502,6 +547,6 @@ impl Run {
                 server.map_or("cluster".to_owned(), |server| format!("s{server}"))
             )
         });
-        self.failed.extend(failed.map(|why| (server, why)));
+        self.failed_calls.extend(failed.map(|why| (server, why)));
     }
 }

@@ -21,8 +21,8 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::each::on_each;
 
 #[async_trait]
-impl member::k3s::Fleet for Reached<'_, '_> {
-    async fn observe_all(&self) -> ObservedFleet {
+impl member::k3s::K3sFleet for Reached<'_, '_> {
+    async fn observe_all_servers(&self) -> ObservedFleet {
         let cluster = &self.up.server.cluster;
         let observed = on_each(
             self.up.connections,
@@ -39,16 +39,17 @@ impl member::k3s::Fleet for Reached<'_, '_> {
             seen.holding.data == k3s::DatastoreState::EtcdData
                 && seen.holding.cluster_id.as_deref() == Some(cluster.id())
         });
-        let options = with_data.map(|(name, seen)| (name.clone(), shared(seen.options.as_deref().unwrap_or_default())));
-        let options: BTreeMap<_, _> = options.collect();
-        self.last().lender = options.keys().next().cloned();
+        let shared_options =
+            with_data.map(|(name, seen)| (name.clone(), shared(seen.options.as_deref().unwrap_or_default())));
+        let shared_options: BTreeMap<_, _> = shared_options.collect();
+        self.last().lender = shared_options.keys().next().cloned();
         ObservedFleet {
             servers: observe::to_decision_input(&observed),
-            options,
+            shared_options,
         }
     }
 
-    async fn others(&self) -> Vec<OtherServerState> {
+    async fn observe_other_servers(&self) -> Vec<OtherServerState> {
         let server = self.up.server;
         let mut looked = on_each(
             self.up.connections,
@@ -72,28 +73,28 @@ impl member::k3s::Fleet for Reached<'_, '_> {
             .collect()
     }
 
-    async fn take_permit(&self, holder: &str) -> Result<bool, K3sApplyError> {
+    async fn take_bootstrap_permit(&self, holder: &str) -> Result<bool, K3sApplyError> {
         self.up.take_permit(holder).await
     }
 }
 
 #[async_trait]
 impl member::k3s::Backend for Reached<'_, '_> {
-    fn members(&self) -> usize {
+    fn etcd_member_count(&self) -> usize {
         self.up.translation.map_or(0, |all| all.member_addresses().len())
     }
 
-    fn options(&self) -> SharedOptions {
+    fn desired_shared_options(&self) -> SharedOptions {
         shared(self.up.configuration)
     }
 
     fn changes_shared_options(&self, seen: &Installed) -> bool {
         seen.configuration
             .as_deref()
-            .is_some_and(|before| shared(before) != self.options())
+            .is_some_and(|before| shared(before) != self.desired_shared_options())
     }
 
-    async fn prepare(&self, seen: &Installed) -> Result<Installed, K3sApplyError> {
+    async fn fetch_binary_and_token(&self, seen: &Installed) -> Result<Installed, K3sApplyError> {
         let cluster = &self.up.server.cluster.name;
         self.up.check_needs(self.host, seen).await?;
         let is_asked =
@@ -117,11 +118,11 @@ impl member::k3s::Backend for Reached<'_, '_> {
         self.observe().await
     }
 
-    async fn fit_in(&self, seen: &Installed) -> Result<(), K3sApplyError> {
+    async fn check_skew_and_reset_password(&self, seen: &Installed) -> Result<(), K3sApplyError> {
         self.up.fit_in(seen, &self.program().await?.version).await
     }
 
-    fn unlisted(&self, survey: &Survey) -> UnlistedReason {
+    fn unlisted_reason(&self, survey: &Survey) -> UnlistedReason {
         // k3s appends eight characters of its own to the name of a member.
         let named = |one: &Member| {
             one.name
@@ -135,15 +136,15 @@ impl member::k3s::Backend for Reached<'_, '_> {
         }
     }
 
-    fn is_in_doubt(&self) -> bool {
+    fn is_member_list_unconfirmed(&self) -> bool {
         self.last().in_doubt
     }
 
-    async fn until_ready(&self) -> Result<(), K3sApplyError> {
+    async fn wait_until_ready(&self) -> Result<(), K3sApplyError> {
         self.up.until_ready(self.host).await
     }
 
-    async fn note_started(&self) -> Result<(), K3sApplyError> {
+    async fn record_start(&self) -> Result<(), K3sApplyError> {
         self.up.note_started(self.host).await
     }
 }

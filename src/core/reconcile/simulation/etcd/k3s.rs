@@ -2,103 +2,106 @@
 
 use super::*;
 use crate::core::membership::k3s::{DatastoreState, ObservedServer, ServerContents};
-use crate::core::reconcile::simulation::machine::Servers;
-use crate::core::reconcile::simulation::turn::name;
+use crate::core::reconcile::simulation::machine::ServerSet;
+use crate::core::reconcile::simulation::provider_process::server_name;
 
 impl Simulation {
     /// `backend/k3s/guard.sh`, and k3s until it has data. The error is the state in which the service ends.
-    pub(super) fn start_k3s(&mut self, server: Server, files: MemberSettings) -> Result<(), Process> {
+    pub(super) fn start_k3s(&mut self, server: ServerId, files: MemberSettings) -> Result<(), ProcessState> {
         let machine = &mut self.machines[server];
-        let (history, id, length) = if machine.tombstone {
-            (machine.permit, machine.joining) = (None, None);
-            return Err(Process::Failed);
-        } else if machine.log.is_some() {
+        let (history_index, member_id, log_length) = if machine.has_k3s_tombstone {
+            (machine.bootstrap_permit, machine.join_permit) = (None, None);
+            return Err(ProcessState::Failed);
+        } else if machine.data.is_some() {
             return Ok(());
-        } else if let Some(token) = machine.permit.take() {
-            self.note("k3s founded");
-            self.histories.push(History::new(token, &[(server, files.port)].into()));
-            (self.histories.len() - 1, initial_member_id(server), 1)
-        } else if machine.joining.is_some() {
+        } else if let Some(token) = machine.bootstrap_permit.take() {
+            self.count_event("k3s founded");
+            self.cluster_histories
+                .push(ClusterHistory::new(token, &[(server, files.peer_port)].into()));
+            (self.cluster_histories.len() - 1, initial_member_id(server), 1)
+        } else if machine.join_permit.is_some() {
             // If it can't join, systemd starts it again.
-            let (history, id) = self.add_itself(server, files).ok_or(Process::Crashed)?;
-            self.note("k3s joined");
-            (history, id, 0)
+            let (history_index, member_id) = self.self_join_as_learner(server, files).ok_or(ProcessState::Crashed)?;
+            self.count_event("k3s joined");
+            (history_index, member_id, 0)
         } else {
-            return Err(Process::Failed);
+            return Err(ProcessState::Failed);
         };
-        self.machines[server].log = Some(Log {
-            damaged: self.is_leader_damaged(history),
-            history,
-            id,
-            length,
-            minor: files.minor,
-            files: Files::Readable,
-            old_entries: false,
+        self.machines[server].data = Some(MemberData {
+            has_corrupt_value: self.is_leader_data_corrupt(history_index),
+            history_index,
+            member_id,
+            log_length,
+            storage_minor_version: files.minor_version,
+            file_state: DataFileState::Readable,
+            has_v3_5_entries: false,
         });
         Ok(())
     }
 
-    fn add_itself(&mut self, server: Server, files: MemberSettings) -> Option<(usize, Id)> {
-        let history = (0..self.histories.len()).find(|history| self.reaches_leader(*history, server))?;
+    fn self_join_as_learner(&mut self, server: ServerId, files: MemberSettings) -> Option<(usize, MemberId)> {
+        let history = (0..self.cluster_histories.len()).find(|history| self.reaches_leader(*history, server))?;
         // Without its address in the translation, the leader never reaches it.
-        self.machines[self.commits_at(history)?].view.get(&server)?;
-        self.add_learner(history, server, files.port);
-        let mut list = self.histories[history].list().iter();
-        list.find(|(_, one)| one.server == server && !one.started)
+        self.machines[self.leader_with_quorum(history)?]
+            .hosts_entries
+            .get(&server)?;
+        self.add_learner(history, server, files.peer_port);
+        let mut list = self.cluster_histories[history].member_list().iter();
+        list.find(|(_, one)| one.server == server && !one.has_started)
             .map(|(id, _)| (history, *id))
     }
 
     /// `k3s_server/stop_joining.sh`.
-    pub(crate) fn stop_joining(&mut self, server: Server) {
+    pub(crate) fn cancel_k3s_join(&mut self, server: ServerId) {
         let machine = &mut self.machines[server];
-        if self.k3s && machine.up && machine.joining.take().is_some() && machine.log.is_none() {
-            machine.end(Process::Stopped);
+        if self.is_k3s && machine.is_up && machine.join_permit.take().is_some() && machine.data.is_none() {
+            machine.set_process_state(ProcessState::Stopped);
         }
     }
 
     /// Now and then the leader's k3s promotes a learner that has caught up.
-    pub(super) fn manage_learners(&mut self, history: usize) {
-        let learner = self.histories[history]
-            .list()
+    pub(super) fn maybe_promote_k3s_learner(&mut self, history: usize) {
+        let learner = self.cluster_histories[history]
+            .member_list()
             .iter()
-            .find(|(_, one)| !one.voter && one.started);
+            .find(|(_, one)| !one.is_voter && one.has_started);
         if let Some((&id, _)) = learner
-            && self.k3s
-            && self.chance.once_in(8)
-            && self.is_well(history, id)
+            && self.is_k3s
+            && self.rng.one_in(8)
+            && self.is_healthy(history, id)
             && self.promote(history, id)
         {
-            self.note("k3s promoted");
+            self.count_event("k3s promoted");
             // It takes no turn for that.
-            self.faults += 1;
+            self.fault_count += 1;
         }
     }
 
     /// `backend/k3s/observe.sh`.
-    pub(crate) fn k3s_on(&self, server: Server) -> ObservedServer {
+    pub(crate) fn observe_k3s_server(&self, server: ServerId) -> ObservedServer {
         let machine = &self.machines[server];
-        if !machine.up {
+        if !machine.is_up {
             return ObservedServer::Unreachable("down".to_owned());
         }
         ObservedServer::Reachable(ServerContents {
             cluster_id: machine.token.map(|token| token.to_string()),
-            has_bootstrap_permit: machine.permit.is_some(),
+            has_bootstrap_permit: machine.bootstrap_permit.is_some(),
             has_bootstrapped_marker: machine.has_bootstrapped_marker,
             unmounted_mount_point: machine.missing_mount(),
-            data: match machine.log {
-                Some(_) if machine.tombstone => DatastoreState::RemovedMemberData,
+            data: match machine.data {
+                Some(_) if machine.has_k3s_tombstone => DatastoreState::RemovedMemberData,
                 Some(_) => DatastoreState::EtcdData,
                 None => DatastoreState::Empty,
             },
-            is_running: machine.runs() || machine.process == Process::Crashed,
+            is_running: machine.is_running() || machine.process_state == ProcessState::Crashed,
             ..ServerContents::default()
         })
     }
 
-    pub(crate) fn k3s_on_all(&self, servers: &Servers) -> BTreeMap<String, ObservedServer> {
+    pub(crate) fn observe_k3s_servers(&self, servers: &ServerSet) -> BTreeMap<String, ObservedServer> {
         servers
             .iter()
-            .map(|server| (name(*server), self.k3s_on(*server)))
+            .map(|server| (server_name(*server), self.observe_k3s_server(*server)))
             .collect()
     }
 }

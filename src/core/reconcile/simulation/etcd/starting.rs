@@ -1,87 +1,90 @@
 //! The start of a service: the guard, and then etcd itself.
 
 use super::*;
-use crate::core::reconcile::simulation::call::Why;
+use crate::core::reconcile::simulation::call_outcome::CallError;
 
 impl Simulation {
     /// A start of the service: `etcd/unit/guard.sh`, and then etcd itself.
-    pub(crate) fn start(&mut self, server: Server) -> Result<(), Violation> {
+    pub(crate) fn start_service(&mut self, server: ServerId) -> Result<(), InvariantViolation> {
         let machine = &self.machines[server];
-        let Some(files) = machine.files.filter(|_| machine.up) else {
+        let Some(files) = machine.installed_settings.filter(|_| machine.is_up) else {
             return Ok(());
         };
-        self.unsettled = true;
-        self.connect_again(server);
-        let joins = self.k3s && self.machines[server].log.is_none();
-        if self.k3s {
+        self.has_unsettled_changes = true;
+        self.reconnect_to_peers(server);
+        let joins = self.is_k3s && self.machines[server].data.is_none();
+        if self.is_k3s {
             if let Err(process) = self.start_k3s(server, files) {
-                self.machines[server].end(process);
+                self.machines[server].set_process_state(process);
                 return Ok(());
             }
-        } else if self.machines[server].log.is_none() {
-            if let Some(listed) = self.machines[server].joining.take() {
-                self.machines[server].permit = None;
-                self.machines[server].log = self.join(server, &listed, files);
-            } else if self.machines[server].bootstrap_peers.is_empty() || self.machines[server].alone {
+        } else if self.machines[server].data.is_none() {
+            if let Some(listed) = self.machines[server].join_permit.take() {
+                self.machines[server].bootstrap_permit = None;
+                self.machines[server].data = self.join_existing_cluster(server, &listed, files);
+            } else if self.machines[server].bootstrap_peers.is_empty() || self.machines[server].has_rollback_permit {
                 // A permit without the configuration for it waits for that.
-                self.machines[server].end(Process::Failed);
+                self.machines[server].set_process_state(ProcessState::Failed);
                 return Ok(());
-            } else if let Some(token) = self.machines[server].permit.take() {
-                self.machines[server].log = self.bootstrap_member(server, token, files)?;
+            } else if let Some(token) = self.machines[server].bootstrap_permit.take() {
+                self.machines[server].data = self.bootstrap_member(server, token, files)?;
             }
         }
         let machine = &mut self.machines[server];
-        if machine.runs_elsewhere {
+        if machine.old_machine_runs_member {
             return Err(format!(
                 "s{server} starts, and its previous machine runs the same member"
             ));
         }
-        if machine.is_set_back() {
-            machine.end(Process::Failed);
+        if machine.has_stale_log() {
+            machine.set_process_state(ProcessState::Failed);
             return Ok(());
         }
         // The joining permit of k3s stays until a start with data.
-        (machine.permit, machine.joining) = (None, machine.joining.take().filter(|_| joins));
-        let Some(log) = &mut machine.log else {
-            machine.end(Process::Failed);
+        (machine.bootstrap_permit, machine.join_permit) = (None, machine.join_permit.take().filter(|_| joins));
+        let Some(log) = &mut machine.data else {
+            machine.set_process_state(ProcessState::Failed);
             return Ok(());
         };
-        if log.files != Files::Readable {
-            log.files = Files::Failed;
-            machine.end(Process::Failed);
+        if log.file_state != DataFileState::Readable {
+            log.file_state = DataFileState::DamagedAndStartFailed;
+            machine.set_process_state(ProcessState::Failed);
             return Ok(());
         }
-        let of = &self.histories[log.history];
+        let of = &self.cluster_histories[log.history_index];
         let listed = of
-            .list()
-            .get(&log.id)
-            .filter(|own| own.server == server && of.led && !of.over);
-        if listed.is_some_and(|own| !own.is_dialled_at(files.port)) {
+            .member_list()
+            .get(&log.member_id)
+            .filter(|own| own.server == server && of.ever_had_leader && !of.is_defunct);
+        if listed.is_some_and(|own| !own.has_peer_port(files.peer_port)) {
             return Err(format!(
                 "s{server} starts at port {}, and the others dial it elsewhere",
-                files.port
+                files.peer_port
             ));
         }
-        let unreadable = files.minor < log.minor || (files.minor >= 7 && log.old_entries);
-        if unreadable || self.unfit.contains(&files.options) {
-            machine.end(Process::Failed);
+        let unreadable =
+            files.minor_version < log.storage_minor_version || (files.minor_version >= 7 && log.has_v3_5_entries);
+        if unreadable || self.invalid_options.contains(&files.options) {
+            machine.set_process_state(ProcessState::Failed);
             return Ok(());
         }
-        if self.k3s {
-            log.minor = files.minor;
+        if self.is_k3s {
+            log.storage_minor_version = files.minor_version;
         }
-        log.old_entries |= files.minor <= 5;
-        machine.end(Process::Running(files));
+        log.has_v3_5_entries |= files.minor_version <= 5;
+        machine.set_process_state(ProcessState::Running(files));
         Ok(())
     }
 
     /// `restore.sh`: the data is made of the snapshot before the first start, beside the unused permit.
-    pub(crate) fn restore(&mut self, server: Server) -> Result<(), Violation> {
+    pub(crate) fn restore_snapshot(&mut self, server: ServerId) -> Result<(), InvariantViolation> {
         let machine = &self.machines[server];
-        match (machine.log, machine.permit, machine.files) {
-            (None, Some(token), Some(files)) if machine.alone => self.restore_alone(server, token, files)?,
-            (None, Some(token), Some(files)) if machine.restores => {
-                self.machines[server].log = self.bootstrap_member(server, token, files)?;
+        match (machine.data, machine.bootstrap_permit, machine.installed_settings) {
+            (None, Some(token), Some(files)) if machine.has_rollback_permit => {
+                self.restore_as_sole_member(server, token, files)?
+            }
+            (None, Some(token), Some(files)) if machine.bootstraps_from_snapshot => {
+                self.machines[server].data = self.bootstrap_member(server, token, files)?;
             }
             _ => {}
         }
@@ -89,106 +92,119 @@ impl Simulation {
     }
 
     /// The data of a rollback's first member.
-    pub(crate) fn restore_alone(&mut self, server: Server, token: u32, files: MemberSettings) -> Result<(), Violation> {
-        let votes = |machine: &Machine| machine.log.is_some() && !machine.lost;
+    pub(crate) fn restore_as_sole_member(
+        &mut self,
+        server: ServerId,
+        token: u32,
+        files: MemberSettings,
+    ) -> Result<(), InvariantViolation> {
+        let votes = |machine: &Machine| machine.data.is_some() && !machine.is_permanently_lost;
         if let Some(other) = self.machines.iter().position(votes) {
             return Err(format!(
                 "s{server} begins a cluster, and s{other} can still vote in another one"
             ));
         }
-        self.histories.iter_mut().for_each(|of| of.over = true);
-        self.machines[server].log = Some(Log {
-            damaged: false,
-            files: Files::Readable,
-            history: self.histories.len(),
-            id: initial_member_id(server),
-            length: 1,
-            minor: files.minor,
-            old_entries: false,
+        self.cluster_histories.iter_mut().for_each(|of| of.is_defunct = true);
+        self.machines[server].data = Some(MemberData {
+            has_corrupt_value: false,
+            file_state: DataFileState::Readable,
+            history_index: self.cluster_histories.len(),
+            member_id: initial_member_id(server),
+            log_length: 1,
+            storage_minor_version: files.minor_version,
+            has_v3_5_entries: false,
         });
-        self.histories.push(History::new(token, &[(server, files.port)].into()));
+        self.cluster_histories
+            .push(ClusterHistory::new(token, &[(server, files.peer_port)].into()));
         Ok(())
     }
 
     /// The middle of a script. Fails if the server goes down there.
-    pub(crate) fn survives(&mut self, server: Server) -> Result<(), Why> {
-        if !self.machines[server].cut {
+    pub(crate) fn crash_if_scheduled(&mut self, server: ServerId) -> Result<(), CallError> {
+        if !self.machines[server].crashes_in_next_script {
             return Ok(());
         }
         self.machines[server].go_down();
-        self.faults += 1;
-        self.unsettled = true;
-        Err(Why::Unreached)
+        self.fault_count += 1;
+        self.has_unsettled_changes = true;
+        Err(CallError::Unreachable)
     }
 
-    pub(crate) fn restart(&mut self, server: Server) -> Result<(), Violation> {
-        if let Some(log) = self.machines[server].running_log().copied()
-            && self.histories[log.history].leader == Some(log.id)
-            && !self.is_copy(server)
+    pub(crate) fn restart_service(&mut self, server: ServerId) -> Result<(), InvariantViolation> {
+        if let Some(log) = self.machines[server].data_if_running().copied()
+            && self.cluster_histories[log.history_index].leader == Some(log.member_id)
+            && !self.has_copied_data(server)
         {
-            self.histories[log.history].leader = None;
+            self.cluster_histories[log.history_index].leader = None;
         }
-        self.machines[server].end(Process::Stopped);
-        self.start(server)
+        self.machines[server].set_process_state(ProcessState::Stopped);
+        self.start_service(server)
     }
 
     /// `existing`: the first member that answers has exactly the list that this one was given.
-    fn join(&mut self, server: Server, listed: &List, files: MemberSettings) -> Option<Log> {
+    fn join_existing_cluster(
+        &mut self,
+        server: ServerId,
+        listed: &MemberEntries,
+        files: MemberSettings,
+    ) -> Option<MemberData> {
         let mut peers = listed.values().filter(|one| self.are_connected(server, one.server));
-        let peer = peers.find_map(|one| self.machines[one.server].running_log())?;
-        let history = peer.history;
-        let list = self.histories[history].list_at(peer.length);
+        let peer = peers.find_map(|one| self.machines[one.server].data_if_running())?;
+        let history_index = peer.history_index;
+        let list = self.cluster_histories[history_index].member_list_at(peer.log_length);
         let own = list.iter().find(|(_, one)| one.server == server);
         // It starts with no other peer URL than the list has (`advertiseMatchesCluster`).
-        let id = *own
-            .filter(|(_, one)| list.keys().eq(listed.keys()) && one.urls == url(files.port))?
+        let member_id = *own
+            .filter(|(_, one)| list.keys().eq(listed.keys()) && one.peer_url_mask == peer_url_bit(files.peer_port))?
             .0;
-        self.note("join");
-        Some(Log {
-            damaged: self.is_leader_damaged(history),
-            files: Files::Readable,
-            history,
-            id,
-            length: 0,
-            minor: files.minor,
-            old_entries: false,
+        self.count_event("join");
+        Some(MemberData {
+            has_corrupt_value: self.is_leader_data_corrupt(history_index),
+            file_state: DataFileState::Readable,
+            history_index,
+            member_id,
+            log_length: 0,
+            storage_minor_version: files.minor_version,
+            has_v3_5_entries: false,
         })
     }
 
     /// `new`, with the founding permit.
     fn bootstrap_member(
         &mut self,
-        server: Server,
+        server: ServerId,
         token: u32,
         files: MemberSettings,
-    ) -> Result<Option<Log>, Violation> {
+    ) -> Result<Option<MemberData>, InvariantViolation> {
         let machine = &self.machines[server];
-        if machine.restores != self.restores || machine.restores && !machine.snapshot {
+        if machine.bootstraps_from_snapshot != self.bootstraps_from_snapshot
+            || machine.bootstraps_from_snapshot && !machine.has_snapshot
+        {
             return Err(format!("s{server} founds without the data that it is to have"));
         }
         let founders = machine.bootstrap_peers.clone();
-        let same = |of: &History| of.token == token && of.initial_members == founders && !of.over;
-        let id = initial_member_id(server);
-        let history = match self.histories.iter().position(same) {
-            Some(history) => history,
+        let same = |of: &ClusterHistory| of.token == token && of.initial_members == founders && !of.is_defunct;
+        let member_id = initial_member_id(server);
+        let history_index = match self.cluster_histories.iter().position(same) {
+            Some(history_index) => history_index,
             None => {
-                self.histories.push(History::new(token, &founders));
-                self.histories.len() - 1
+                self.cluster_histories.push(ClusterHistory::new(token, &founders));
+                self.cluster_histories.len() - 1
             }
         };
-        let of = &self.histories[history];
-        if of.led && of.list().get(&id).is_some_and(|own| own.started) {
+        let of = &self.cluster_histories[history_index];
+        if of.ever_had_leader && of.member_list().get(&member_id).is_some_and(|own| own.has_started) {
             return Err(format!("s{server} founds, and has founded before"));
         }
-        self.note("found");
-        Ok(Some(Log {
-            damaged: false,
-            files: Files::Readable,
-            history,
-            id,
-            length: 1,
-            minor: files.minor,
-            old_entries: files.minor <= 5,
+        self.count_event("found");
+        Ok(Some(MemberData {
+            has_corrupt_value: false,
+            file_state: DataFileState::Readable,
+            history_index,
+            member_id,
+            log_length: 1,
+            storage_minor_version: files.minor_version,
+            has_v3_5_entries: files.minor_version <= 5,
         }))
     }
 }

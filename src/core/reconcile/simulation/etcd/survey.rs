@@ -1,60 +1,62 @@
 //! The answers of the members when all of them are asked.
 
-use super::super::machine::{Machine, Process, Server, Servers};
+use super::super::machine::{Machine, ProcessState, ServerId, ServerSet};
 use super::{Simulation, Survey};
 
 impl Simulation {
     /// Whether a listed member answers with other members than the survey has.
-    pub(crate) fn is_any_list_old(&self, survey: &Survey) -> bool {
-        let machines = survey.list.values().map(|one| &self.machines[one.server]);
-        let mut logs = machines.filter(|machine| machine.up).filter_map(Machine::running_log);
+    pub(crate) fn is_any_member_list_stale(&self, survey: &Survey) -> bool {
+        let machines = survey.member_list.values().map(|one| &self.machines[one.server]);
+        let mut logs = machines
+            .filter(|machine| machine.is_up)
+            .filter_map(Machine::data_if_running);
         logs.any(|log| {
-            self.histories[log.history]
-                .list_at(log.length)
+            self.cluster_histories[log.history_index]
+                .member_list_at(log.log_length)
                 .keys()
-                .ne(survey.list.keys())
+                .ne(survey.member_list.keys())
         })
     }
 
     /// All members on `servers` are asked, by a member on `own`.
-    pub(crate) fn survey(&self, servers: &Servers, own: Server) -> Option<Survey> {
+    pub(crate) fn survey(&self, servers: &ServerSet, own: ServerId) -> Option<Survey> {
         let asked = servers.iter().map(|server| (*server, &self.machines[*server]));
         let (copies, answers): (Vec<_>, Vec<_>) = asked
-            .filter(|(_, machine)| machine.up && machine.knows_leader)
-            .filter_map(|(server, machine)| Some((server, machine, machine.running_log()?)))
-            .partition(|(server, ..)| self.is_copy(*server));
+            .filter(|(_, machine)| machine.is_up && machine.knows_leader)
+            .filter_map(|(server, machine)| Some((server, machine, machine.data_if_running()?)))
+            .partition(|(server, ..)| self.has_copied_data(*server));
         // A member's own list may be old; one that a quorum confirms is not.
         let confirmed = answers.iter().find(|(server, _, log)| {
-            let votes = self.histories[log.history]
-                .list_at(log.length)
-                .get(&log.id)
-                .is_some_and(|one| one.voter);
-            votes && self.reaches_leader(log.history, *server)
+            let votes = self.cluster_histories[log.history_index]
+                .member_list_at(log.log_length)
+                .get(&log.member_id)
+                .is_some_and(|one| one.is_voter);
+            votes && self.reaches_leader(log.history_index, *server)
         });
-        let history = confirmed?.2.history;
-        let list = self.histories[history].list().clone();
-        let minor = |machine: &Machine| match machine.process {
-            Process::Running(wanted) => wanted.minor,
+        let history_index = confirmed?.2.history_index;
+        let member_list = self.cluster_histories[history_index].member_list().clone();
+        let minor = |machine: &Machine| match machine.process_state {
+            ProcessState::Running(wanted) => wanted.minor_version,
             _ => 0,
         };
         Some(Survey {
-            history,
-            own: list.iter().find(|(_, one)| one.server == own).map(|(id, _)| *id),
-            list,
-            leader: self.histories[history].leader,
-            copies: copies.iter().map(|(server, _, log)| (*server, log.id)).collect(),
-            healthy: answers
+            history_index,
+            own_id: member_list.iter().find(|(_, one)| one.server == own).map(|(id, _)| *id),
+            member_list,
+            leader: self.cluster_histories[history_index].leader,
+            servers_running_copies: copies.iter().map(|(server, _, log)| (*server, log.member_id)).collect(),
+            healthy_members: answers
                 .iter()
-                .map(|(_, machine, log)| (log.id, minor(machine)))
+                .map(|(_, machine, log)| (log.member_id, minor(machine)))
                 .collect(),
-            connected: self.histories[history]
-                .list()
+            unqueried_connected_members: self.cluster_histories[history_index]
+                .member_list()
                 .iter()
-                .filter(|(id, one)| !servers.contains(&one.server) && self.is_well(history, **id))
+                .filter(|(id, one)| !servers.contains(&one.server) && self.is_healthy(history_index, **id))
                 .map(|(id, _)| *id)
                 .collect(),
-            settled: !self.unsettled,
-            faults: self.faults,
+            was_settled: !self.has_unsettled_changes,
+            fault_count: self.fault_count,
         })
     }
 }

@@ -8,60 +8,64 @@ use super::*;
 use crate::core::membership::k3s::step::UnlistedReason;
 use crate::core::membership::k3s::{OtherServerState, shared_options};
 use crate::core::reconcile::member::k3s::ObservedFleet;
-use crate::core::reconcile::simulation::turn::server;
+use crate::core::reconcile::simulation::provider_process::parse_server_name;
 
-impl Member<'_> {
+impl SimulatedMember<'_> {
     /// `install::start`: files, permit, and a restart.
-    pub(super) fn start_k3s(&self, world: &mut Simulation, start: StartMode) -> Result<(), Why> {
+    pub(super) fn start_k3s(&self, world: &mut Simulation, start: StartMode) -> Result<(), CallError> {
         let server = self.plan.server;
         let machine = &mut world.machines[server];
-        (machine.restart_pending, machine.resting) = (true, false);
-        machine.files = Some(self.plan.settings);
-        machine.peers.clone_from(&self.plan.ports);
-        machine.give_to(Some(self.plan.object.clone()));
+        (machine.restart_pending, machine.is_stopped_with_data) = (true, false);
+        machine.installed_settings = Some(self.plan.settings);
+        machine.configured_peers.clone_from(&self.plan.peer_ports);
+        machine.set_owner(Some(self.plan.object_id.clone()));
         match start {
-            StartMode::Bootstrap => (machine.permit, machine.joining) = (Some(self.token), None),
-            StartMode::Join => (machine.permit, machine.joining) = (None, Some(List::new())),
+            StartMode::Bootstrap => (machine.bootstrap_permit, machine.join_permit) = (Some(self.cluster_token), None),
+            StartMode::Join => (machine.bootstrap_permit, machine.join_permit) = (None, Some(MemberEntries::new())),
             _ => {}
         }
-        machine.enabled = true;
-        world.survives(server)?;
-        if let Err(violation) = world.restart(server) {
-            world.violated(violation);
+        machine.is_service_enabled = true;
+        world.crash_if_scheduled(server)?;
+        if let Err(violation) = world.restart_service(server) {
+            world.record_violation(violation);
         }
-        if start == StartMode::Restart && !world.machines[server].runs() {
-            world.machines[server].lost_by = Some(self.process.number);
-            world.note("not back from its restart");
-            return Err(Why::NotStarted);
+        if start == StartMode::Restart && !world.machines[server].is_running() {
+            world.machines[server].failed_restart_by = Some(self.process.id);
+            world.count_event("not back from its restart");
+            return Err(CallError::StartFailed);
         }
         Ok(())
     }
 }
 
 #[async_trait]
-impl member::k3s::Fleet for Member<'_> {
+impl member::k3s::K3sFleet for SimulatedMember<'_> {
     /// Each server answers at its own moment.
-    async fn observe_all(&self) -> ObservedFleet {
-        let seen = self.plan.servers.iter().map(|server| async {
-            self.simulation.moment().await;
-            (name(*server), self.simulation.lock().k3s_on(*server))
+    async fn observe_all_servers(&self) -> ObservedFleet {
+        let seen = self.plan.cluster_servers.iter().map(|server| async {
+            self.simulation.simulate_latency().await;
+            (server_name(*server), self.simulation.lock().observe_k3s_server(*server))
         });
         ObservedFleet {
             servers: join_all(seen).await.into_iter().collect(),
-            options: BTreeMap::new(),
+            shared_options: BTreeMap::new(),
         }
     }
 
-    async fn others(&self) -> Vec<OtherServerState> {
-        self.simulation.moment().await;
+    async fn observe_other_servers(&self) -> Vec<OtherServerState> {
+        self.simulation.simulate_latency().await;
         let world = self.simulation.lock();
-        let others = self.plan.servers.iter().filter(|other| **other != self.plan.server);
+        let others = self
+            .plan
+            .cluster_servers
+            .iter()
+            .filter(|other| **other != self.plan.server);
         let others = others
             .map(|other| &world.machines[*other])
-            .filter(|machine| machine.up && machine.files.is_some());
+            .filter(|machine| machine.is_up && machine.installed_settings.is_some());
         others
             .map(|machine| {
-                if machine.runs() {
+                if machine.is_running() {
                     OtherServerState::Running
                 } else {
                     OtherServerState::Stopped
@@ -70,75 +74,77 @@ impl member::k3s::Fleet for Member<'_> {
             .collect()
     }
 
-    async fn take_permit(&self, holder: &str) -> Result<bool, Why> {
-        self.simulation.moment().await;
-        let machine = &mut self.simulation.lock().machines[server(holder).expect("a server")];
-        match machine.up {
-            true => Ok(machine.permit.take().is_some()),
-            false => Err(Why::Unreached),
+    async fn take_bootstrap_permit(&self, holder: &str) -> Result<bool, CallError> {
+        self.simulation.simulate_latency().await;
+        let machine = &mut self.simulation.lock().machines[parse_server_name(holder).expect("a server")];
+        match machine.is_up {
+            true => Ok(machine.bootstrap_permit.take().is_some()),
+            false => Err(CallError::Unreachable),
         }
     }
 }
 
 #[async_trait]
-impl member::k3s::Backend for Member<'_> {
-    fn members(&self) -> usize {
-        self.plan.servers.len()
+impl member::k3s::Backend for SimulatedMember<'_> {
+    fn etcd_member_count(&self) -> usize {
+        self.plan.cluster_servers.len()
     }
 
-    fn options(&self) -> shared_options::SharedOptions {
+    fn desired_shared_options(&self) -> shared_options::SharedOptions {
         shared_options::SharedOptions::from_config(&BTreeMap::new())
     }
 
-    async fn prepare(&self, _: &Machine) -> Result<Machine, Why> {
+    async fn fetch_binary_and_token(&self, _: &Machine) -> Result<Machine, CallError> {
         self.observe().await
     }
 
-    async fn fit_in(&self, _: &Machine) -> Result<(), Why> {
+    async fn check_skew_and_reset_password(&self, _: &Machine) -> Result<(), CallError> {
         Ok(())
     }
 
-    fn unlisted(&self, _: &Survey) -> UnlistedReason {
+    fn unlisted_reason(&self, _: &Survey) -> UnlistedReason {
         UnlistedReason::Removed
     }
 
-    fn is_in_doubt(&self) -> bool {
+    fn is_member_list_unconfirmed(&self) -> bool {
         false
     }
 
-    async fn until_ready(&self) -> Result<(), Why> {
+    async fn wait_until_ready(&self) -> Result<(), CallError> {
         let ready = |world: &mut Simulation| {
             let votes = self
                 .current_status(world)
                 .is_some_and(|says| says.reported_role == ReportedRole::Voter);
-            world.had_quorum.extend(votes.then_some(self.token));
+            world
+                .tokens_with_observed_quorum
+                .extend(votes.then_some(self.cluster_token));
             let machine = &mut world.machines[self.plan.server];
             machine.has_bootstrapped_marker |= votes;
-            machine.joining.take_if(|_| votes);
+            machine.join_permit.take_if(|_| votes);
             machine.restart_pending &= !votes;
-            match machine.process {
-                Runs::Failed | Runs::Stopped => Err(Why::NotStarted),
+            match machine.process_state {
+                Runs::Failed | Runs::Stopped => Err(CallError::StartFailed),
                 Runs::Crashed | Runs::Running(_) => Ok(votes),
             }
         };
-        while !self.script(ready).await? {
-            if self.limits.remaining().is_zero() {
-                return Err(Why::Late);
+        while !self.run_script(ready).await? {
+            if self.limits.time_remaining().is_zero() {
+                return Err(CallError::TimedOut);
             }
             self.limits
                 .pause(Duration::from_secs(1))
                 .await
-                .map_err(|_| Why::Stopped)?;
+                .map_err(|_| CallError::Interrupted)?;
         }
         Ok(())
     }
 
-    async fn note_started(&self) -> Result<(), Why> {
-        self.script(|world| {
-            if world.machines[self.plan.server].process == Runs::Failed {
-                return Err(Why::NotStarted);
+    async fn record_start(&self) -> Result<(), CallError> {
+        self.run_script(|world| {
+            if world.machines[self.plan.server].process_state == Runs::Failed {
+                return Err(CallError::StartFailed);
             }
-            world.note("k3s started without a quorum");
+            world.count_event("k3s started without a quorum");
             world.machines[self.plan.server].restart_pending = false;
             Ok(())
         })

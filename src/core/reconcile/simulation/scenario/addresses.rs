@@ -3,27 +3,36 @@
 use super::*;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum NewAddresses {
+pub(crate) enum BadAddressChange {
     /// The new path is closed, and the old one works.
-    Closed,
+    NewPathBlocked,
     /// The addresses lead to other machines, which are empty. The old machines still run.
-    OtherMachines,
+    PointsAtEmptyMachines,
 }
 
-impl Stage {
+impl ScenarioRunner {
     /// The change has to be refused before any view is written. The user then takes it back, and moves one server in each apply.
-    pub(super) async fn give_new_addresses(&mut self, kind: NewAddresses, servers: Servers) -> Result<(), Violation> {
+    pub(super) async fn run_bad_address_change(
+        &mut self,
+        kind: BadAddressChange,
+        servers: ServerSet,
+    ) -> Result<(), InvariantViolation> {
         let all = self.config.servers.len();
         match kind {
-            NewAddresses::Closed if all > 1 => self.config.places.closed.clone_from(&servers),
-            NewAddresses::OtherMachines if all - servers.len() < quorum(all) => {
-                self.config.places.emptied.clone_from(&servers);
+            BadAddressChange::NewPathBlocked if all > 1 => {
+                self.config.address_mistakes.blocked_at_new_address.clone_from(&servers)
+            }
+            BadAddressChange::PointsAtEmptyMachines if all - servers.len() < quorum(all) => {
+                self.config
+                    .address_mistakes
+                    .pointing_at_empty_machine
+                    .clone_from(&servers);
             }
             _ => {}
         }
-        self.act(&Act {
+        self.apply_step(&ScenarioStep {
             parallelism: 10,
-            ..Act::default()
+            ..ScenarioStep::default()
         })
         .await?;
         if !self.has_running_quorum() {
@@ -31,12 +40,12 @@ impl Stage {
         }
         for server in servers.into_iter().filter(|_| all >= 3) {
             self.simulation().change_address(server);
-            if let NewAddresses::OtherMachines = kind {
+            if let BadAddressChange::PointsAtEmptyMachines = kind {
                 reinstall(&mut self.simulation(), server);
             }
-            self.wait()?;
+            self.let_cluster_settle()?;
             match self.converge().await? {
-                End::Converged => self.simulation().note("moved by itself"),
+                ApplyOutcome::Converged => self.simulation().count_event("moved by itself"),
                 end => return Err(format!("the move of s{server} ends as {end:?}")),
             }
         }

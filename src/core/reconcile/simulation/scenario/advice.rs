@@ -5,82 +5,89 @@ use crate::core::membership::k3s::K3sChangeRefusal;
 use crate::core::membership::leaving::LeavingRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::remedy::Remedy;
-use crate::core::reconcile::simulation::call::Why;
-use crate::core::reconcile::simulation::terraform::PlanRefused;
+use crate::core::reconcile::simulation::call_outcome::CallError;
+use crate::core::reconcile::simulation::terraform::PlanRefusal;
 
 /// What the user does before the next apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum UserAction {
-    Follow(Remedy),
+    FollowRemedy(Remedy),
     /// Starts the services of the members that are down.
-    StartOthers,
+    StartStoppedMembers,
     /// Stops the service of the refused member.
-    Stop,
+    StopRefusedMember,
     SetVersion(u64),
     RevertVersion,
     /// Gives the refused member the port and the version that it had.
     RevertSettings,
     /// Puts the servers that the plan removes back, with members.
-    KeepServers,
-    KeepIfDown,
+    RestoreRemovedServers,
+    RestoreServerIfDown,
     RevertServers,
     /// Removes the servers without a member from `servers`.
-    DropEmptyServers,
+    RemoveServersWithoutMember,
     /// Removes the new servers, if the next apply does not restart these members either.
     PostponeJoins(Vec<String>),
     /// `terraform state rm` of the members with a deposed object.
-    ForgetDeposed,
+    RemoveDeposedFromState,
     /// Follows the advice about the data of the refused member.
-    MendData,
+    RepairData,
 }
 
 /// The texts of these are in `blocks`.
-pub(super) fn actions_for_plan_refusal(refused: PlanRefused) -> Vec<UserAction> {
+pub(super) fn actions_for_plan_refusal(refused: PlanRefusal) -> Vec<UserAction> {
     match refused {
-        PlanRefused::Join(refusal) => vec![UserAction::Follow(refusal.remedy())],
-        PlanRefused::Version => vec![UserAction::RevertVersion],
+        PlanRefusal::JoinRefused(refusal) => vec![UserAction::FollowRemedy(refusal.remedy())],
+        PlanRefusal::VersionJumpTooLarge => vec![UserAction::RevertVersion],
         // "Change the servers in one apply, and `version` in the next."
-        PlanRefused::TwoApplies { running_minor } => vec![UserAction::SetVersion(running_minor)],
-        PlanRefused::AllServersReplaced => vec![UserAction::KeepServers],
+        PlanRefusal::NeedsTwoApplies { running_minor } => vec![UserAction::SetVersion(running_minor)],
+        PlanRefusal::AllServersReplaced => vec![UserAction::RestoreRemovedServers],
         // The user has no newer state.
-        PlanRefused::OlderState => vec![],
+        PlanRefusal::OutdatedState => vec![],
     }
 }
 
-pub(super) fn actions_for_apply_error(why: &Why) -> Vec<UserAction> {
+pub(super) fn actions_for_apply_error(why: &CallError) -> Vec<UserAction> {
     match why {
-        Why::Join(refusal) => vec![UserAction::Follow(refusal.remedy())],
-        Why::Member(refusal) => actions_advised_by(refusal, member_refusal_advice(refusal)),
-        Why::Leaving(refusal) => actions_advised_by(refusal, removal_refusal_advice(refusal)),
-        Why::BootstrapRefused(all) => all
+        CallError::JoinRefused(refusal) => vec![UserAction::FollowRemedy(refusal.remedy())],
+        CallError::MemberRefused(refusal) => actions_advised_by(refusal, member_refusal_advice(refusal)),
+        CallError::MemberRemovalRefused(refusal) => actions_advised_by(refusal, removal_refusal_advice(refusal)),
+        CallError::BootstrapRefused(all) => all
             .iter()
             .flat_map(|one| actions_advised_by(one, bootstrap_refusal_advice(one)))
             .collect(),
-        Why::ServerRemovalRefused(_) | Why::StillInUse | Why::HoldsData => vec![UserAction::KeepServers],
-        Why::NotStarted | Why::EndedWhileStarting => vec![UserAction::MendData],
+        CallError::ServerRemovalRefused(_) | CallError::MemberStillRunning | CallError::ServerStillHasData => {
+            vec![UserAction::RestoreRemovedServers]
+        }
+        CallError::StartFailed | CallError::ExitedWhileStarting => vec![UserAction::RepairData],
         // These say to apply again, after a repair of what no longer fails.
-        Why::Unreached | Why::Late | Why::Stopped | Why::Pairs | Why::Halted | Why::Cluster(_) => vec![],
+        CallError::Unreachable
+        | CallError::TimedOut
+        | CallError::Interrupted
+        | CallError::PeersNotConnected
+        | CallError::EarlierRestartFailed
+        | CallError::OtherClusterError(_) => vec![],
     }
 }
 
-type Quotes = Vec<(&'static str, UserAction)>;
+type ActionsByQuote = Vec<(&'static str, UserAction)>;
 
-fn actions_advised_by(refusal: &impl ToString, quotes: Quotes) -> Vec<UserAction> {
+fn actions_advised_by(refusal: &impl ToString, quotes: ActionsByQuote) -> Vec<UserAction> {
     let text = refusal.to_string();
     let found = quotes.into_iter().filter(|(words, _)| text.contains(words));
     let remedies = [Remedy::PostponeRemoval, Remedy::AddMemberResources].into_iter();
     let remedies = remedies.filter(|remedy| text.contains(&remedy.to_string()));
     found
         .map(|(_, deed)| deed)
-        .chain(remedies.map(UserAction::Follow))
+        .chain(remedies.map(UserAction::FollowRemedy))
         .collect()
 }
 
-fn start_members_advice() -> Quotes {
-    vec![("Bring ", UserAction::StartOthers)]
+fn start_members_advice() -> ActionsByQuote {
+    vec![("Bring ", UserAction::StartStoppedMembers)]
 }
 
-fn member_refusal_advice(refusal: &MemberRefusal) -> Quotes {
+fn member_refusal_advice(refusal: &MemberRefusal) -> ActionsByQuote {
     use MemberRefusal::*;
     match refusal {
         NoClusterToJoin
@@ -90,17 +97,17 @@ fn member_refusal_advice(refusal: &MemberRefusal) -> Quotes {
         | OldPeerUrlStillListed
         | NoQuorum => start_members_advice(),
         DowngradeNotReady => vec![
-            ("Bring back", UserAction::StartOthers),
-            ("remove it from `servers`", UserAction::DropEmptyServers),
+            ("Bring back", UserAction::StartStoppedMembers),
+            ("remove it from `servers`", UserAction::RemoveServersWithoutMember),
         ],
-        UnrecognizedData => vec![("bring the other members back", UserAction::StartOthers)],
+        UnrecognizedData => vec![("bring the other members back", UserAction::StartStoppedMembers)],
         StartedWithOldSettings => vec![
-            ("Start the other members", UserAction::StartOthers),
+            ("Start the other members", UserAction::StartStoppedMembers),
             ("back as they were", UserAction::RevertSettings),
         ],
         OthersMustJoinFirst { .. } => vec![
             ("revert that change", UserAction::RevertVersion),
-            ("remove it from `servers`", UserAction::DropEmptyServers),
+            ("remove it from `servers`", UserAction::RemoveServersWithoutMember),
         ],
         DataVersionIncompatible {
             desired_minor,
@@ -117,22 +124,25 @@ fn member_refusal_advice(refusal: &MemberRefusal) -> Quotes {
             UserAction::SetVersion((desired_minor - 1).max(*other_minor)),
         )],
         JoinVersionMismatch { other_minor, .. } => vec![("et `version`", UserAction::SetVersion(*other_minor))],
-        RunningButNotListed => vec![("Stop the member's service", UserAction::Stop)],
+        RunningButNotListed => vec![("Stop the member's service", UserAction::StopRefusedMember)],
         K3s(K3sChangeRefusal::SplitBrain | K3sChangeRefusal::ListedAtOtherAddress) => {
-            vec![("stop k3s", UserAction::Stop)]
+            vec![("stop k3s", UserAction::StopRefusedMember)]
         }
         K3s(K3sChangeRefusal::UnresponsiveLearner) => vec![
-            ("Repair that server", UserAction::StartOthers),
-            ("remove it from the configuration", UserAction::DropEmptyServers),
+            ("Repair that server", UserAction::StartStoppedMembers),
+            (
+                "remove it from the configuration",
+                UserAction::RemoveServersWithoutMember,
+            ),
         ],
-        ForeignServiceStopped => vec![("Start that service", UserAction::StartOthers)],
+        ForeignServiceStopped => vec![("Start that service", UserAction::StartStoppedMembers)],
         PeersMustRestartFirst(closed) => vec![(
             "If that restart is refused too, remove the new servers",
             UserAction::PostponeJoins(closed.clone()),
         )],
         // No simulated server has such a disk.
         MountPointInsideData(_) => vec![],
-        CopiedData => vec![("copied or outdated data", UserAction::MendData)],
+        CopiedData => vec![("copied or outdated data", UserAction::RepairData)],
         // These say to apply again.
         NoPeerToJoinThrough
         | QuorumLostAtNewAddresses
@@ -151,20 +161,20 @@ fn member_refusal_advice(refusal: &MemberRefusal) -> Quotes {
     }
 }
 
-fn removal_refusal_advice(refusal: &LeavingRefusal) -> Quotes {
+fn removal_refusal_advice(refusal: &LeavingRefusal) -> ActionsByQuote {
     use LeavingRefusal::*;
     match refusal {
         WouldLoseQuorum { .. } | NoQuorum => start_members_advice(),
         LastMember => vec![
-            ("terraform state rm", UserAction::ForgetDeposed),
-            ("remove this member in the next", UserAction::KeepServers),
+            ("terraform state rm", UserAction::RemoveDeposedFromState),
+            ("remove this member in the next", UserAction::RestoreRemovedServers),
         ],
-        OthersNotJoinedYet { .. } => vec![("If this member is down, put it back", UserAction::KeepIfDown)],
+        OthersNotJoinedYet { .. } => vec![("If this member is down, put it back", UserAction::RestoreServerIfDown)],
         LastRunningServer | DataDiffers(_) => vec![],
     }
 }
 
-fn bootstrap_refusal_advice(refusal: &BootstrapRefusal) -> Quotes {
+fn bootstrap_refusal_advice(refusal: &BootstrapRefusal) -> ActionsByQuote {
     use BootstrapRefusal::*;
     match refusal {
         PartlyBootstrapped { .. } => vec![("Put `servers` back", UserAction::RevertServers)],

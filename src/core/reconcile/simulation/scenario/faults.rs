@@ -5,78 +5,84 @@ use super::*;
 /// A failure, or the end of one, that the story injects.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
-    Down(Server),
-    Up(Server),
+    PowerOff(ServerId),
+    PowerOn(ServerId),
     /// The server goes down in the middle of the next script on it.
-    Cut(Server),
+    CrashInNextScript(ServerId),
     /// Its etcd ends, and systemd starts it again.
-    Crash(Server),
+    EtcdCrash(ServerId),
     /// An operator stops the service.
-    Stop(Server),
+    StopService(ServerId),
     /// The data directory is gone.
-    Wipe(Server),
+    WipeData(ServerId),
     /// Its data is there, and etcd can't read it.
-    Corrupt(Server),
+    CorruptDataFiles(ServerId),
     /// The data of the first one's member takes the place of the second one's, as on a machine that was cloned.
-    Copy(Server, Server),
+    CopyData(ServerId, ServerId),
     /// The servers of these bits don't reach the others.
-    Split(u16),
-    Heal,
+    NetworkPartition(u16),
+    HealPartition,
     /// A view can't be written there, once.
-    Full(Server),
+    DiskFull(ServerId),
     /// Another process takes a port there.
-    Port(Server),
+    PortTaken(ServerId),
     /// The leader is too slow for a moment, and another voter takes its place.
-    Election,
+    LeaderChange,
 }
 
-impl Stage {
-    pub(super) fn happen(&self, fault: Fault) {
+impl ScenarioRunner {
+    pub(super) fn inject_fault(&self, fault: Fault) {
         let world = &mut *self.simulation();
         world.log_event(|| format!("{fault:?}"));
-        world.faults += 1;
-        world.unsettled = true;
+        world.fault_count += 1;
+        world.has_unsettled_changes = true;
         match fault {
-            Fault::Down(server) => world.machines[server].go_down(),
-            Fault::Up(server) => boot(world, server),
-            Fault::Cut(server) => world.machines[server].cut = true,
-            Fault::Crash(server) if world.machines[server].runs() => world.machines[server].end(Runs::Crashed),
-            Fault::Stop(server) => world.machines[server].end(Runs::Stopped),
-            Fault::Wipe(server) => wipe(world, server),
-            Fault::Corrupt(server) => {
+            Fault::PowerOff(server) => world.machines[server].go_down(),
+            Fault::PowerOn(server) => power_on(world, server),
+            Fault::CrashInNextScript(server) => world.machines[server].crashes_in_next_script = true,
+            Fault::EtcdCrash(server) if world.machines[server].is_running() => {
+                world.machines[server].set_process_state(Runs::Crashed)
+            }
+            Fault::StopService(server) => world.machines[server].set_process_state(Runs::Stopped),
+            Fault::WipeData(server) => wipe_data(world, server),
+            Fault::CorruptDataFiles(server) => {
                 let machine = &mut world.machines[server];
-                if let Some(log) = &mut machine.log {
-                    log.files = Files::Damaged;
-                    if machine.runs() {
-                        machine.end(Runs::Crashed);
+                if let Some(log) = &mut machine.data {
+                    log.file_state = DataFileState::DamagedUndetected;
+                    if machine.is_running() {
+                        machine.set_process_state(Runs::Crashed);
                     }
                 }
             }
-            Fault::Copy(from, to) => {
-                let has_member = |server: Server| world.machines[server].log.is_some() && !world.is_copy(server);
+            Fault::CopyData(from, to) => {
+                let has_member =
+                    |server: ServerId| world.machines[server].data.is_some() && !world.has_copied_data(server);
                 let same_cluster = world.machines[from].token == world.machines[to].token;
                 if from != to && has_member(from) && has_member(to) && same_cluster {
-                    wipe(world, to);
-                    world.machines[to].log = world.machines[from].log;
-                    world.note("data copied");
+                    wipe_data(world, to);
+                    world.machines[to].data = world.machines[from].data;
+                    world.count_event("data copied");
                 }
             }
-            Fault::Split(mask) => {
+            Fault::NetworkPartition(mask) => {
                 for (server, machine) in world.machines.iter_mut().enumerate() {
-                    machine.place = u8::from(mask & (1 << server) != 0);
+                    machine.network_partition = u8::from(mask & (1 << server) != 0);
                 }
             }
-            Fault::Heal => world.machines.iter_mut().for_each(|machine| machine.place = 0),
-            Fault::Full(server) => world.machines[server].full = true,
-            Fault::Port(server) => world.machines[server].port_taken = true,
-            Fault::Election => {
-                for history in 0..world.histories.len() {
-                    if let Some(leader) = world.histories[history].leader {
+            Fault::HealPartition => world
+                .machines
+                .iter_mut()
+                .for_each(|machine| machine.network_partition = 0),
+            Fault::DiskFull(server) => world.machines[server].is_disk_full = true,
+            Fault::PortTaken(server) => world.machines[server].is_peer_port_taken = true,
+            Fault::LeaderChange => {
+                for history in 0..world.cluster_histories.len() {
+                    if let Some(leader) = world.cluster_histories[history].leader {
                         world.move_leader(history, leader);
                     }
                 }
             }
-            Fault::Crash(_) => {}
+            Fault::EtcdCrash(_) => {}
         }
     }
 }

@@ -4,149 +4,154 @@ use std::cell::RefCell;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use super::super::call::Outcome;
-use super::super::leave::{self, Leave};
-use super::super::shared::Shared;
-use super::super::turn::{Process, name};
-use super::{ActiveCall, Delete, Made, Planned, Run};
+use super::super::call_outcome::CallOutcome;
+use super::super::leave::{self, RemovalBackend};
+use super::super::provider_process::{ProviderProcess, server_name};
+use super::super::shared::SharedSimulation;
+use super::{ActiveCall, CompletedCall, MemberDelete, PlannedCall, TerraformRun};
 use crate::core::membership::leaving::{ClusterPlan, DeleteReason};
 use crate::core::membership::member_state::OtherClusterServers;
 use crate::core::membership::object_id::is_superseded_by_newer_object;
 
 /// Terraform plans so many members at once that it comes to their cluster in time.
-const SEVERAL: usize = 4;
+const MIN_PARALLELISM_FOR_TIMELY_PLAN: usize = 4;
 
-impl Run {
+impl TerraformRun {
     /// Begins with one of the calls that may begin.
-    fn begin(&mut self, world: &Shared) -> Option<(usize, Process, Planned)> {
-        let ready: Vec<usize> = (0..self.todo.len())
-            .filter(|at| self.may_begin(&self.todo[*at]))
+    fn start_next_call(&mut self, world: &SharedSimulation) -> Option<(usize, ProviderProcess, PlannedCall)> {
+        let ready: Vec<usize> = (0..self.pending_calls.len())
+            .filter(|at| self.dependencies_are_done(&self.pending_calls[*at]))
             .collect();
-        if ready.is_empty() || self.active.len() >= self.parallelism {
+        if ready.is_empty() || self.active_calls.len() >= self.parallelism {
             return None;
         }
-        let at = world.lock().chance.below(ready.len());
-        let mut planned = self.todo.remove(ready[at]);
+        let at = world.lock().rng.random_below(ready.len());
+        let mut planned = self.pending_calls.remove(ready[at]);
         let (active_call, server) = match &mut planned {
-            Planned::Delete(delete) => (ActiveCall::Delete(delete.server, delete.orphan), Some(delete.server)),
-            Planned::Cluster(_) => (ActiveCall::Cluster, None),
-            Planned::Up(server, up, planned) => {
+            PlannedCall::DeleteMember(delete) => (
+                ActiveCall::DeleteMember(delete.server, delete.is_orphan),
+                Some(delete.server),
+            ),
+            PlannedCall::Cluster(_) => (ActiveCall::Cluster, None),
+            PlannedCall::ApplyMember(server, up, planned) => {
                 // Fill in the founders, which the plan did not know yet.
                 if let Some(cluster) = &self.state.cluster {
                     up.initial_members.clone_from(&cluster.initial_members);
                     planned.initial_members.clone_from(&cluster.initial_members);
                 }
-                if self.creates_first.contains(server)
+                if self.create_before_destroy.contains(server)
                     && let Some(before) = self.state.members.remove(server)
                 {
                     self.state.deposed.push((*server, before));
                 }
-                (ActiveCall::Up, Some(*server))
+                (ActiveCall::ApplyMember, Some(*server))
             }
         };
-        self.next += 1;
-        self.active.insert(self.next, active_call);
+        self.last_call_id += 1;
+        self.active_calls.insert(self.last_call_id, active_call);
         Some((
-            self.next,
+            self.last_call_id,
             self.processes[self.process_index_for(server)].clone(),
             planned,
         ))
     }
 
     /// Makes all calls, as many at once as Terraform may.
-    pub(crate) async fn drive(run: &RefCell<Self>, world: &Shared) {
+    pub(crate) async fn run_all_calls(run: &RefCell<Self>, world: &SharedSimulation) {
         let mut calls = FuturesUnordered::new();
         loop {
             loop {
-                let begun = run.borrow_mut().begin(world);
+                let begun = run.borrow_mut().start_next_call(world);
                 let Some((number, process, planned)) = begun else { break };
-                let plan = run.borrow().cluster_plan(&process, world);
+                let plan = run.borrow().cluster_plan_known_to(&process, world);
                 let token = run.borrow().token;
-                calls.push(async move { (number, make(planned, &process, world, plan, token).await) });
+                calls.push(async move { (number, execute_call(planned, &process, world, plan, token).await) });
             }
             let Some((number, (made, outcome))) = calls.next().await else {
                 return;
             };
             let mut run = run.borrow_mut();
-            run.active.remove(&number);
-            run.conclude(made, outcome, &mut world.lock());
+            run.active_calls.remove(&number);
+            run.record_call_result(made, outcome, &mut world.lock());
         }
     }
 
     /// The plan for the cluster when a member's delete was planned. Only the process that plans the cluster learns of it. With a low `-parallelism` it does
     /// so later.
-    fn cluster_plan(&self, process: &Process, world: &Shared) -> ClusterPlan {
-        let late = self.parallelism < SEVERAL && !self.destroys && world.lock().chance.once_in(2);
-        match self.after {
-            Some(_) if process.number == self.processes[0].number && !late => ClusterPlan::Stays,
+    fn cluster_plan_known_to(&self, process: &ProviderProcess, world: &SharedSimulation) -> ClusterPlan {
+        let late = self.parallelism < MIN_PARALLELISM_FOR_TIMELY_PLAN
+            && !self.is_destroy_command
+            && world.lock().rng.one_in(2);
+        match self.planned_cluster {
+            Some(_) if process.id == self.processes[0].id && !late => ClusterPlan::Stays,
             None if !late => ClusterPlan::MayBeDestroyed,
             _ => ClusterPlan::Unknown,
         }
     }
 }
 
-impl Delete {
-    fn strangers(&self, world: &Shared, token: u32) -> OtherClusterServers {
+impl MemberDelete {
+    fn other_cluster_servers(&self, world: &SharedSimulation, token: u32) -> OtherClusterServers {
         let world = world.lock();
-        let standing = |server: &usize| (name(*server), world.machines[*server].member_state(token));
-        OtherClusterServers::from_member_states(&self.servers.iter().map(standing).collect())
+        let standing = |server: &usize| (server_name(*server), world.machines[*server].member_state(token));
+        OtherClusterServers::from_member_states(&self.cluster_servers.iter().map(standing).collect())
     }
 
     /// Whether the member's server says that it belongs to another object. One that is down says nothing.
-    async fn has_successor(&self, world: &Shared, process: &Process, token: u32) -> bool {
-        world.moment().await;
+    async fn has_successor(&self, world: &SharedSimulation, process: &ProviderProcess, token: u32) -> bool {
+        world.simulate_latency().await;
         let world = world.lock();
-        if let Some(newest) = process.newest(self.server) {
-            return newest != self.object;
+        if let Some(newest) = process.newest_object(self.server) {
+            return newest != self.object_id;
         }
         let machine = &world.machines[self.server];
-        machine.up
+        machine.is_up
             && machine.token == Some(token)
-            && is_superseded_by_newer_object(Some(&self.object), machine.object.as_ref())
+            && is_superseded_by_newer_object(Some(&self.object_id), machine.owning_object.as_ref())
     }
 }
 
-async fn make(
-    planned: Planned,
-    process: &Process,
-    simulation: &Shared,
+async fn execute_call(
+    planned: PlannedCall,
+    process: &ProviderProcess,
+    simulation: &SharedSimulation,
     plan: ClusterPlan,
     token: u32,
-) -> (Made, Outcome) {
-    simulation.moment().await;
+) -> (CompletedCall, CallOutcome) {
+    simulation.simulate_latency().await;
     match planned {
-        Planned::Delete(delete) => {
-            let made = Made::Delete(delete.clone());
+        PlannedCall::DeleteMember(delete) => {
+            let made = CompletedCall::DeleteMember(delete.clone());
             if delete.delete_reason == DeleteReason::PermanentRemoval
-                && (delete.superseded || delete.has_successor(simulation, process, token).await)
+                && (delete.is_superseded || delete.has_successor(simulation, process, token).await)
             {
-                simulation.lock().note("left to its new object");
-                if !delete.superseded {
-                    simulation.lock().left.insert(delete.server);
+                simulation.lock().count_event("left to its new object");
+                if !delete.is_superseded {
+                    simulation.lock().servers_skipped_by_delete.insert(delete.server);
                 }
-                return (made, Outcome::Done);
+                return (made, CallOutcome::Done);
             }
-            if delete.strangers(simulation, token).no_own_member_is_left {
-                simulation.lock().note("left to another cluster");
-                return (made, Outcome::Done);
+            if delete.other_cluster_servers(simulation, token).no_own_member_is_left {
+                simulation.lock().count_event("left to another cluster");
+                return (made, CallOutcome::Done);
             }
-            let leave = Leave {
+            let leave = RemovalBackend {
                 simulation,
                 process,
                 server: delete.server,
-                servers: &delete.servers,
-                object: &delete.object,
-                limits: process.limits(leave::DEADLINE),
+                cluster_servers: &delete.cluster_servers,
+                object_id: &delete.object_id,
+                limits: process.limits_with_timeout(leave::CALL_TIMEOUT),
             };
             (made, leave.run(delete.delete_reason, plan).await)
         }
-        Planned::Cluster(establish) => {
-            let (made, outcome) = establish.run(simulation, process, token).await;
-            (Made::Cluster(made), outcome)
+        PlannedCall::Cluster(establish) => {
+            let (made, outcome) = establish.apply(simulation, process, token).await;
+            (CompletedCall::Cluster(made), outcome)
         }
-        Planned::Up(server, up, planned) => {
-            let outcome = up.run(simulation, process, token).await;
-            (Made::Up(server, up, planned), outcome)
+        PlannedCall::ApplyMember(server, up, planned) => {
+            let outcome = up.apply(simulation, process, token).await;
+            (CompletedCall::ApplyMember(server, up, planned), outcome)
         }
     }
 }

@@ -1,81 +1,91 @@
 //! The simulated refresh.
 
-use super::state::State;
+use super::state::TerraformState;
 use crate::core::membership::object_id::is_superseded_by_newer_object;
-use crate::core::reconcile::simulation::cluster::refreshed;
+use crate::core::reconcile::simulation::cluster::phase_after_refresh;
 use crate::core::reconcile::simulation::etcd::Simulation;
-use crate::core::reconcile::simulation::history::{initial_member_id, url};
-use crate::core::reconcile::simulation::machine::Process as Runs;
+use crate::core::reconcile::simulation::history::{initial_member_id, peer_url_bit};
+use crate::core::reconcile::simulation::machine::ProcessState as Runs;
 
-impl State {
+impl TerraformState {
     /// Reaches servers at the addresses in the state.
     pub(crate) fn refresh(&mut self, world: &mut Simulation) {
         let known = self.cluster.as_ref().map(|cluster| cluster.addresses.clone());
         let mut missed = Vec::new();
         for (server, address) in known.into_iter().flatten() {
             let machine = &mut world.machines[server];
-            if machine.up && machine.address != address {
-                machine.up = false;
+            if machine.is_up && machine.address != address {
+                machine.is_up = false;
                 missed.push(server);
             }
         }
         self.refresh_from_machines(world);
         for server in missed {
-            world.machines[server].up = true;
+            world.machines[server].is_up = true;
         }
     }
 
     fn refresh_from_machines(&mut self, world: &Simulation) {
         self.deposed
-            .retain(|(server, _)| !world.machines[*server].up || !world.machines[*server].is_empty());
+            .retain(|(server, _)| !world.machines[*server].is_up || !world.machines[*server].has_no_member());
         self.members.retain(|server, state| {
             let machine = &world.machines[*server];
-            state.drift = state.unreached && !machine.up;
-            if !machine.up {
+            state.has_drift = state.has_unwritten_view && !machine.is_up;
+            if !machine.is_up {
                 return true;
             }
-            if machine.is_empty() {
+            if machine.has_no_member() {
                 return false;
             }
-            state.unreached = false;
-            state.joins_again = machine.log.is_none();
-            state.drift = machine.log.is_none() || !machine.enabled || machine.files != Some(state.settings);
-            state.drift |= machine.peers != state.ports || machine.foreign || machine.adopting;
-            state.drift |= world.k3s && machine.restart_pending;
-            state.drift |= !world.k3s && machine.token.is_none();
-            state.drift |= is_superseded_by_newer_object(Some(&state.object), machine.object.as_ref());
-            state.other_url = false;
-            state.runs = machine.runs();
-            let log = machine.log.as_ref();
-            if let (Runs::Running(wanted), true, Some(log)) = (machine.process, machine.knows_leader, log) {
-                state.running_minor = wanted.minor;
-                let list = world.histories[log.history].list_at(log.length);
-                state.runs &= list.get(&log.id).is_some_and(|own| own.voter);
-                state.other_url = list
-                    .get(&log.id)
-                    .is_some_and(|own| own.urls != url(state.settings.port));
-                state.drift |= state.other_url;
+            state.has_unwritten_view = false;
+            state.must_rejoin = machine.data.is_none();
+            state.has_drift = machine.data.is_none()
+                || !machine.is_service_enabled
+                || machine.installed_settings != Some(state.settings);
+            state.has_drift |= machine.configured_peers != state.peer_ports
+                || machine.has_foreign_service
+                || machine.has_adoption_marker;
+            state.has_drift |= world.is_k3s && machine.restart_pending;
+            state.has_drift |= !world.is_k3s && machine.token.is_none();
+            state.has_drift |= is_superseded_by_newer_object(Some(&state.object_id), machine.owning_object.as_ref());
+            state.peer_url_differs = false;
+            state.is_running = machine.is_running();
+            let log = machine.data.as_ref();
+            if let (Runs::Running(wanted), true, Some(log)) = (machine.process_state, machine.knows_leader, log) {
+                state.running_minor_version = wanted.minor_version;
+                let list = world.cluster_histories[log.history_index].member_list_at(log.log_length);
+                state.is_running &= list.get(&log.member_id).is_some_and(|own| own.is_voter);
+                state.peer_url_differs = list
+                    .get(&log.member_id)
+                    .is_some_and(|own| own.peer_url_mask != peer_url_bit(state.settings.peer_port));
+                state.has_drift |= state.peer_url_differs;
             }
             // Its own answer tells, or its log. If it runs without an answer, its log is compared with the founders' IDs.
-            let of_a_founder = log.is_some_and(|log| state.servers.iter().any(|one| initial_member_id(*one) == log.id));
-            let tells = machine.knows_leader || !machine.runs() || (of_a_founder && !world.k3s);
-            let copied = tells && world.is_copy(*server);
-            state.copied = copied && !world.k3s;
+            let of_a_founder = log.is_some_and(|log| {
+                state
+                    .cluster_servers
+                    .iter()
+                    .any(|one| initial_member_id(*one) == log.member_id)
+            });
+            let tells = machine.knows_leader || !machine.is_running() || (of_a_founder && !world.is_k3s);
+            let copied = tells && world.has_copied_data(*server);
+            state.has_copied_data = copied && !world.is_k3s;
             if copied {
-                (state.runs, state.drift, state.other_url) = (false, true, false);
+                (state.is_running, state.has_drift, state.peer_url_differs) = (false, true, false);
             }
-            if let Some(last) = machine.last_minor() {
-                state.running_minor = last;
+            if let Some(last) = machine.last_run_minor_version() {
+                state.running_minor_version = last;
             }
-            let stopped = !machine.runs() && log.is_some();
+            let stopped = !machine.is_running() && log.is_some();
             let survey = Some(())
                 .filter(|()| stopped)
-                .and_then(|()| world.survey(&state.servers, *server));
-            let id = log.map(|log| log.id);
-            if survey.is_some_and(|survey| survey.own.is_none() || !id.is_some_and(|id| survey.list.contains_key(&id)))
-            {
-                state.drift = true;
-                state.joins_again = true;
+                .and_then(|()| world.survey(&state.cluster_servers, *server));
+            let id = log.map(|log| log.member_id);
+            if survey.is_some_and(|survey| {
+                survey.own_id.is_none() || !id.is_some_and(|id| survey.member_list.contains_key(&id))
+            }) {
+                state.has_drift = true;
+                state.must_rejoin = true;
             }
             true
         });
@@ -84,20 +94,20 @@ impl State {
             .servers
             .iter()
             .map(|server| &world.machines[*server])
-            .filter(|machine| machine.up);
-        cluster.views_differ |= reached.any(|machine| {
+            .filter(|machine| machine.is_up);
+        cluster.has_outdated_views |= reached.any(|machine| {
             let own = machine
-                .view
+                .hosts_entries
                 .iter()
                 .filter(|(other, _)| !world.keeps_hosts_file_entry(**other, &cluster.servers));
-            own.ne(&cluster.addresses) || (world.k3s && machine.token.is_none())
+            own.ne(&cluster.addresses) || (world.is_k3s && machine.token.is_none())
         });
-        cluster.phase = refreshed(
+        cluster.bootstrap_phase = phase_after_refresh(
             world,
-            cluster.phase,
+            cluster.bootstrap_phase,
             cluster.token,
             &cluster.initial_members,
-            &cluster.ports,
+            &cluster.peer_ports,
         );
     }
 }

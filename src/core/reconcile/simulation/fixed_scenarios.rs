@@ -1,29 +1,29 @@
 //! Stories that were written by hand, each for one rule.
 
-use super::call::Why;
-use super::scenario::{Act, End, Event, Fault, Scenario, Stage};
-use super::{etcd_scenario, only_rules};
+use super::call_outcome::CallError;
+use super::scenario::{ApplyOutcome, Event, Fault, Scenario, ScenarioRunner, ScenarioStep};
+use super::{checks_only_invariants, etcd_scenario};
 use crate::core::membership::member::MemberRefusal;
 
 /// An option that stops one member may stop all of them.
 #[test]
 fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
     for seed in 0..20 {
-        let founds = Act {
+        let founds = ScenarioStep {
             parallelism: 5,
-            ..Act::default()
+            ..ScenarioStep::default()
         };
-        let rolls = Act {
-            roll: true,
-            unfit: true,
+        let rolls = ScenarioStep {
+            changes_options: true,
+            new_options_are_invalid: true,
             ..founds.clone()
         };
         let story = Scenario {
-            k3s: seed % 2 == 0,
+            is_k3s: seed % 2 == 0,
             ..etcd_scenario(seed, 5, vec![founds, rolls])
         };
-        let mut stage = Stage::new(&story);
-        assert_eq!(stage.play(&story), Ok(End::Converged));
+        let mut stage = ScenarioRunner::new(&story);
+        assert_eq!(stage.run_scenario(&story), Ok(ApplyOutcome::Converged));
         assert_eq!(stage.simulation.lock().event_counts["not back from its restart"], 1);
     }
 }
@@ -32,105 +32,108 @@ fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
 #[test]
 fn a_cluster_that_had_a_quorum_is_never_bootstrapped_again() {
     for seed in 0..24 {
-        let applies = Act {
+        let applies = ScenarioStep {
             parallelism: 5,
-            ..Act::default()
+            ..ScenarioStep::default()
         };
         let mask = [0b001, 0b011, 0b111][usize::try_from(seed % 3).unwrap()];
         let mut acts = vec![applies.clone(); 1 + usize::from(seed % 4 < 2)];
-        acts.push(Act {
+        acts.push(ScenarioStep {
             event: Some(Event::Reinstall(mask)),
             ..applies
         });
         let story = Scenario {
-            k3s: seed % 2 == 0,
+            is_k3s: seed % 2 == 0,
             ..etcd_scenario(seed, 3, acts)
         };
-        let mut stage = Stage::new(&story);
-        let end = stage.play(&story).unwrap();
-        assert_eq!(end == End::Converged, mask == 0b001, "{story:?}: {end:?}");
+        let mut stage = ScenarioRunner::new(&story);
+        let end = stage.run_scenario(&story).unwrap();
+        assert_eq!(end == ApplyOutcome::Converged, mask == 0b001, "{story:?}: {end:?}");
         let world = stage.simulation.lock();
         let recovered = world.event_counts.get("recovered as advised").copied().unwrap_or(0);
-        assert_eq!(recovered, usize::from(mask == 0b011 && !story.k3s), "{story:?}");
-        assert_eq!(world.histories.len(), 1 + recovered, "{story:?}");
+        assert_eq!(recovered, usize::from(mask == 0b011 && !story.is_k3s), "{story:?}");
+        assert_eq!(world.cluster_histories.len(), 1 + recovered, "{story:?}");
     }
 }
 
 /// All members are stopped when their ports are to change, so no quorum can learn of the new ones. Random stories come to this once in thousands.
 #[test]
 fn stopped_members_start_at_their_previous_ports() {
-    let founds = Act {
+    let founds = ScenarioStep {
         parallelism: 5,
-        ..Act::default()
+        ..ScenarioStep::default()
     };
-    let moves = Act {
-        moved: 0b111,
-        faults: (0..3).map(|server| (0, Fault::Stop(server))).collect(),
+    let moves = ScenarioStep {
+        servers_with_new_peer_port: 0b111,
+        faults: (0..3).map(|server| (0, Fault::StopService(server))).collect(),
         ..founds.clone()
     };
     let story = etcd_scenario(1, 3, vec![founds, moves]);
-    let mut stage = Stage::new(&story);
-    assert_eq!(stage.play(&story), Ok(End::Converged));
+    let mut stage = ScenarioRunner::new(&story);
+    assert_eq!(stage.run_scenario(&story), Ok(ApplyOutcome::Converged));
     let started = stage
         .simulation
         .lock()
         .event_counts
         .contains_key("started at its former port");
-    assert!(started || only_rules(), "the story did not come to that");
+    assert!(started || checks_only_invariants(), "the story did not come to that");
 }
 
 /// Three of five servers are lost, and the fourth goes down while its member is stopped.
 #[test]
 fn a_recovery_waits_until_all_other_members_are_stopped() {
     for seed in 0..20 {
-        let founds = Act {
+        let founds = ScenarioStep {
             parallelism: 5,
-            ..Act::default()
+            ..ScenarioStep::default()
         };
-        let recovers = Act {
-            event: Some(Event::Disaster(0b111)),
-            faults: vec![(0, Fault::Cut(3))],
+        let recovers = ScenarioStep {
+            event: Some(Event::RecoveryAfterLoss(0b111)),
+            faults: vec![(0, Fault::CrashInNextScript(3))],
             ..founds.clone()
         };
         let story = etcd_scenario(seed, 5, vec![founds, recovers]);
-        let mut stage = Stage::new(&story);
-        assert_eq!(stage.play(&story), Ok(End::Converged));
+        let mut stage = ScenarioRunner::new(&story);
+        assert_eq!(stage.run_scenario(&story), Ok(ApplyOutcome::Converged));
         assert_eq!(stage.simulation.lock().event_counts["recovered"], 1);
     }
 }
 
 /// Terraform is killed after the create of the new object, and then the server is down: only the cluster tells whose its member is.
 #[test]
-fn a_member_is_not_removed_for_the_object_before_it() {
+fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
     let mut left = 0;
     for step in 0..150_u16 {
-        let replaces = Act {
+        let replaces = ScenarioStep {
             parallelism: 3,
-            replace: 0b111,
-            creates_first: true,
-            killed: Some((step * 2).into()),
-            ..Act::default()
+            members_to_replace: 0b111,
+            create_before_destroy: true,
+            killed_at_step: Some((step * 2).into()),
+            ..ScenarioStep::default()
         };
-        let goes_on = Act {
+        let goes_on = ScenarioStep {
             parallelism: 3,
-            faults: vec![(0, Fault::Down(1))],
-            ..Act::default()
+            faults: vec![(0, Fault::PowerOff(1))],
+            ..ScenarioStep::default()
         };
         let story = etcd_scenario(
             step.into(),
             3,
             vec![
-                Act {
+                ScenarioStep {
                     parallelism: 3,
-                    ..Act::default()
+                    ..ScenarioStep::default()
                 },
                 replaces,
                 goes_on,
             ],
         );
-        let mut stage = Stage::new(&story);
-        if let Err(violation) = stage.play(&story) {
-            panic!("killed at {step}: {violation}\n{}", Stage::replay_with_log(&story));
+        let mut stage = ScenarioRunner::new(&story);
+        if let Err(violation) = stage.run_scenario(&story) {
+            panic!(
+                "killed at {step}: {violation}\n{}",
+                ScenarioRunner::replay_with_log(&story)
+            );
         }
         let world = stage.simulation.lock();
         left += world
@@ -145,29 +148,29 @@ fn a_member_is_not_removed_for_the_object_before_it() {
 /// The block of all members gets another name without `moved`. With a low `-parallelism` some deletes come before the plan of the cluster, and before
 /// the creates.
 #[test]
-fn members_go_on_in_a_block_with_another_name() {
+fn members_survive_the_renaming_of_their_resource_block() {
     let mut left_running = 0;
     for seed in 0..100_usize {
-        let founds = Act {
+        let founds = ScenarioStep {
             parallelism: 1 + seed % 5,
-            ..Act::default()
+            ..ScenarioStep::default()
         };
-        let renames = Act {
-            renamed: true,
+        let renames = ScenarioStep {
+            renames_member_block: true,
             ..founds.clone()
         };
         let story = etcd_scenario(seed as u64, 3, vec![founds, renames]);
-        let mut stage = Stage::new(&story);
+        let mut stage = ScenarioRunner::new(&story);
         assert_eq!(
-            stage.play(&story),
-            Ok(End::Converged),
+            stage.run_scenario(&story),
+            Ok(ApplyOutcome::Converged),
             "{}",
-            Stage::replay_with_log(&story)
+            ScenarioRunner::replay_with_log(&story)
         );
         let seen = std::mem::take(&mut stage.simulation.lock().event_counts);
         left_running += seen.get("left running").copied().unwrap_or_default();
     }
-    assert!(left_running > 0 || only_rules(), "no story came to that");
+    assert!(left_running > 0 || checks_only_invariants(), "no story came to that");
 }
 
 /// A stopped member's data is copied to another server, and runs there. Random stories come to this once in thousands.
@@ -175,19 +178,30 @@ fn members_go_on_in_a_block_with_another_name() {
 fn data_that_runs_on_another_server_is_moved_back() {
     let mut moved_back = 0;
     for seed in 0..20 {
-        let founds = Act {
+        let founds = ScenarioStep {
             parallelism: 5,
-            ..Act::default()
+            ..ScenarioStep::default()
         };
-        let faults = [Fault::Stop(0), Fault::Copy(0, 1), Fault::Down(1), Fault::Up(1)];
-        let copies = Act {
+        let faults = [
+            Fault::StopService(0),
+            Fault::CopyData(0, 1),
+            Fault::PowerOff(1),
+            Fault::PowerOn(1),
+        ];
+        let copies = ScenarioStep {
             faults: faults.into_iter().map(|fault| (0, fault)).collect(),
             ..founds.clone()
         };
         let story = etcd_scenario(seed, 5, vec![founds, copies]);
-        let mut stage = Stage::new(&story);
-        let end = stage.play(&story);
-        assert!(matches!(end, Ok(End::Converged | End::ConvergedAfter(_))), "{end:?}");
+        let mut stage = ScenarioRunner::new(&story);
+        let end = stage.run_scenario(&story);
+        assert!(
+            matches!(
+                end,
+                Ok(ApplyOutcome::Converged | ApplyOutcome::ConvergedAfterRemedies(_))
+            ),
+            "{end:?}"
+        );
         moved_back += stage
             .simulation
             .lock()
@@ -196,25 +210,25 @@ fn data_that_runs_on_another_server_is_moved_back() {
             .copied()
             .unwrap_or(0);
     }
-    assert!(moved_back > 0 || only_rules(), "no story came to that");
+    assert!(moved_back > 0 || checks_only_invariants(), "no story came to that");
 }
 
 /// The leader lets the others restart first. So does the next leader, and they must not wait for each other.
 #[test]
-fn a_roll_ends_whenever_the_leader_changes() {
-    let founds = Act {
+fn a_rolling_restart_completes_despite_a_leader_change() {
+    let founds = ScenarioStep {
         parallelism: 4,
-        ..Act::default()
+        ..ScenarioStep::default()
     };
     for (founders, moment) in (2..=3).flat_map(|founders| (0..100).map(move |moment| (founders, moment))) {
-        let rolls = Act {
-            roll: true,
-            faults: vec![(moment, Fault::Election)],
+        let rolls = ScenarioStep {
+            changes_options: true,
+            faults: vec![(moment, Fault::LeaderChange)],
             ..founds.clone()
         };
         let story = etcd_scenario(moment as u64, founders, vec![founds.clone(), rolls]);
-        let mut stage = Stage::new(&story);
-        assert_eq!(stage.play(&story), Ok(End::Converged), "{moment}");
+        let mut stage = ScenarioRunner::new(&story);
+        assert_eq!(stage.run_scenario(&story), Ok(ApplyOutcome::Converged), "{moment}");
         assert!(
             !stage.simulation.lock().event_counts.contains_key("no turn in time"),
             "{moment}"
@@ -224,55 +238,55 @@ fn a_roll_ends_whenever_the_leader_changes() {
 
 /// The data of one founder of two is replaced before the first election, so no member ever knows a leader.
 #[test]
-fn a_copy_that_runs_without_a_quorum_is_refused() {
-    let founds = Act {
+fn a_member_that_runs_on_copied_data_without_a_quorum_is_refused() {
+    let founds = ScenarioStep {
         parallelism: 4,
-        faults: vec![(30, Fault::Copy(0, 1))],
-        ..Act::default()
+        faults: vec![(30, Fault::CopyData(0, 1))],
+        ..ScenarioStep::default()
     };
     let story = Scenario {
-        restored: true,
+        bootstraps_from_snapshot: true,
         ..etcd_scenario(17_738_038_809_026_870_752, 2, vec![founds])
     };
-    let end = Stage::new(&story).play(&story);
-    let Ok(End::Refused(failed)) = &end else {
+    let end = ScenarioRunner::new(&story).run_scenario(&story);
+    let Ok(ApplyOutcome::ApplyFailed(failed)) = &end else {
         panic!("{end:?}");
     };
     let copied = failed
         .iter()
-        .any(|(_, why)| *why == Why::Member(MemberRefusal::CopiedData));
+        .any(|(_, why)| *why == CallError::MemberRefused(MemberRefusal::CopiedData));
     assert!(copied, "{failed:?}");
 }
 
 /// The copy has entries of 3.5, and its original runs 3.7 by now.
 #[test]
-fn a_member_that_can_not_read_its_copy_is_replaced() {
-    let founds = Act {
+fn a_member_that_can_not_read_its_copied_data_is_replaced() {
+    let founds = ScenarioStep {
         parallelism: 4,
-        ..Act::default()
+        ..ScenarioStep::default()
     };
-    let upgrades = Act {
-        upgrade: true,
+    let upgrades = ScenarioStep {
+        changes_version: true,
         ..founds.clone()
     };
-    let adopts = Act {
+    let adopts = ScenarioStep {
         event: Some(Event::Adoption),
         parallelism: 1,
-        ..Act::default()
+        ..ScenarioStep::default()
     };
     // The member has to stop in the middle of the upgrade, and that moment moves with each step that the loop gets.
     let is_replaced = |(seed, moment)| {
-        let copies = Act {
-            without: 1,
+        let copies = ScenarioStep {
+            servers_without_member: 1,
             parallelism: 3,
-            faults: vec![(moment, Fault::Stop(4)), (7, Fault::Copy(4, 5))],
+            faults: vec![(moment, Fault::StopService(4)), (7, Fault::CopyData(4, 5))],
             ..upgrades.clone()
         };
         let story = etcd_scenario(seed, 7, vec![founds.clone(), upgrades.clone(), adopts.clone(), copies]);
-        let mut stage = Stage::new(&story);
-        let end = stage.play(&story);
+        let mut stage = ScenarioRunner::new(&story);
+        let end = stage.run_scenario(&story);
         assert!(end.is_ok(), "{moment}: {end:?}");
-        end == Ok(End::Converged)
+        end == Ok(ApplyOutcome::Converged)
             && stage
                 .simulation
                 .lock()
@@ -280,28 +294,31 @@ fn a_member_that_can_not_read_its_copy_is_replaced() {
                 .contains_key("copy too old for its member")
     };
     let mut tries = (0..40).flat_map(|seed| (20..140).step_by(4).map(move |moment| (seed, moment)));
-    assert!(tries.any(is_replaced) || only_rules(), "no story came to that");
+    assert!(
+        tries.any(is_replaced) || checks_only_invariants(),
+        "no story came to that"
+    );
 }
 
 /// Two servers of another network can join only after the old members have restarted. That takes one apply, or two with `-parallelism=1`.
 #[test]
-fn a_cluster_leaves_its_first_network() {
+fn a_cluster_grows_into_a_second_network() {
     for (seed, founders) in (0..24).zip((1..=3).cycle()) {
         let (parallelism, applies) = if seed % 2 == 0 { (10, 1) } else { (1, 2) };
-        let act = Act {
+        let act = ScenarioStep {
             parallelism,
-            ..Act::default()
+            ..ScenarioStep::default()
         };
         let mut acts = vec![act; 1 + applies];
-        (acts[1].servers, acts[1].leaves_network) = (0b11000, true);
+        (acts[1].toggled_servers, acts[1].adds_second_network) = (0b11000, true);
         let story = etcd_scenario(seed, founders, acts);
-        let mut stage = Stage::new(&story);
+        let mut stage = ScenarioRunner::new(&story);
         stage.simulation.lock().event_log = Some(Vec::new());
         assert_eq!(
-            stage.play(&story),
-            Ok(End::Converged),
+            stage.run_scenario(&story),
+            Ok(ApplyOutcome::Converged),
             "{}",
-            Stage::replay_with_log(&story)
+            ScenarioRunner::replay_with_log(&story)
         );
         let told = stage.simulation.lock().event_log.take().unwrap();
         let failed: Vec<_> = told.iter().filter(|line| line.contains("Failed(")).collect();

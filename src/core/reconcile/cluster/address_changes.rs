@@ -2,20 +2,23 @@
 
 use std::collections::BTreeSet;
 
-use super::{Backend, ClusterReconciler, Each, Kind, ReconcileClusterError};
+use super::{Backend, ClusterKind, ClusterReconciler, ObservationsByServer, ReconcileClusterError};
 use crate::core::membership::machine_replacement::VotersAfterRelocation;
 use crate::core::membership::rerouting::{report_failed_paths, servers_that_must_listen_first};
 
 impl<B: Backend> ClusterReconciler<'_, B> {
     /// Refuses to take the members that the quorum needs away from their machines.
-    pub(super) async fn keep_old_machines(&self, staying: &Each) -> Result<(), ReconcileClusterError> {
-        let Some(before) = self.change.before.as_ref().filter(|before| !before.recovers) else {
+    pub(super) async fn refuse_abandoning_quorum(
+        &self,
+        staying: &ObservationsByServer,
+    ) -> Result<(), ReconcileClusterError> {
+        let Some(before) = self.change.prior_state.as_ref().filter(|before| !before.is_recovering) else {
             return Ok(());
         };
         let voters = || staying.iter().filter(|(name, _)| before.servers.contains(*name));
         let with_data = |has_data: bool| {
             let found = voters().filter(
-                move |(_, seen)| matches!(seen, Ok(seen) if seen.holding.member_data_dir.is_some() == has_data),
+                move |(_, seen)| matches!(seen, Ok(seen) if seen.contents.member_data_dir.is_some() == has_data),
             );
             found.map(|(name, _)| name.clone())
         };
@@ -25,16 +28,17 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             unreachable: voters().filter(|(_, seen)| seen.is_err()).count(),
         };
         let emptied: BTreeSet<String> = with_data(false)
-            .filter(|name| self.change.relocated.contains(name))
+            .filter(|name| self.change.servers_with_new_ssh_address.contains(name))
             .collect();
-        if emptied.is_empty() || relocation.keeps_quorum() || self.change.kind == Kind::K3sWithoutEtcd {
+        if emptied.is_empty() || relocation.keeps_quorum() || self.change.kind == ClusterKind::K3sWithoutEtcd {
             return Ok(());
         }
         let old = self.backend.observe_old_machines(&emptied).await.into_iter();
         let intact = old.filter_map(|(name, seen)| {
             let mut seen = seen.ok()?;
-            seen.compare_token(&self.change.token);
-            (seen.holding.member_data_dir.is_some() && seen.machine.member_name.as_ref() == Some(&name)).then_some(name)
+            seen.flag_foreign_token(&self.change.token);
+            (seen.contents.member_data_dir.is_some() && seen.machine.member_name.as_ref() == Some(&name))
+                .then_some(name)
         });
         let intact: BTreeSet<String> = intact.collect();
         match relocation.abandons_quorum_on_old_machines(intact.len()) {
@@ -44,26 +48,32 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     }
 
     /// Refuses to replace paths that work by paths that don't. `empty` are the servers that have no member yet.
-    pub(super) async fn try_new_paths(
+    pub(super) async fn refuse_broken_new_paths(
         &self,
         look: &B::Observations,
         empty: &BTreeSet<String>,
     ) -> Result<(), ReconcileClusterError> {
-        if !self.change.reroutes || self.change.before.as_ref().is_none_or(|before| before.recovers) {
+        if !self.change.changes_peer_addresses
+            || self
+                .change
+                .prior_state
+                .as_ref()
+                .is_none_or(|before| before.is_recovering)
+        {
             return Ok(());
         }
         if let Ok(Some(_)) = self.backend.survey(None).await {
-            self.session.observations.note_quorum_before_rerouting();
+            self.session.observations.record_quorum_before_rerouting();
         }
-        let paths = self.backend.try_new_paths(look, empty).await;
+        let paths = self.backend.probe_new_paths(look, empty).await;
         let (verdict, late) = (report_failed_paths(&paths), servers_that_must_listen_first(&paths));
         if verdict.has_errors() {
             return Err(ReconcileClusterError::NewPathClosed(verdict));
         }
         // The rules of all k3s servers change at once, and no listener does.
-        match late.is_empty() || self.change.kind != Kind::Etcd {
+        match late.is_empty() || self.change.kind != ClusterKind::Etcd {
             true => Ok(()),
-            false => Err(ReconcileClusterError::ListenersFirst(late)),
+            false => Err(ReconcileClusterError::NotListeningOnNewAddress(late)),
         }
     }
 }

@@ -8,46 +8,50 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Backend, ClusterReconciler};
 use crate::core::membership::k3s::addresses::{OldMemberRemovalError, old_member_ids_to_remove};
-use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::limits::CallLimits;
 use crate::core::reconcile::ports::survey_under_lock;
 use crate::core::reconcile::turn::Turn;
 
 /// How long to wait for a quorum: the previous machine may have led.
-const ELECTION: Duration = Duration::from_secs(20);
-const AGAIN: Duration = Duration::from_secs(1);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl<B: Backend> ClusterReconciler<'_, B> {
-    pub(super) async fn retire(&self) -> Result<(), OldMemberRemovalError> {
-        if self.change.renewed.is_empty() {
+    pub(super) async fn remove_old_members(&self) -> Result<(), OldMemberRemovalError> {
+        if self.change.readdressed_k3s_servers.is_empty() {
             return Ok(());
         }
-        let (began, stop) = (Instant::now(), CancellationToken::new());
-        let deadline = began + self.within;
-        let limits = Limits { deadline, stop };
+        let (began, stop_token) = (Instant::now(), CancellationToken::new());
+        let deadline = began + self.lock_timeout;
+        let limits = CallLimits { deadline, stop_token };
         loop {
             let turn = Turn::take(self.session, deadline).await;
             let mut turn = turn.map_err(|late| OldMemberRemovalError::Failed(late.to_string()))?;
-            let outcome = self.retire_in(&mut turn, &limits).await;
+            let outcome = self.try_remove_old_members(&mut turn, &limits).await;
             turn.end().await;
             let may_pass = matches!(
                 outcome,
                 Err(OldMemberRemovalError::NoQuorum | OldMemberRemovalError::TooFewHealthyVoters { .. })
             );
-            if !may_pass || began.elapsed() >= ELECTION.min(self.within) {
+            if !may_pass || began.elapsed() >= ELECTION_TIMEOUT.min(self.lock_timeout) {
                 return outcome;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn retire_in(&self, turn: &mut Turn<B::Lock>, limits: &Limits) -> Result<(), OldMemberRemovalError> {
+    async fn try_remove_old_members(
+        &self,
+        turn: &mut Turn<B::Lock>,
+        limits: &CallLimits,
+    ) -> Result<(), OldMemberRemovalError> {
         let survey = survey_under_lock(self.backend, turn, None, limits, ready(Ok(()))).await;
         let survey = survey
             .map_err(OldMemberRemovalError::Failed)?
             .ok_or(OldMemberRemovalError::NoQuorum)?;
-        for id in old_member_ids_to_remove(&self.backend.list(&survey), &self.change.renewed)? {
+        for id in old_member_ids_to_remove(&self.backend.member_list(&survey), &self.change.readdressed_k3s_servers)? {
             self.backend
-                .retire(&survey, id)
+                .remove_old_member(&survey, id)
                 .await
                 .map_err(OldMemberRemovalError::Failed)?;
         }

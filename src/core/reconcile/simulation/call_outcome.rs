@@ -3,40 +3,40 @@
 use crate::core::membership::{bootstrap, joining, leaving, member, server_removal};
 
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum CallOutcome {
     Done,
     /// Stopped on request. `runs`: the member's process has been started.
-    Stopped {
-        runs: bool,
+    Interrupted {
+        is_running: bool,
     },
-    Failed(Why),
+    Failed(CallError),
 }
 
 /// Why a call failed, as a user would read it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Why {
-    Unreached,
-    Late,
+pub(super) enum CallError {
+    Unreachable,
+    TimedOut,
     /// Terraform asked to stop in the middle of a step.
-    Stopped,
+    Interrupted,
     /// The service did not start, or ended while it was waited for.
-    NotStarted,
-    EndedWhileStarting,
+    StartFailed,
+    ExitedWhileStarting,
     /// Not all directed pairs are connected.
-    Pairs,
+    PeersNotConnected,
     /// Another member did not come back from its restart.
-    Halted,
+    EarlierRestartFailed,
     /// A member that no state knows of runs where the cluster is to go.
-    StillInUse,
+    MemberStillRunning,
     /// Data of a member that did not leave is on a server that is to go.
-    HoldsData,
+    ServerStillHasData,
     /// Servers may not leave the map.
     ServerRemovalRefused(Vec<server_removal::ServerRemovalRefusal>),
     /// Something else is in the way of the cluster.
-    Cluster(String),
+    OtherClusterError(String),
     /// A refusal by the decisions in `membership`.
-    Member(member::MemberRefusal),
-    Join(joining::JoinRefusal),
-    Leaving(leaving::LeavingRefusal),
+    MemberRefused(member::MemberRefusal),
+    JoinRefused(joining::JoinRefusal),
+    MemberRemovalRefused(leaving::LeavingRefusal),
     BootstrapRefused(Vec<bootstrap::BootstrapRefusal>),
 }

@@ -2,22 +2,26 @@
 
 use super::*;
 
-impl Act {
+impl ScenarioStep {
     /// Its changes of servers, options, version and members, without faults: a comparison that can't be made blocks nothing.
-    fn changes_alone(&self) -> Self {
+    fn without_faults(&self) -> Self {
         Self {
-            servers: self.servers,
-            roll: self.roll,
-            upgrade: self.upgrade,
-            replace: self.replace,
+            toggled_servers: self.toggled_servers,
+            changes_options: self.changes_options,
+            changes_version: self.changes_version,
+            members_to_replace: self.members_to_replace,
             parallelism: self.parallelism,
             ..Self::default()
         }
     }
 }
 
-impl Stage {
-    pub(super) async fn damage(&mut self, member: usize, act: &Act) -> Result<(), Violation> {
+impl ScenarioRunner {
+    pub(super) async fn run_corrupt_member_event(
+        &mut self,
+        member: usize,
+        act: &ScenarioStep,
+    ) -> Result<(), InvariantViolation> {
         let members = &self.config.members;
         let Some(&server) = members
             .iter()
@@ -26,29 +30,33 @@ impl Stage {
         else {
             return Ok(());
         };
-        if let Some(log) = &mut self.simulation().machines[server].log {
-            log.damaged = true;
+        if let Some(log) = &mut self.simulation().machines[server].data {
+            log.has_corrupt_value = true;
         }
-        let (before, act) = (self.config.clone(), act.changes_alone());
-        self.configure(&act, false);
-        self.act(&act).await?;
-        let (damaged, voters) = self.simulation().damaged();
+        let (before, act) = (self.config.clone(), act.without_faults());
+        self.edit_config(&act, false);
+        self.apply_step(&act).await?;
+        let (damaged, voters) = self.simulation().corrupt_voters_and_total();
         if damaged.len() > 1 || (damaged.len() == 1 && voters < before.members.len()) {
             return Err(format!("the damage of s{server} is on {damaged:?} of {voters} voters"));
         }
         if !damaged.is_empty() {
             // The advice of the refusal.
             self.config = before;
-            self.wait()?;
-            self.replace(server, "damaged member replaced").await?;
+            self.let_cluster_settle()?;
+            self.replace_member(server, "damaged member replaced").await?;
         }
-        match self.simulation().damaged().0 {
+        match self.simulation().corrupt_voters_and_total().0 {
             left if left.is_empty() => Ok(()),
             left => Err(format!("the data of {left:?} still differs after its replacement")),
         }
     }
 
-    pub(super) async fn older_state(&mut self, rotates: bool, act: &Act) -> Result<(), Violation> {
+    pub(super) async fn run_outdated_state_event(
+        &mut self,
+        rotates: bool,
+        act: &ScenarioStep,
+    ) -> Result<(), InvariantViolation> {
         let older = (self.state.clone(), self.config.clone());
         if rotates {
             self.state.ca_generation += 1;
@@ -56,10 +64,10 @@ impl Stage {
                 self.simulation().machines[*server].ca_generation = self.state.ca_generation;
             }
         } else {
-            let added = (0..SERVERS).filter(|server| !older.1.servers.contains(server));
+            let added = (0..MAX_SERVERS).filter(|server| !older.1.servers.contains(server));
             self.config.servers.extend(added.take(2));
             self.config.members.clone_from(&self.config.servers);
-            if self.converge().await? != End::Converged {
+            if self.converge().await? != ApplyOutcome::Converged {
                 return Ok(());
             }
         }
@@ -68,26 +76,26 @@ impl Stage {
             std::mem::replace(&mut self.config, older.1),
         );
         // Another port has the cluster write its views, and a roll has the members write their CA.
-        let act = Act {
-            roll: rotates || act.roll,
-            moved: act.moved,
+        let act = ScenarioStep {
+            changes_options: rotates || act.changes_options,
+            servers_with_new_peer_port: act.servers_with_new_peer_port,
             parallelism: act.parallelism,
-            ..Act::default()
+            ..ScenarioStep::default()
         };
-        self.configure(&act, false);
-        self.act(&act).await?;
-        self.simulation().note("older state applied");
-        let (listed, ports) = (self.simulation().listed(), self.config.ports.clone());
-        let forgets = |server: &&Server| {
+        self.edit_config(&act, false);
+        self.apply_step(&act).await?;
+        self.simulation().count_event("older state applied");
+        let (listed, ports) = (self.simulation().listed_servers(), self.config.peer_ports.clone());
+        let forgets = |server: &&ServerId| {
             listed
                 .iter()
-                .any(|voter| !self.simulation().machines[**server].view.contains_key(voter))
+                .any(|voter| !self.simulation().machines[**server].hosts_entries.contains_key(voter))
         };
         if let Some(server) = self.config.servers.iter().find(forgets) {
             return Err(format!("an older state takes the name of a voter from s{server}"));
         }
         (self.state, self.config) = newer;
-        self.config.ports = ports;
+        self.config.peer_ports = ports;
         Ok(())
     }
 }

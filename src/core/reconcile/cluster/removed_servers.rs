@@ -1,0 +1,94 @@
+//! The cluster is taken off the servers that leave it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::{Backend, ClusterReconciler};
+use crate::core::membership::server_removal::ServerRemovalDecision;
+use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupSkipReason, LeftoverMemberPolicy, clean_up_servers};
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::ports::survey_under_lock;
+use crate::core::reconcile::turn::Turn;
+
+impl<B: Backend> ClusterReconciler<'_, B> {
+    /// `votes`: whether members of the cluster may have a vote.
+    pub(super) async fn clean_up_removed_servers(
+        &self,
+        vacating: &BTreeMap<String, ServerRemovalDecision>,
+        votes: bool,
+        look: &B::Observations,
+    ) -> Vec<(String, CleanupOutcome)> {
+        let decided = |decision: &ServerRemovalDecision| -> BTreeSet<String> {
+            let decided = vacating.iter().filter(|(_, one)| *one == decision);
+            decided.map(|(name, _)| name.clone()).collect()
+        };
+        let mut left = clean_up_servers(
+            self.backend,
+            &decided(&ServerRemovalDecision::CleanUpIfEmpty),
+            LeftoverMemberPolicy::RefuseIfRunningOrHasData,
+        )
+        .await;
+        let remains = decided(&ServerRemovalDecision::StopAndMoveDataAside);
+        if !votes {
+            left.extend(clean_up_servers(self.backend, &remains, LeftoverMemberPolicy::StopAndMoveDataAside).await);
+        } else if !remains.is_empty() {
+            match self.lock_and_find_unlisted(&remains).await {
+                Ok((turn, unlisted)) => {
+                    left.extend(
+                        clean_up_servers(self.backend, &unlisted, LeftoverMemberPolicy::StopAndMoveDataAside).await,
+                    );
+                    turn.end().await;
+                    let listed = remains.difference(&unlisted);
+                    left.extend(listed.map(|name| {
+                        (
+                            name.clone(),
+                            CleanupOutcome::Skipped(CleanupSkipReason::MemberAddedAgain),
+                        )
+                    }));
+                }
+                Err(why) => left.extend(
+                    remains
+                        .into_iter()
+                        .map(|name| (name, CleanupOutcome::Skipped(why.clone()))),
+                ),
+            }
+        }
+        let mut leaving = self.observed_fleet(look).removed_servers;
+        for name in decided(&ServerRemovalDecision::SkipUnreachable) {
+            if let Some(Err(why)) = leaving.remove(&name) {
+                left.push((name, CleanupOutcome::Unreachable(why)));
+            }
+        }
+        left
+    }
+
+    /// Waits for the cluster's lock, and looks at the member list again. Returns those of the servers whose members it still does not have.
+    async fn lock_and_find_unlisted(
+        &self,
+        servers: &BTreeSet<String>,
+    ) -> Result<(Turn<B::Lock>, BTreeSet<String>), CleanupSkipReason> {
+        // Only the deadline ends the wait for a lock.
+        let (deadline, stop_token) = (Instant::now() + self.lock_timeout, CancellationToken::new());
+        let mut turn = Turn::take(self.session, deadline)
+            .await
+            .map_err(CleanupSkipReason::TurnTimedOut)?;
+        let survey = survey_under_lock(
+            self.backend,
+            &mut turn,
+            None,
+            &CallLimits { deadline, stop_token },
+            ready(Ok(())),
+        )
+        .await;
+        let Some(survey) = survey.map_err(CleanupSkipReason::LockFailed)? else {
+            turn.end().await;
+            return Err(CleanupSkipReason::NoQuorum);
+        };
+        let list = self.backend.member_list(&survey);
+        let unlisted = servers.iter().filter(|name| list.member_id_on_server(name).is_none());
+        Ok((turn, unlisted.cloned().collect()))
+    }
+}

@@ -1,0 +1,351 @@
+//! A cluster that is made or changed, on simulated servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use async_trait::async_trait;
+
+use super::{AddressMistakes, ClusterResource, crash_during_script, private_ip, server_contents, server_names};
+use crate::core::membership::k3s::ObservedServer;
+use crate::core::membership::k3s::data_ownership::servers_with_recognized_data;
+use crate::core::membership::member_list::MemberList;
+use crate::core::membership::preflight::{self, DialOutcome, DialedPair, PreflightMeasurements};
+use crate::core::membership::rerouting::NewPathTest;
+use crate::core::membership::server_location::{self, LocationError};
+use crate::core::reconcile::cleanup::{
+    CleanupBackend, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure,
+};
+use crate::core::reconcile::cluster::{
+    Backend, BootstrapPermit, ClusterChange, ObservationsByServer, ObservedClusterServer, ObservedFleet,
+};
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::ports::EtcdAdmin;
+use crate::core::reconcile::simulation::etcd::{Simulation, Survey};
+use crate::core::reconcile::simulation::leave::HeldLock;
+use crate::core::reconcile::simulation::machine::{PeerPorts, ServerId, ServerSet};
+use crate::core::reconcile::simulation::provider_process::server_name;
+
+/// The cluster as it is to be.
+pub(super) struct SimulatedClusterBackend<'a> {
+    pub cluster: &'a ClusterResource<'a>,
+    pub servers: &'a ServerSet,
+    pub peer_ports: &'a PeerPorts,
+    pub address_mistakes: &'a AddressMistakes,
+    pub change: &'a ClusterChange,
+    /// Whether an observed server had a certificate to lend.
+    pub has_borrowed_certificate: AtomicBool,
+}
+
+#[async_trait]
+impl CleanupBackend for SimulatedClusterBackend<'_> {
+    async fn is_bootstrapped(&self) -> Option<bool> {
+        self.cluster.is_bootstrapped().await
+    }
+
+    async fn clean_up(
+        &self,
+        names: &BTreeSet<String>,
+        members: LeftoverMemberPolicy,
+    ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
+        self.cluster.clean_up(names, members).await
+    }
+}
+
+#[async_trait]
+impl EtcdAdmin for SimulatedClusterBackend<'_> {
+    type Survey = Survey;
+    type Lock = HeldLock;
+    type Error = String;
+
+    async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+        self.cluster.simulation.simulate_latency().await;
+        let previous = self
+            .cluster
+            .prior_state
+            .filter(|_| self.has_borrowed_certificate.load(Ordering::Relaxed));
+        Ok(previous.and_then(|previous| self.cluster.simulation.lock().survey(&previous.servers, ServerId::MAX)))
+    }
+
+    fn member_list(&self, survey: &Survey) -> MemberList {
+        survey.to_member_list(
+            self.cluster
+                .prior_state
+                .map_or(self.servers, |previous| &previous.servers),
+        )
+    }
+
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<HeldLock, String> {
+        let lock = self
+            .cluster
+            .simulation
+            .acquire_cluster_lock(self.cluster.process, survey, limits)
+            .await;
+        lock.map_err(|why| format!("{why:?}"))
+    }
+}
+
+impl SimulatedClusterBackend<'_> {
+    /// The addresses of the servers in `emptied` lead to empty machines.
+    async fn observe_servers(&self, names: &BTreeSet<String>, emptied: &ServerSet) -> ObservationsByServer {
+        let observe = |server: ServerId, world: &mut Simulation| {
+            if emptied.contains(&server) {
+                return Ok(ObservedClusterServer::default());
+            }
+            let machine = &world.machines[server];
+            let mut contents = server_contents(machine, self.peer_ports);
+            if machine.is_peer_port_taken
+                && (!machine.is_running() || self.change.servers_with_new_peer_port.contains(&server_name(server)))
+            {
+                contents.ports_in_use.push((2380, "nginx".to_owned()));
+            }
+            Ok(ObservedClusterServer {
+                contents,
+                member_is_running: machine.is_running(),
+                machine: server_location::MachineIdentity {
+                    system_id: Some(format!("machine {server}")),
+                    member_name: machine.installed_settings.map(|_| server_name(server)),
+                    other_cluster_token: None,
+                    interface_addresses: BTreeSet::from([private_ip(server)]),
+                },
+                moved_aside_data_dirs: Vec::new(),
+            })
+        };
+        let seen = self
+            .cluster
+            .run_on_each_server(names, self.address_mistakes, observe)
+            .await
+            .into_iter();
+        seen.map(|(name, seen)| (name, seen.map_err(|failure| failure.message)))
+            .collect()
+    }
+}
+
+/// `backend/k3s/cluster/own_data.rs`. Each cluster has an authority of its own.
+fn recognize_own_k3s_data(world: &Simulation, token: u32, servers: &mut BTreeMap<String, ObservedServer>) {
+    let authorities: BTreeMap<String, String> = world
+        .machines
+        .iter()
+        .enumerate()
+        .filter_map(|(server, machine)| Some((server_name(server), machine.data?.history_index.to_string())))
+        .collect();
+    let reached = servers.iter().filter_map(|(name, seen)| match seen {
+        ObservedServer::Reachable(holding) => {
+            Some((name.as_str(), (holding, authorities.get(name).map(String::as_str))))
+        }
+        ObservedServer::Unreachable(_) => None,
+    });
+    let own = servers_with_recognized_data(&token.to_string(), servers.len(), &reached.collect());
+    for name in own.into_iter().map(str::to_owned).collect::<Vec<_>>() {
+        if let Some(ObservedServer::Reachable(holding)) = servers.get_mut(&name) {
+            holding.cluster_id = Some(token.to_string());
+        }
+    }
+}
+
+#[async_trait]
+impl Backend for SimulatedClusterBackend<'_> {
+    type Observations = ObservedFleet;
+    type Snapshot = ();
+
+    async fn read_snapshot(&self) -> Result<Option<()>, String> {
+        Ok(self.cluster.simulation.lock().bootstraps_from_snapshot.then_some(()))
+    }
+
+    async fn observe(&self, leave: &BTreeSet<String>) -> ObservedFleet {
+        let each = |names| self.observe_servers(names, &self.address_mistakes.pointing_at_empty_machine);
+        let desired_servers = server_names(self.servers);
+        let (desired_servers, removed_servers) = tokio::join!(each(&desired_servers), each(leave));
+        let mut k3s_servers = self.cluster.simulation.lock().observe_k3s_servers(self.servers);
+        for (name, _) in desired_servers.iter().filter(|(_, seen)| seen.is_err()) {
+            k3s_servers.insert(name.clone(), ObservedServer::Unreachable("down".to_owned()));
+        }
+        if self.cluster.prior_state.is_some() {
+            recognize_own_k3s_data(&self.cluster.simulation.lock(), self.cluster.token, &mut k3s_servers);
+        }
+        let lends = desired_servers
+            .values()
+            .chain(removed_servers.values())
+            .flatten()
+            .any(|seen| seen.machine.member_name.is_some());
+        self.has_borrowed_certificate.store(lends, Ordering::Relaxed);
+        ObservedFleet {
+            desired_servers,
+            removed_servers,
+            k3s_servers,
+        }
+    }
+
+    fn observed_fleet(&self, look: &ObservedFleet) -> ObservedFleet {
+        look.clone()
+    }
+
+    async fn find_misdirected_addresses(
+        &self,
+        _: &Self::Observations,
+        _: &ObservationsByServer,
+    ) -> BTreeMap<String, Vec<LocationError>> {
+        BTreeMap::new()
+    }
+
+    async fn observe_old_machines(&self, names: &BTreeSet<String>) -> ObservationsByServer {
+        self.observe_servers(names, &ServerSet::new()).await
+    }
+
+    /// Only the paths to [`AddressMistakes::blocked_at_new_address`] are returned: after any other change of an address, the old path is dead.
+    async fn probe_new_paths(&self, _: &ObservedFleet, _: &BTreeSet<String>) -> Vec<NewPathTest> {
+        self.cluster.simulation.simulate_latency().await;
+        let world = self.cluster.simulation.lock();
+        let pairs = self.servers.iter().flat_map(|from| {
+            self.address_mistakes
+                .blocked_at_new_address
+                .iter()
+                .map(move |to| (*from, *to))
+        });
+        let working = pairs
+            .filter(|(from, to)| from != to && world.machines[*to].is_running() && world.are_connected(*from, *to));
+        let path = |(from, to)| NewPathTest {
+            pair: DialedPair {
+                from: server_name(from),
+                to: server_name(to),
+                address: private_ip(to).to_string(),
+                port: 2380,
+                may_be_at_different_sites: false,
+                uses_ssh_link: false,
+                expected_sources: Vec::new(),
+                outcome: DialOutcome::PortClosed("no answer".to_owned()),
+            },
+            listens_only_after_restart: false,
+        };
+        working.map(path).collect()
+    }
+
+    async fn preflight(&self, look: &ObservedFleet, fresh: &BTreeSet<String>) -> PreflightMeasurements {
+        self.cluster.simulation.simulate_latency().await;
+        let tried = |name: &&String| fresh.contains(*name) || self.change.servers_with_new_peer_port.contains(*name);
+        let servers = look.desired_servers.iter().filter(|(name, _)| tried(name));
+        let servers = servers.filter_map(|(name, seen)| {
+            let found = preflight::ServerMeasurements {
+                ports_in_use: seen.as_ref().ok()?.contents.ports_in_use.clone(),
+                ..preflight::ServerMeasurements::default()
+            };
+            Some((name.clone(), found))
+        });
+        PreflightMeasurements {
+            servers: servers.collect(),
+            ..PreflightMeasurements::default()
+        }
+    }
+
+    async fn remove_old_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
+        self.cluster.simulation.simulate_latency().await;
+        let (mut world, id) = (self.cluster.simulation.lock(), u32::try_from(id).unwrap_or(u32::MAX));
+        let locked = world.has_lock(survey.history_index, self.cluster.process.id);
+        if let Err(violation) = world.check_removal_invariants(survey.history_index, id, survey, locked) {
+            world.record_violation(violation);
+        }
+        world.count_event("previous member retired");
+        world
+            .remove_member(survey.history_index, id)
+            .then_some(())
+            .ok_or_else(String::new)
+    }
+
+    async fn stop_preflight_listeners(&self, _: &ObservedFleet) {}
+
+    async fn upload_snapshot(&self, (): &()) -> BTreeMap<String, String> {
+        let bring = |server: ServerId, world: &mut Simulation| {
+            world.machines[server].has_snapshot = true;
+            Ok(())
+        };
+        let brought = self
+            .cluster
+            .run_on_each_server(&server_names(self.servers), self.address_mistakes, bring)
+            .await
+            .into_iter();
+        brought
+            .filter_map(|(name, brought)| Some((name, brought.err()?.message)))
+            .collect()
+    }
+
+    /// `prepare` on each server.
+    async fn write_views_and_permits(
+        &self,
+        look: Option<&ObservedFleet>,
+        permit: Option<BootstrapPermit<'_, ()>>,
+    ) -> BTreeMap<String, Result<(), ServerFailure>> {
+        let token = self.cluster.token;
+        {
+            let mut world = self.cluster.simulation.lock();
+            let previous = self.cluster.prior_state.map(|previous| &previous.servers);
+            if let Err(violation) = world.check_view_write_invariants(self.change, look, permit.is_some(), previous) {
+                world.record_violation(violation);
+            }
+            if !self.address_mistakes.blocked_at_new_address.is_empty()
+                || !self.address_mistakes.pointing_at_empty_machine.is_empty()
+            {
+                world.record_violation(format!("views are written with {:?}", self.address_mistakes));
+            }
+        }
+        let write = |server: ServerId, world: &mut Simulation| {
+            let mut view = world.addresses(self.servers);
+            if let Some(previous) = self
+                .cluster
+                .prior_state
+                .filter(|previous| permit.is_none() && !previous.is_recovering)
+            {
+                let known = &previous.servers | self.servers;
+                view.extend(
+                    world.machines[server]
+                        .hosts_entries
+                        .iter()
+                        .filter(|(other, _)| world.keeps_hosts_file_entry(**other, &known)),
+                );
+            }
+            let machine = &mut world.machines[server];
+            if std::mem::take(&mut machine.is_disk_full) {
+                world.count_event("view not written");
+                return Err(ServerFailure {
+                    cause: FailureCause::StepFailed,
+                    message: "its disk is full".to_owned(),
+                });
+            }
+            machine.hosts_entries = view;
+            if world.is_k3s {
+                machine.token = Some(token);
+            }
+            let permit = permit.filter(|permit| {
+                permit
+                    .initial_members
+                    .contains(&server_name(self.address_mistakes.machine_reached_for(server)))
+            });
+            if permit.is_some() {
+                if machine.data.is_some() {
+                    // `not_founded.sh`: another run has founded it meanwhile.
+                    return Err(ServerFailure {
+                        cause: FailureCause::StepFailed,
+                        message: "started meanwhile".to_owned(),
+                    });
+                }
+                machine.token = Some(token);
+            }
+            if std::mem::take(&mut machine.crashes_in_next_script) {
+                return Err(crash_during_script(server, world));
+            }
+            if let Some(permit) = permit {
+                if let Err(violation) = world.check_bootstrap_invariants(token, self.peer_ports) {
+                    world.record_violation(violation);
+                }
+                let machine = &mut world.machines[server];
+                machine.bootstraps_from_snapshot = permit.snapshot.is_some();
+                machine.bootstrap_peers.clear();
+                machine.has_bootstrapped_marker = false;
+                machine.bootstrap_permit = Some(token);
+                machine.bootstrap_permit_peers.clone_from(self.peer_ports);
+            }
+            Ok(())
+        };
+        self.cluster
+            .run_on_each_server(&server_names(self.servers), self.address_mistakes, write)
+            .await
+    }
+}

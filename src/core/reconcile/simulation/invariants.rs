@@ -1,0 +1,298 @@
+//! The invariants that must hold whenever the provider acts. They are checked before etcd's own checks, which would hide some violations.
+
+use super::etcd::{InvariantViolation, Simulation, Survey};
+use super::history::{ClusterHistory, MemberId, voters};
+use super::machine::{Machine, PeerPorts, ServerId, ServerSet};
+use crate::core::membership::quorum;
+use crate::core::reconcile::cluster::{ClusterChange, ClusterOutcome, ObservedFleet, ReconcileClusterError};
+
+impl Simulation {
+    /// Whether a decision rests on all that has happened. The provider is not at fault if a server fails after it was observed.
+    fn is_survey_current(&self, survey: &Survey) -> bool {
+        survey.was_settled && survey.fault_count == self.fault_count
+    }
+
+    /// The clusters that a member of this server is one of, with its ID there.
+    fn active_membership(&self, server: ServerId) -> Option<(usize, MemberId)> {
+        let log = self.machines[server]
+            .data
+            .as_ref()
+            .filter(|_| !self.has_copied_data(server))?;
+        let of = &self.cluster_histories[log.history_index];
+        (of.ever_had_leader && !of.is_defunct && of.member_list().contains_key(&log.member_id))
+            .then_some((log.history_index, log.member_id))
+    }
+
+    /// Before a member is started or restarted with the data that its server has. Two processes with one ID can vote twice.
+    pub(super) fn check_start_invariants(
+        &self,
+        server: ServerId,
+        survey: Option<&Survey>,
+    ) -> Result<(), InvariantViolation> {
+        let Some(survey) = survey.filter(|survey| self.is_survey_current(survey)) else {
+            return Ok(());
+        };
+        // One that runs and does not answer can't be told from others. Two run already.
+        let is_known = !self.machines[server].is_running() || survey.servers_running_copies.contains_key(&server);
+        if self.has_copied_data(server) && is_known {
+            return Err(format!("s{server} is started with the data of another member"));
+        }
+        let Some((history, id)) = self
+            .active_membership(server)
+            .filter(|_| !self.machines[server].is_running())
+        else {
+            return Ok(());
+        };
+        let has_copy = |other: &Machine| {
+            let log = other.data_if_running();
+            log.is_some_and(|log| (log.history_index, log.member_id) == (history, id) && other.knows_leader)
+        };
+        match self.machines.iter().position(has_copy) {
+            Some(other) => Err(format!(
+                "s{server} is started, and s{other} runs with a copy of its data"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Before a running member is restarted. `survey`: the other members' last answers.
+    pub(super) fn check_restart_invariants(
+        &mut self,
+        server: ServerId,
+        survey: Option<&Survey>,
+        process: u32,
+        locked: bool,
+    ) -> Result<(), InvariantViolation> {
+        // An option that stops one member may stop all of them.
+        if let Some(lost) = self
+            .machines
+            .iter()
+            .position(|one| one.failed_restart_by == Some(process))
+        {
+            return Err(format!("s{server} is restarted after s{lost} did not come back"));
+        }
+        let Some((history, id)) = self.active_membership(server) else {
+            return Ok(());
+        };
+        let list = self.cluster_histories[history].member_list();
+        if !list.get(&id).is_some_and(|own| own.is_voter) {
+            return Ok(());
+        }
+        if !locked {
+            return Err(format!("s{server} is restarted out of its turn"));
+        }
+        if !survey.is_some_and(|survey| self.is_survey_current(survey)) {
+            return Ok(());
+        }
+        let others: Vec<MemberId> = voters(list)
+            .map(|(other, _)| other)
+            .filter(|other| *other != id)
+            .collect();
+        let well = others.iter().filter(|other| self.is_healthy(history, **other)).count();
+        let all = others.len() + 1;
+        if well < quorum(all) && (self.must_keep_three_voters || all > 2 || well < others.len()) {
+            return Err(format!(
+                "s{server} is restarted, and {well} of {all} voters stay healthy"
+            ));
+        }
+        // etcd's check at the start would end it.
+        if let (damaged, voters) = self.corrupt_voters_and_total()
+            && (1..voters).contains(&damaged.len())
+        {
+            return Err(format!("s{server} is restarted, and the data of {damaged:?} differs"));
+        }
+        if self.cluster_histories[history].leader == Some(id) && well > 0 {
+            self.count_event("leader restarted");
+        }
+        self.count_event("restart");
+        Ok(())
+    }
+
+    /// Before a member is taken out of the list.
+    pub(super) fn check_removal_invariants(
+        &mut self,
+        history: usize,
+        id: MemberId,
+        survey: &Survey,
+        locked: bool,
+    ) -> Result<(), InvariantViolation> {
+        let list = self.cluster_histories[history].member_list();
+        let Some(own) = list.get(&id).copied() else {
+            return Ok(());
+        };
+        if !locked {
+            return Err(format!("the member of s{} is taken out by who has no turn", own.server));
+        }
+        if !own.is_voter {
+            self.count_event("learner removed");
+            return Ok(());
+        }
+        let rest: Vec<MemberId> = voters(list)
+            .map(|(other, _)| other)
+            .filter(|other| *other != id)
+            .collect();
+        let well = rest.iter().filter(|other| self.is_healthy(history, **other)).count();
+        if self.is_survey_current(survey) && well < quorum(rest.len()) {
+            return Err(format!(
+                "s{} is taken out, and {well} of {} voters stay healthy",
+                own.server,
+                rest.len()
+            ));
+        }
+        self.count_event("voter removed");
+        Ok(())
+    }
+
+    /// Before a member's peer URLs are changed.
+    pub(super) fn check_url_update_invariants(&self, server: ServerId, locked: bool) -> Result<(), InvariantViolation> {
+        match locked {
+            true => Ok(()),
+            false => Err(format!("s{server} gets another peer URL out of its turn")),
+        }
+    }
+
+    /// Before a learner is added, or made a voter.
+    pub(super) fn check_join_invariants(
+        &mut self,
+        history: usize,
+        survey: &Survey,
+        locked: bool,
+    ) -> Result<(), InvariantViolation> {
+        if !locked {
+            return Err("a member is added or promoted by who has no turn".to_owned());
+        }
+        let list = self.cluster_histories[history].member_list();
+        if self.is_survey_current(survey) && list.values().filter(|one| !one.is_voter).count() > 1 {
+            return Err("a second learner".to_owned());
+        }
+        Ok(())
+    }
+
+    /// The servers of all members in the list of the cluster that lives.
+    pub(super) fn listed_servers(&self) -> ServerSet {
+        let lives = self
+            .cluster_histories
+            .iter()
+            .filter(|of| of.ever_had_leader && !of.is_defunct);
+        lives
+            .flat_map(|of| of.member_list().values())
+            .map(|one| one.server)
+            .collect()
+    }
+
+    /// Before a member's data is moved away.
+    pub(super) fn check_data_removal_invariants(&mut self, server: ServerId) -> Result<(), InvariantViolation> {
+        match self.active_membership(server) {
+            Some((history, _)) if self.is_tearing_down => {
+                self.cluster_histories[history].is_defunct = true;
+                Ok(())
+            }
+            Some(_) => Err(format!(
+                "the data of s{server} is moved away, and it is in the member list"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Before a permit is left on a server. Two runs may issue the same one.
+    pub(super) fn check_bootstrap_invariants(
+        &self,
+        token: u32,
+        founders: &PeerPorts,
+    ) -> Result<(), InvariantViolation> {
+        if self.tokens_with_observed_quorum.contains(&token) {
+            return Err("a cluster that had a quorum is founded again".to_owned());
+        }
+        let held = |history: usize| {
+            let mut logs = self.machines.iter().filter_map(|machine| machine.data.as_ref());
+            logs.any(|log| log.history_index == history)
+        };
+        let of = self.cluster_histories.iter().enumerate();
+        let same = |of: &ClusterHistory| of.token == token && of.initial_members == *founders;
+        let mut led = of.filter(|(history, of)| of.ever_had_leader && !of.is_defunct && held(*history) && !same(of));
+        match led.next() {
+            Some((_, of)) => Err(format!(
+                "permits to found are left beside the cluster of {:?}",
+                of.initial_members
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Before views are written. `look`: the observed state of the servers. `previous`: the cluster's previous servers.
+    pub(super) fn check_view_write_invariants(
+        &mut self,
+        change: &ClusterChange,
+        look: Option<&ObservedFleet>,
+        permits: bool,
+        previous: Option<&ServerSet>,
+    ) -> Result<(), InvariantViolation> {
+        let leaving: ServerSet = previous
+            .into_iter()
+            .flatten()
+            .copied()
+            .filter(|server| !change.servers.contains_key(&format!("s{server}")))
+            .collect();
+        // A server without data may leave while no quorum answers. Its member never started, or can't come back.
+        let holds_data = |server: &&ServerId| self.machines[**server].data.is_some();
+        if let Some(server) = self.listed_servers().intersection(&leaving).find(holds_data) {
+            return Err(format!(
+                "s{server} leaves the map, and its member is in the member list"
+            ));
+        }
+        let Some(look) = look else {
+            let known = !permits
+                && leaving.is_empty()
+                && change.new_or_moved_servers.is_empty()
+                && change.servers_with_new_peer_port.is_empty();
+            return known
+                .then_some(())
+                .ok_or("views are written before the servers were observed".to_owned());
+        };
+        for (name, seen) in &look.desired_servers {
+            let Ok(seen) = seen else {
+                if permits {
+                    return Err(format!("permits are left, and {name} was not reached"));
+                }
+                continue;
+            };
+            if seen.machine.member_name.as_ref().is_some_and(|member| member != name) {
+                return Err(format!(
+                    "views lead to the machine of {:?} for {name}",
+                    seen.machine.member_name
+                ));
+            }
+            let is_clean = seen.contents.member_data_dir.is_none() && !seen.member_is_running;
+            if permits && !is_clean {
+                return Err(format!("permits are left, and {name} holds data"));
+            }
+            let tried = (change.new_or_moved_servers.contains(name) && is_clean)
+                || change.servers_with_new_peer_port.contains(name);
+            if tried && !seen.contents.ports_in_use.is_empty() {
+                return Err(format!("the port of {name} is taken, and its view is written"));
+            }
+        }
+        if permits {
+            self.count_event("permits");
+            self.count_event(if self.bootstraps_from_snapshot {
+                "founded from a snapshot"
+            } else {
+                "founded empty"
+            });
+        }
+        Ok(())
+    }
+
+    /// Notes what came of a change of the cluster.
+    pub(super) fn record_cluster_outcome(&mut self, done: &ClusterOutcome<()>) {
+        self.log_event(|| format!("cluster: {:?}, not written: {:?}", done.error, done.failed_writes));
+        match &done.error {
+            Some(ReconcileClusterError::ServerRemovalRefused(_)) => self.count_event("kept in the map"),
+            Some(ReconcileClusterError::WrongServerLocations(_)) => self.count_event("misplaced"),
+            Some(ReconcileClusterError::NewPathClosed(_)) => self.count_event("closed path refused"),
+            Some(ReconcileClusterError::QuorumOnOldMachines(_)) => self.count_event("empty machines refused"),
+            Some(ReconcileClusterError::PreflightFailed) => self.count_event("port taken"),
+            _ => {}
+        }
+    }
+}
