@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use terraform_provider_etcd::fleet::run_notes;
-use terraform_provider_etcd::plugin::serve::{About, serve};
+use terraform_provider_etcd::plugin::serve::{ProviderInfo, serve};
 use terraform_provider_etcd::provider;
 
 fn main() -> ExitCode {
-    let about = About {
+    let about = ProviderInfo {
         source: "crossnet/etcd",
         version: env!("CARGO_PKG_VERSION"),
     };

@@ -35,7 +35,9 @@ use crate::config::refusals::stops_destroy;
 use crate::config::ssh_settings::{ConfigError, SSH, SshConfig};
 use crate::fleet::servers::connections::{CaKeysModel, Connections};
 use crate::fleet::{command, run_notes};
-use crate::plugin::block::{Action, Context, DataSource, Deferral, Ephemeral, Function, List, Provider, Resource};
+use crate::plugin::block::{
+    Action, Context, DataSource, Deferral, EphemeralResource, Function, ListResource, Provider, Resource,
+};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
@@ -43,7 +45,7 @@ use crate::plugin::value::{Value, from_value};
 #[must_use]
 pub fn provider() -> impl Provider {
     let connections = Arc::new(Connections::default());
-    Etcd {
+    EtcdProvider {
         resources: vec![
             Box::new(ServerResource::new(Arc::clone(&connections))),
             Box::new(ClusterResource::new(Arc::clone(&connections))),
@@ -78,12 +80,12 @@ pub fn provider() -> impl Provider {
             Box::new(Restart::new(Arc::clone(&connections))),
             Box::new(Snapshot::new(Arc::clone(&connections))),
         ],
-        ephemerals: vec![
+        ephemeral_resources: vec![
             Box::new(ClientCertificate::new(Arc::clone(&connections))),
             Box::new(Tunnel::new(Arc::clone(&connections))),
             Box::new(K3sKubeconfig::new(Arc::clone(&connections))),
         ],
-        lists: vec![Box::new(Clusters::new(
+        list_resources: vec![Box::new(Clusters::new(
             Arc::clone(&connections),
             Box::new(ClusterResource::new(Arc::clone(&connections))),
         ))],
@@ -91,18 +93,18 @@ pub fn provider() -> impl Provider {
     }
 }
 
-struct Etcd {
+struct EtcdProvider {
     connections: Arc<Connections>,
     resources: Vec<Box<dyn Resource>>,
     data_sources: Vec<Box<dyn DataSource>>,
     functions: Vec<Box<dyn Function>>,
     actions: Vec<Box<dyn Action>>,
-    ephemerals: Vec<Box<dyn Ephemeral>>,
-    lists: Vec<Box<dyn List>>,
+    ephemeral_resources: Vec<Box<dyn EphemeralResource>>,
+    list_resources: Vec<Box<dyn ListResource>>,
 }
 
 #[async_trait]
-impl Provider for Etcd {
+impl Provider for EtcdProvider {
     fn schema(&self) -> Schema {
         Schema {
             version: 0,
@@ -112,13 +114,13 @@ impl Provider for Etcd {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        ssh_config(config).and_then(Result::err).into_iter().collect()
+        decode_ssh_config(config).and_then(Result::err).into_iter().collect()
     }
 
     async fn configure(&self, context: &Context, config: &Value) -> Diagnostics {
         self.connections
             .configure_stores(crate::config::provider::stores(config, context.stop.clone()));
-        let Some(ssh) = ssh_config(config) else {
+        let Some(ssh) = decode_ssh_config(config) else {
             // Known only after apply: blocks say so if they need a server before.
             return Diagnostics::new();
         };
@@ -136,7 +138,7 @@ impl Provider for Etcd {
                 let allowed = allows_unreachable(config);
                 self.connections
                     .configure(ssh, authorities, allowed, context.stop.clone());
-                faults.map_or_else(Diagnostics::new, |error| invalid(&error).into())
+                faults.map_or_else(Diagnostics::new, |error| ssh_config_diagnostic(&error).into())
             }
             (Err(diagnostic), _) => diagnostic.into(),
             (_, Err(error)) => Diagnostic::error("Invalid certificate_authorities", error.to_string())
@@ -145,15 +147,15 @@ impl Provider for Etcd {
         }
     }
 
-    fn defers(&self) -> Option<Deferral> {
+    fn deferral(&self) -> Option<Deferral> {
         self.connections.defers()
     }
 
-    fn new_run(&self) {
+    fn on_new_run(&self) {
         self.connections.new_run();
     }
 
-    fn refreshes(&self) {
+    fn on_refresh(&self) {
         run_notes::note_refresh();
     }
 
@@ -175,8 +177,8 @@ impl Provider for Etcd {
         &self.data_sources
     }
 
-    fn ephemerals(&self) -> &[Box<dyn Ephemeral>] {
-        &self.ephemerals
+    fn ephemeral_resources(&self) -> &[Box<dyn EphemeralResource>] {
+        &self.ephemeral_resources
     }
 
     fn functions(&self) -> &[Box<dyn Function>] {
@@ -187,8 +189,8 @@ impl Provider for Etcd {
         &self.actions
     }
 
-    fn lists(&self) -> &[Box<dyn List>] {
-        &self.lists
+    fn list_resources(&self) -> &[Box<dyn ListResource>] {
+        &self.list_resources
     }
 }
 
@@ -198,7 +200,7 @@ fn allows_unreachable(config: &Value) -> bool {
     config.known(PROVIDER.allow_unreachable()).unwrap_or_else(variable)
 }
 
-fn invalid(error: &ConfigError) -> Diagnostic {
+fn ssh_config_diagnostic(error: &ConfigError) -> Diagnostic {
     let ssh = PROVIDER.ssh().to_path();
     let at = match error {
         ConfigError::KeyText(_) => ssh.join(SSH.private_key()),
@@ -211,7 +213,7 @@ fn invalid(error: &ConfigError) -> Diagnostic {
 }
 
 /// The SSH configuration with the environment; `None` while something in it is unknown.
-fn ssh_config(config: &Value) -> Option<Result<SshConfig, Diagnostic>> {
+fn decode_ssh_config(config: &Value) -> Option<Result<SshConfig, Diagnostic>> {
     let ssh = config.get(PROVIDER.ssh());
     if !ssh.is_wholly_known() {
         return None;
@@ -225,6 +227,6 @@ fn ssh_config(config: &Value) -> Option<Result<SshConfig, Diagnostic>> {
     let parsed = parsed.map_err(|error| unreadable(error.to_string()));
     Some(parsed.and_then(|ssh| {
         ssh.with_environment(|name| std::env::var(name).ok())
-            .map_err(|error| invalid(&error))
+            .map_err(|error| ssh_config_diagnostic(&error))
     }))
 }

@@ -6,7 +6,7 @@ use strum::VariantNames as _;
 
 use crate::{backend, blocks, config, core, etcd, fleet, plugin};
 
-const CODES: &[&[&str]] = &[
+const DIAGNOSTIC_CODES: &[&[&str]] = &[
     core::access::AccessRefusal::VARIANTS,
     blocks::access::warnings::Warning::VARIANTS,
     blocks::ephemeral::tunnel::warnings::Warning::VARIANTS,
@@ -60,7 +60,7 @@ const CODES: &[&[&str]] = &[
 ];
 
 /// Users get the code of the refusal inside these variants, or that of a warning.
-const NEVER_SHOWN: &[&str] = &[
+const CODES_NEVER_SHOWN: &[&str] = &[
     "action-refused",
     "change-founding",
     "change-vacating",
@@ -78,8 +78,8 @@ fn the_page_lists_exactly_the_codes() {
         .lines()
         .filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
     let listed = cells.flat_map(|(codes, _)| codes.split("`, `"));
-    let listed: BTreeSet<&str> = listed.chain(NEVER_SHOWN.iter().copied()).collect();
-    let codes: BTreeSet<&str> = CODES.concat().into_iter().collect();
+    let listed: BTreeSet<&str> = listed.chain(CODES_NEVER_SHOWN.iter().copied()).collect();
+    let codes: BTreeSet<&str> = DIAGNOSTIC_CODES.concat().into_iter().collect();
     let (new, gone) = (&codes - &listed, &listed - &codes);
     assert!(new.is_empty(), "docs/guides/codes.md lacks {new:?}");
     assert!(gone.is_empty(), "{gone:?} must stay: users may rely on them");

@@ -336,7 +336,7 @@ fn each_foreign_program_has_one_reader_of_its_messages() {
         "blocks/resource/member/drift/sentences.rs",
         "core/topology/dial_result.rs",
         "etcd/api/reason.rs",
-        "host/carried.rs",
+        "host/shell_tunnel.rs",
         "host/framing.rs",
         "host/ssh/libssh2/reason.rs",
     ];

@@ -195,7 +195,7 @@ fn pages_show_the_examples_as_they_are() {
     for resource in provider.resources() {
         let name = resource.name();
         // A resource without an identity can't be imported.
-        let examples = match resource.identity().is_empty() {
+        let examples = match resource.identity_attributes().is_empty() {
             true => &["resource.tf"][..],
             false => &["resource.tf", "import-by-identity.tf", "import.sh"],
         };
@@ -220,10 +220,10 @@ fn pages_show_the_examples_as_they_are() {
     for one in provider.actions() {
         add("actions", one.name(), "action.tf");
     }
-    for one in provider.ephemerals() {
+    for one in provider.ephemeral_resources() {
         add("ephemeral-resources", one.name(), "ephemeral-resource.tf");
     }
-    for one in provider.lists() {
+    for one in provider.list_resources() {
         add("list-resources", one.name(), "list-resource.tfquery.hcl");
     }
     for function in provider.functions() {

@@ -109,7 +109,7 @@ fn root_never_runs_a_binary_for_its_version() {
 fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
     let allowed = [
         "host/init.rs",
-        "host/init/by_hand.rs",
+        "host/init/manual_commands.rs",
         "host/init/openrc.sh",
         "host/init/openrc/state.sh",
         "host/init/packaged.sh",
@@ -138,7 +138,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
         "/run/openrc",
     ];
     only_in(
-        "use host/init.rs, or host/init/by_hand.rs for advice",
+        "use host/init.rs, or host/init/manual_commands.rs for advice",
         &allowed,
         |line| marks.iter().any(|mark| line.contains(mark)),
     );
@@ -192,7 +192,7 @@ fn only_one_module_knows_the_hosts_file() {
 /// The exception is a command for the user.
 #[test]
 fn settings_are_read_by_one_function() {
-    only_in("use host/init/units.sh", &["host/init/by_hand.rs"], |line| {
+    only_in("use host/init/units.sh", &["host/init/manual_commands.rs"], |line| {
         ["^ExecStart=", "^User=", "^OnCalendar=", "^Before="]
             .iter()
             .any(|key| line.contains(key))

@@ -15,6 +15,6 @@ pub fn now() -> OffsetDateTime {
 }
 
 /// Zero, if the clock is set to a time before 1970.
-pub fn since_1970() -> Duration {
+pub fn since_unix_epoch() -> Duration {
     system_time().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }

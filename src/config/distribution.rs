@@ -1,6 +1,6 @@
 //! The words that differ between etcd as a service of its own and the etcd in k3s.
 
-use crate::host::by_hand;
+use crate::host::manual_commands;
 
 /// `etcdctl` as a client of the etcd in the k3s on the same server. k3s does not bring that program.
 const K3S_ETCDCTL: &str = "etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/var/lib/rancher/k3s/server/tls/etcd/server-ca.crt \
@@ -102,8 +102,8 @@ impl Distribution {
     /// The command that stops a member of the cluster with this name.
     pub(crate) fn stop(self, cluster: &str) -> String {
         match self {
-            Self::Etcd => by_hand::stop_member(&format!("etcd-{cluster}")),
-            Self::K3s => by_hand::stop("k3s"),
+            Self::Etcd => manual_commands::stop_member(&format!("etcd-{cluster}")),
+            Self::K3s => manual_commands::stop("k3s"),
         }
     }
 
@@ -120,7 +120,7 @@ impl Distribution {
             Self::Etcd => "see the guide \"When the database is full\".".to_owned(),
             Self::K3s => format!(
                 "k3s frees space and disarms the alarm when it starts. Run `{}` on one server at a time.",
-                by_hand::restart("k3s")
+                manual_commands::restart("k3s")
             ),
         }
     }

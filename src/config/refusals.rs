@@ -251,6 +251,6 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 Diagnostic::error(summary, detail).at(CLUSTER.servers())
             }
         };
-        error.coded(Some(code))
+        error.with_default_code(Some(code))
     }
 }

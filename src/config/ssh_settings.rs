@@ -13,7 +13,7 @@ use crate::config::schema::server::SERVER;
 pub use crate::config::schema::server::{BastionOverrides, SshOverrides};
 use crate::host::platform::{system_known_hosts, with_home};
 use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, Sudo, Target};
-use crate::input::{self, Flaw};
+use crate::input::{self, KeyTextError};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use openssh::{HostQuery, HostSettings, Jump};
@@ -48,8 +48,8 @@ impl ShownKeys {
     pub fn from_host(host: &Host) -> Self {
         let bastion = host.target().bastion.as_deref().zip(host.bastion_key());
         Self {
-            server: host.host_key().line(),
-            bastion: bastion.map(|(at, key)| format!("{} {}", at.known_name(), key.line())),
+            server: host.host_key().to_openssh_line(),
+            bastion: bastion.map(|(at, key)| format!("{} {}", at.known_hosts_name(), key.to_openssh_line())),
             machine: None,
         }
     }
@@ -94,8 +94,8 @@ pub enum ConfigError {
         variable: &'static str,
     },
     /// The text of the private key is damaged in a usual way.
-    #[error("ssh.private_key (or ETCD_SSH_PRIVATE_KEY) can't be read: {0}{hint}", hint = if *.0 == Flaw::Path { ", or set ssh.private_key_file" } else { "" })]
-    KeyText(Flaw),
+    #[error("ssh.private_key (or ETCD_SSH_PRIVATE_KEY) can't be read: {0}{hint}", hint = if *.0 == KeyTextError::PathInsteadOfContents { ", or set ssh.private_key_file" } else { "" })]
+    KeyText(KeyTextError),
     /// An attribute or environment variable has a value that it can't have.
     #[error("{name} is {value:?}, which is {problem}")]
     Value {
@@ -196,15 +196,15 @@ impl SshConfig {
             ),
             (SSH.config_file(), "ETCD_SSH_CONFIG_FILE", &self.config_file),
         ] {
-            if path.as_deref().is_some_and(input::is_no_path) {
+            if path.as_deref().is_some_and(input::resembles_file_contents) {
                 let name = Box::new(name);
                 return Err(ConfigError::NoPath { name, variable });
             }
         }
         // With another credential the login may work all the same, and only its error names the flaw.
         let is_alone = self.private_key_file.is_none() && self.password.is_none() && self.config_file.is_none();
-        match self.private_key.as_deref().and_then(input::flaw) {
-            Some(flaw) if flaw != Flaw::Empty && is_alone && self.agent != Some(true) => {
+        match self.private_key.as_deref().and_then(input::diagnose_key_text) {
+            Some(flaw) if flaw != KeyTextError::Empty && is_alone && self.agent != Some(true) => {
                 Err(ConfigError::KeyText(flaw))
             }
             _ => self.bastion.as_deref().map_or(Ok(()), Self::check_paths_and_key),
@@ -247,8 +247,8 @@ impl SshConfig {
                 let host = theirs.host.or(merged.host.clone()).unwrap_or_default();
                 let key = theirs.host_key.or(key_of_provider);
                 let mut bastion = merged.machine(host, theirs.port, theirs.user, key, 1)?;
-                bastion.sudo = Sudo::No;
-                bastion.key_origin.is_bastion_key = true;
+                bastion.sudo = Sudo::Disabled;
+                bastion.host_key_origin.is_bastion_key = true;
                 pin_bastion(&mut bastion, pins.bastion)?;
                 Some(Box::new(bastion))
             }
@@ -256,7 +256,7 @@ impl SshConfig {
         let host = own.host.clone().unwrap_or_else(|| address.to_owned());
         let key = own.host_key.clone().or_else(|| pins.server.map(str::to_owned));
         let mut target = self.machine(host, own.port, own.user.clone(), key, 0)?;
-        target.key_origin.is_in_state = own.host_key.is_none();
+        target.host_key_origin.is_pinned_in_state = own.host_key.is_none();
         if bastion.is_some() {
             target.bastion = bastion;
             target.proxy_command = None;
@@ -280,8 +280,8 @@ impl SshConfig {
             // Only the machine before the server is pinned in a state.
             hop.host_key_checking = self.host_key_checking.clone().filter(|_| is_last && so_far == 0);
             let mut machine = hop.machine(jump.host.clone(), jump.port, jump.user.clone(), None, so_far + 1)?;
-            machine.sudo = Sudo::No;
-            machine.key_origin.is_bastion_key = true;
+            machine.sudo = Sudo::Disabled;
+            machine.host_key_origin.is_bastion_key = true;
             if position > 0 {
                 machine.bastion = reached.take();
                 machine.proxy_command = None;
@@ -375,14 +375,14 @@ impl SshConfig {
         target.credentials = credentials;
         target.bastion = self.jumps(&said.jumps, jumps)?;
         target.proxy_command = said.proxy_command;
-        target.known_as = said.known_as;
-        target.key_origin.file_is_named = self.known_hosts_file.is_some();
-        target.keep_alive = duration(self.keep_alive.as_deref(), KEEP_ALIVE);
+        target.host_key_alias = said.known_as;
+        target.host_key_origin.known_hosts_is_explicit = self.known_hosts_file.is_some();
+        target.keep_alive_interval = duration(self.keep_alive.as_deref(), KEEP_ALIVE);
         let sudo = self.sudo.clone().unwrap_or_default();
         target.sudo = if sudo.enabled == Some(false) {
-            Sudo::No
+            Sudo::Disabled
         } else {
-            Sudo::Yes {
+            Sudo::Enabled {
                 password: sudo.password.or_else(|| self.password.clone()).map(Secret::new),
             }
         };
@@ -401,9 +401,9 @@ fn pin_bastion(bastion: &mut Target, line: Option<&str>) -> Result<(), ConfigErr
             problem: "not a known_hosts line, such as \"bastion.example.com ssh-ed25519 AAAA…\"",
         });
     };
-    if name == bastion.known_name() {
-        bastion.key_origin.is_in_state = bastion.host_keys.pinned().is_none();
-        bastion.host_keys.pin_if_open(key);
+    if name == bastion.known_hosts_name() {
+        bastion.host_key_origin.is_pinned_in_state = bastion.host_key_policy.pinned().is_none();
+        bastion.host_key_policy.pin_if_unset(key);
     }
     Ok(())
 }

@@ -399,7 +399,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::ServerNotObserved { name, what, error } => {
                 let summary = format!("The state of server {name} could not be read");
-                Diagnostic::warning(code, summary, format!("{what} {error}")).at(CLUSTER.servers().entry(name))
+                Diagnostic::warning(code, summary, format!("{what} {error}")).at(CLUSTER.servers().entry_path(name))
             }
             Warning::ServerUnreached { name, what, error } => {
                 let detail = format!(
@@ -429,13 +429,13 @@ impl From<Warning<'_>> for Diagnostic {
                      `terraform apply` repairs and starts them.",
                     stopped.join(", ")
                 );
-                Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(server))
+                Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry_path(server))
             }
             Warning::LinkKeysDue { server } => {
                 let summary = format!("The SSH link keys of server {server} are due for rotation");
                 let detail = "The keys of the SSH links that `outbound_only` servers use are a year old, or their rotation was not finished. `terraform \
                     apply` rotates the keys if it reaches all servers that have links. No other action is needed.";
-                Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(server))
+                Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry_path(server))
             }
             Warning::CaExpired {
                 subject,

@@ -228,7 +228,7 @@ impl Api {
             raft_index: answer.raft_index(),
             raft_applied_index: answer.raft_applied_index(),
             revision: header.map_or(0, etcd_client::ResponseHeader::revision),
-            version: remote_text::name(answer.version()),
+            version: remote_text::sanitize_name(answer.version()),
             storage_minor: versions::parse_minor_version(answer.storage_version()),
             downgrade_minor: answer
                 .downgrade_info()
@@ -237,7 +237,7 @@ impl Api {
             db_size: u64::try_from(answer.db_size()).ok(),
             db_size_in_use: u64::try_from(answer.raft_used_db_size()).ok(),
             is_learner: answer.is_learner(),
-            errors: remote_text::names(answer.errors()),
+            errors: remote_text::sanitize_names(answer.errors()),
         })
     }
 
@@ -411,9 +411,9 @@ impl fmt::Debug for Api {
 fn convert_member(member: &etcd_client::Member) -> Member {
     Member {
         id: member.id(),
-        name: remote_text::name(member.name()),
-        peer_urls: remote_text::names(member.peer_urls()),
-        client_urls: remote_text::names(member.client_urls()),
+        name: remote_text::sanitize_name(member.name()),
+        peer_urls: remote_text::sanitize_names(member.peer_urls()),
+        client_urls: remote_text::sanitize_names(member.client_urls()),
         is_learner: member.is_learner(),
     }
 }

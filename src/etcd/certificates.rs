@@ -24,7 +24,7 @@ use x509_parser::pem::Pem;
 
 use super::version::Minor;
 use crate::core::topology::{ClusterName, Domain, Server, ServerName};
-use crate::input::{flaw, tidy};
+use crate::input::{diagnose_key_text, normalize_whitespace};
 pub use parse::{CertificateInfo, count, ended, have_ended, parse, parse_all};
 pub use revocation::{Serial, revocation_list};
 
@@ -84,7 +84,7 @@ impl PrivateKeyPem {
     /// Takes a text as a private key, however it was saved.
     #[must_use]
     pub fn new(text: String) -> Self {
-        Self(tidy(&text))
+        Self(normalize_whitespace(&text))
     }
 
     /// The text, for the one place that writes it to where it belongs.
@@ -165,13 +165,13 @@ impl Ca {
         }
         let key = KeyPair::from_pem(key_pem.expose()).map_err(|why| CertificateError::UnreadableKey {
             subject: subject.clone(),
-            why: flaw(key_pem.expose()).map_or_else(|| why.to_string(), |flaw| flaw.to_string()),
+            why: diagnose_key_text(key_pem.expose()).map_or_else(|| why.to_string(), |flaw| flaw.to_string()),
         })?;
         if rcgen::PublicKeyData::subject_public_key_info(&key) != info.public_key {
             return Err(CertificateError::OtherKey { subject });
         }
         Ok(Self {
-            cert_pem: tidy(cert_pem),
+            cert_pem: normalize_whitespace(cert_pem),
             key_pem: key_pem.clone(),
             info,
         })

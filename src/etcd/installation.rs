@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::layout::PACKAGE_DATA;
 use crate::host::Output;
-use crate::host::unit::{blocking, unit_path};
+use crate::host::unit::{start_blocking_drop_in, unit_path};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OtherInstallation {
@@ -71,7 +71,7 @@ pub fn drop_in(service: &str, cluster: &str) -> String {
          # If this service started, it would bootstrap an empty cluster with the old addresses and certificates, and clients would write to it.\n\
          # This file stays when the member is removed or destroyed. To lift it, delete it: see \"Undo an adoption\" in the provider's manual."
     );
-    blocking(&drop_in_file(service, cluster), &comment)
+    start_blocking_drop_in(&drop_in_file(service, cluster), &comment)
 }
 
 #[cfg(test)]

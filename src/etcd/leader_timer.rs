@@ -10,9 +10,9 @@ use super::command;
 use super::layout::Layout;
 use crate::core::topology::ClusterName;
 use crate::host::hosts_file;
-use crate::host::sandbox::{Sandbox, Writes};
+use crate::host::sandbox::{Sandbox, WritablePaths};
 use crate::host::shell::quote;
-use crate::host::unit::{MANAGED, Started, Unit, unit_path};
+use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
 
 pub fn timer_name(cluster: &ClusterName) -> String {
     format!("etcd-leader@{cluster}.timer")
@@ -32,7 +32,7 @@ pub fn paths(layout: &Layout) -> [String; 3] {
 pub fn texts(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<String>) -> [String; 3] {
     let (cluster, [file, ..]) = (layout.cluster(), paths(layout));
     let script = format!(
-        "#!/bin/sh\n{MANAGED}\n#leader_networks={}\ncluster={cluster}\npreferred={}\netcdctl={}\nhosts_file={}\n{}",
+        "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\n#leader_networks={}\ncluster={cluster}\npreferred={}\netcdctl={}\nhosts_file={}\n{}",
         serde_json::json!(networks),
         quote(&Vec::from_iter(servers.iter().map(String::as_str)).join(" ")),
         command::file(layout),
@@ -40,17 +40,17 @@ pub fn texts(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<Stri
         include_str!("leader_timer.sh")
     );
     let description = format!("Returns the leadership of the etcd cluster {cluster} to its leader_networks");
-    let service = Unit::service(&description, Started::Finished)
+    let service = Unit::service(&description, StartedWhen::Finished)
         .without_start_limit()
-        .run(format!("/bin/sh {file}"))
-        .log_name("etcd-leader")
-        .quiet()
+        .exec_start(format!("/bin/sh {file}"))
+        .syslog_identifier("etcd-leader")
+        .without_start_stop_logs()
         .without_proxies()
         .sandbox(&Sandbox {
-            writes: Writes::Runtime,
-            sockets: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
+            writable_paths: WritablePaths::RunDir,
+            address_families: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
             ..Sandbox::default()
         });
-    let timer = Unit::timer(description).repeats("10", "10").accuracy("1");
+    let timer = Unit::timer(description).repeat_with_delay("10", "10").accuracy("1");
     [script, service.to_string(), timer.to_string()]
 }

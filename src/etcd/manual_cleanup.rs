@@ -4,8 +4,8 @@
 
 use super::layout::Layout;
 use super::{reconnect, restoring, textfile};
-use crate::host::by_hand;
 use crate::host::hosts_file::{self, watcher};
+use crate::host::manual_commands;
 
 /// The services and timers, with `@` for `@<cluster>`. A timer ends before its service.
 const UNITS: [&str; 10] = [
@@ -34,7 +34,7 @@ fn unit_names_for_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
 pub fn links(name: &str) -> String {
     format!(
         "rm -rf --one-file-system /etc/etcd-links/{name}; {}; rmdir /etc/etcd-links 2>/dev/null && userdel etcd-link",
-        by_hand::remove(&unit_names_for_cluster(&LINK_UNITS, name))
+        manual_commands::remove(&unit_names_for_cluster(&LINK_UNITS, name))
     )
 }
 
@@ -58,15 +58,15 @@ pub fn command(layout: &Layout) -> String {
     format!(
         "{}; {}; {data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {}; \
          ({}; {}) 2>/dev/null || true",
-        by_hand::retire(&[layout.unit_name(), watcher::path_name(cluster)]),
-        by_hand::remove(&unit_names_for_cluster(&UNITS, cluster.as_str())),
+        manual_commands::disable_on_any_init_system(&[layout.unit_name(), watcher::path_unit_name(cluster)]),
+        manual_commands::remove(&unit_names_for_cluster(&UNITS, cluster.as_str())),
         files.join(" "),
         layout.user(),
         reconnect::remove_by_hand(cluster.as_str()),
-        hosts_file::remove_by_hand(cluster),
+        hosts_file::manual_removal_command(cluster),
         links(cluster.as_str()),
-        by_hand::RELOAD,
-        by_hand::reset(&layout.unit_name()),
+        manual_commands::DAEMON_RELOAD,
+        manual_commands::reset_failed(&layout.unit_name()),
     )
 }
 

@@ -43,7 +43,7 @@ pub async fn member_at(
     let connector = TlsConnector::from(Arc::new(configuration));
     let name = ServerName::try_from(names.first()?.clone()).ok()?;
     let handshake = async {
-        let tunnel = from.tcp(&place.ip().to_string(), place.port()).await.ok()?;
+        let tunnel = from.open_tunnel(&place.ip().to_string(), place.port()).await.ok()?;
         // The member refuses us, who show it none. That comes after its own certificate.
         connector.connect(name, tunnel).await.ok().map(drop)
     };
@@ -68,7 +68,7 @@ impl Names for Naming {
 
 fn verifier(authority_pem: &str, names: Naming) -> Option<Verifier<Naming>> {
     let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(crate::input::tidy(authority_pem).as_bytes()) {
+    for certificate in CertificateDer::pem_slice_iter(crate::input::normalize_whitespace(authority_pem).as_bytes()) {
         roots.add(certificate.ok()?).ok()?;
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

@@ -1,14 +1,14 @@
 //! Which version of etcd a program on a server is, without root running what another user could have put there.
 
-use crate::host::{Fragment, PRIVILEGE};
+use crate::host::{Fragment, PRIVILEGE_FUNCTIONS};
 
-/// Shell functions: `version_of`, `version_of_process`, `known_program`, `loose_program`. They need [`PRIVILEGE`](crate::host::PRIVILEGE).
-pub const SCRIPT: Fragment = Fragment::functions(include_str!("program.sh"), &[PRIVILEGE]);
+/// Shell functions: `version_of`, `version_of_process`, `known_program`, `loose_program`. They need [`PRIVILEGE_FUNCTIONS`](crate::host::PRIVILEGE_FUNCTIONS).
+pub const SCRIPT: Fragment = Fragment::functions(include_str!("program.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::PRIVILEGE;
+    use crate::host::PRIVILEGE_FUNCTIONS;
     use std::fs;
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
     use std::os::unix::process::CommandExt as _;
@@ -38,7 +38,7 @@ mod tests {
     }
 
     fn run_shell_for_stdout(text: &str, argument: &Path) -> String {
-        let script = format!("{PRIVILEGE}{SCRIPT}{text}");
+        let script = format!("{PRIVILEGE_FUNCTIONS}{SCRIPT}{text}");
         let ran = Command::new("sh")
             .arg("-euc")
             .arg(script)

@@ -12,8 +12,8 @@ use sha2::{Digest as _, Sha256};
 use super::unit::REFUSED_STATUS;
 use crate::host::sandbox::Sandbox;
 use crate::host::shell::quote;
-use crate::host::unit::{MANAGED, Restart, Started, Unit, unit_path};
-use crate::host::{FileSpec, Fragment, Output, PRIVILEGE, Script, ServiceState};
+use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, RestartPolicy, StartedWhen, Unit, unit_path};
+use crate::host::{FileSpec, Fragment, Output, PRIVILEGE_FUNCTIONS, Script, ServiceState};
 
 /// The shell variable `silence`: the definition of a silent connection, for awk.
 pub const IS_SILENT: Fragment = Fragment::functions(include_str!("reconnect/silence.sh"), &[]);
@@ -21,8 +21,8 @@ pub const IS_SILENT: Fragment = Fragment::functions(include_str!("reconnect/sile
 pub const HAS_SS: Fragment = Fragment::functions(include_str!("reconnect/has_ss.sh"), &[]);
 /// The shell function `remove_reconnect NAME`.
 pub const REMOVE: Fragment = Fragment::functions(include_str!("reconnect/remove.sh"), &[]);
-const INSTALL: Fragment = Fragment::functions(include_str!("reconnect/install.sh"), &[PRIVILEGE]);
-const OBSERVE: Fragment = Fragment::steps(include_str!("reconnect/observe.sh"), &[HAS_SS]);
+const INSTALL: Fragment = Fragment::functions(include_str!("reconnect/install.sh"), &[PRIVILEGE_FUNCTIONS]);
+const OBSERVE: Fragment = Fragment::commands(include_str!("reconnect/observe.sh"), &[HAS_SS]);
 
 /// No cluster's name has an underscore, so this is no member's user.
 const USER: &str = "etcd_reconnect";
@@ -140,7 +140,7 @@ impl Reconnect {
     /// The script and the unit.
     fn texts(&self, watched: &Watched) -> [String; 2] {
         let script = format!(
-            "#!/bin/sh\n{MANAGED}\nfilter={}\nuser={}\nlimit={}\n{IS_SILENT}{}",
+            "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\nfilter={}\nuser={}\nlimit={}\n{IS_SILENT}{}",
             quote(&watched.filter),
             quote(watched.owner.as_deref().unwrap_or_default()),
             watched.limit_ms,
@@ -148,20 +148,20 @@ impl Reconnect {
         );
         let description = format!("Closes silent connections of the etcd cluster {}", self.name);
         // SELinux denies a sandboxed service the change of domain that /bin/sh has.
-        let unit = Unit::service(description, Started::Forked)
+        let unit = Unit::service(description, StartedWhen::Forked)
             .user(USER)
-            .run(format!("/usr/bin/env sh {}", script_file(&self.name)))
-            .restart(Restart::Always, "1")
-            .gives_up_on(REFUSED_STATUS)
-            .log_name("etcd-reconnect")
+            .exec_start(format!("/usr/bin/env sh {}", script_file(&self.name)))
+            .restart(RestartPolicy::Always, "1")
+            .no_restart_on_exit_status(REFUSED_STATUS)
+            .syslog_identifier("etcd-reconnect")
             .without_own_slice()
-            .grants("CAP_NET_ADMIN")
+            .ambient_capabilities("CAP_NET_ADMIN")
             .sandbox(&Sandbox {
                 capabilities: "CAP_NET_ADMIN",
-                sockets: "AF_NETLINK AF_UNIX",
+                address_families: "AF_NETLINK AF_UNIX",
                 ..Sandbox::default()
             })
-            .at_boot();
+            .start_at_boot();
         [script, unit.to_string()]
     }
 

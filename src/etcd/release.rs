@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::layout::ServerPath;
 use super::version::{Minor, Version};
-use crate::host::{DOWNLOAD, Fragment};
+use crate::host::{DOWNLOAD_FUNCTION, Fragment};
 
 /// Where the etcd project publishes its releases.
 pub const OFFICIAL_BASE: &str = "https://github.com/etcd-io/etcd/releases/download";
@@ -118,8 +118,8 @@ pub fn programs(version: &Version) -> &'static [&'static str] {
 /// It prints `unchanged` if `FOLDER` already came from an archive with this sum, else fetches it, checks it before it
 /// is unpacked, puts the programs into `FOLDER` in one rename, and prints `changed`. An empty `SHA256` means the
 /// archive's line in `SHA256SUMS` beside it, which takes an `https` address. If it fails, a sentence on standard error says why. The
-/// programs may be at the top of the archive, or in one folder. It needs [`DOWNLOAD`](crate::host::DOWNLOAD).
-pub const FETCH: Fragment = Fragment::functions(include_str!("release/fetch.sh"), &[DOWNLOAD]);
+/// programs may be at the top of the archive, or in one folder. It needs [`DOWNLOAD_FUNCTION`](crate::host::DOWNLOAD_FUNCTION).
+pub const FETCH: Fragment = Fragment::functions(include_str!("release/fetch.sh"), &[DOWNLOAD_FUNCTION]);
 
 /// The arguments of `fetch_etcd` for an archive of this version, not yet quoted for a shell.
 #[must_use]

@@ -2,10 +2,10 @@
 
 use super::version::{Minor, Version};
 use crate::core::topology::ClusterName;
-use crate::host::{Fragment, Output, PRIVILEGE};
+use crate::host::{Fragment, Output, PRIVILEGE_FUNCTIONS};
 
 /// The shell functions `made_for MEMBER_FOLDER` and `tell_made_for DATA`.
-pub const MADE_FOR: Fragment = Fragment::functions(include_str!("restoring/made_for.sh"), &[PRIVILEGE]);
+pub const MADE_FOR: Fragment = Fragment::functions(include_str!("restoring/made_for.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// The token of the cluster that a member's data was restored for, from the answer of `tell_made_for`.
 #[must_use]
@@ -79,7 +79,8 @@ pub fn can_bump(version: &Version) -> bool {
 }
 
 /// The shell function `tell_database_status`.
-pub const DATABASE_STATUS: Fragment = Fragment::functions(include_str!("restoring/database_status.sh"), &[PRIVILEGE]);
+pub const DATABASE_STATUS: Fragment =
+    Fragment::functions(include_str!("restoring/database_status.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// The revision in the answer of `tell_database_status`.
 #[must_use]
@@ -90,7 +91,8 @@ pub fn database_revision(output: &Output) -> Option<i64> {
 }
 
 /// The shell function `restore_data`, which makes a member's data in the folder `restoring` of its data directory. The script documents its inputs.
-pub const RESTORE_DATA: Fragment = Fragment::functions(include_str!("restoring/restore_data.sh"), &[PRIVILEGE]);
+pub const RESTORE_DATA: Fragment =
+    Fragment::functions(include_str!("restoring/restore_data.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 #[cfg(test)]
 mod tests {

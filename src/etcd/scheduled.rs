@@ -11,9 +11,9 @@ use super::snapshot::name;
 use super::version::Version;
 use super::{program, restoring, textfile};
 use crate::core::topology::ClusterName;
-use crate::host::sandbox::{Programs, Sandbox, Writes};
-use crate::host::unit::{MANAGED, Started, Unit, unit_path};
-use crate::host::{DISK, PRIVILEGE, SERVICE_STATE};
+use crate::host::sandbox::{AllowedPrograms, Sandbox, WritablePaths};
+use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
+use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTION};
 use bucket::Bucket;
 
 /// How many mebibytes are left free on the disk.
@@ -126,13 +126,13 @@ pub fn timer(cluster: &ClusterName, schedule: &str) -> String {
     Unit::timer(format!(
         "Snapshots of the etcd cluster {cluster}, from this server's member"
     ))
-    .calendar(schedule)
-    .note("# A member that sends a snapshot has more to do than the others: they are not to do it all at once.")
+    .on_calendar(schedule)
+    .comment("# A member that sends a snapshot has more to do than the others: they are not to do it all at once.")
     .random_delay("60")
     .accuracy("1")
-    .note("# One that was missed while the server was off is made up for.")
-    .catches_up()
-    .starts(&service_name(cluster))
+    .comment("# One that was missed while the server was off is made up for.")
+    .catch_up_missed_runs()
+    .triggers_service(&service_name(cluster))
     .to_string()
 }
 
@@ -141,17 +141,17 @@ pub fn timer(cluster: &ClusterName, schedule: &str) -> String {
 pub fn service(layout: &Layout, what: &Scheduled) -> String {
     let (cluster, writable) = (layout.cluster(), what.writable());
     let description = format!("Snapshot of the etcd cluster {cluster}, from this server's member");
-    let mut unit = Unit::service(description, Started::Finished)
+    let mut unit = Unit::service(description, StartedWhen::Finished)
         .documentation("https://etcd.io/docs/")
         .after(&[&layout.unit_name()]);
     if what.bucket.is_some() {
         unit = unit.wants(&[&bucket::service_name(cluster)]);
     }
-    unit.needs_mounted(&what.directory)
+    unit.requires_mounts_for(&what.directory)
         .without_start_limit()
-        .run(format!("/bin/sh {}", script_file(layout)))
+        .exec_start(format!("/bin/sh {}", script_file(layout)))
         .start_timeout("1h")
-        .log_name("etcd-snapshot")
+        .syslog_identifier("etcd-snapshot")
         .low_priority()
         .without_proxies()
         .sandbox(&sandbox(&writable, Some(tools(what))))
@@ -161,12 +161,12 @@ pub fn service(layout: &Layout, what: &Scheduled) -> String {
 /// The sandbox of the services that take and copy snapshots.
 pub(crate) fn sandbox<'a>(writable: &'a [&'a str], tools: Option<&'a str>) -> Sandbox<'a> {
     Sandbox {
-        writes: Writes::Folders(writable),
-        programs: Some(Programs {
-            note: None,
+        writable_paths: WritablePaths::Dirs(writable),
+        allowed_programs: Some(AllowedPrograms {
+            unit_file_comment: None,
             allows_system_programs: true,
-            own: tools,
-            never_from: writable,
+            extra_path: tools,
+            no_exec_dirs: writable,
         }),
         ..Sandbox::default()
     }
@@ -196,7 +196,7 @@ pub fn script(layout: &Layout, what: &Scheduled) -> String {
     }
     format!(
         "#!/bin/sh
-{MANAGED}
+{MANAGED_BY_TERRAFORM_HEADER}
 cluster={}
 unit={}
 directory={}
@@ -206,7 +206,7 @@ endpoint={}
 pki={pki}
 tools={tools}
 reader={}
-{DISK}{PRIVILEGE}{SERVICE_STATE}{}{}{first}{}{after}",
+{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{SERVICE_STATE_FUNCTION}{}{}{first}{}{after}",
         layout.cluster(),
         layout.unit_name(),
         what.directory,

@@ -12,9 +12,11 @@ use super::layout::{Layout, ServerPath};
 use super::release::Arch;
 use super::version::{Minor, Version};
 use super::wal::HAS_LOG;
-use crate::host::sandbox::{Programs, Sandbox, Writes};
-use crate::host::unit::{CLOCK, MANAGED, NETWORK, Restart, Started, Unit};
-use crate::host::{DISK, PRIVILEGE, hosts_file};
+use crate::host::sandbox::{AllowedPrograms, Sandbox, WritablePaths};
+use crate::host::unit::{
+    MANAGED_BY_TERRAFORM_HEADER, NETWORK_ONLINE_TARGET, RestartPolicy, StartedWhen, TIME_SYNC_TARGET, Unit,
+};
+use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, hosts_file};
 
 /// The exit status of a refused start (`EX_CONFIG`).
 pub const REFUSED_STATUS: u8 = 78;
@@ -39,22 +41,22 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     } else {
         ""
     };
-    let mut unit = Unit::service(format!("etcd member of the cluster {cluster}"), Started::Executed)
+    let mut unit = Unit::service(format!("etcd member of the cluster {cluster}"), StartedWhen::Executed)
         .documentation("https://etcd.io/docs/")
-        .wants(&[NETWORK])
-        .after(&[NETWORK, CLOCK])
-        .needs_mounted(data.as_str())
+        .wants(&[NETWORK_ONLINE_TARGET])
+        .after(&[NETWORK_ONLINE_TARGET, TIME_SYNC_TARGET])
+        .requires_mounts_for(data.as_str())
         .without_start_limit()
         .user(&user)
         .group(&user)
-        .prepare_as_root(format!("/bin/sh {guard} prepare"))
-        .run(format!("/bin/sh {guard} run {binary}"))
-        .runtime_folder(format!("etcd-{cluster}"))
-        .restart(Restart::OnFailure, "2")
-        .gives_up_on(REFUSED_STATUS)
+        .exec_start_pre_as_root(format!("/bin/sh {guard} prepare"))
+        .exec_start(format!("/bin/sh {guard} run {binary}"))
+        .runtime_directory(format!("etcd-{cluster}"))
+        .restart(RestartPolicy::OnFailure, "2")
+        .no_restart_on_exit_status(REFUSED_STATUS)
         .stop_timeout("30")
-        .open_files(65536)
-        .note("# Peers are dialled directly: a proxy would make every view the proxy's.")
+        .max_open_files(65536)
+        .comment("# Peers are dialled directly: a proxy would make every view the proxy's.")
         .without_proxies();
     // 3.4 doesn't start elsewhere without being told that this is meant.
     if spec.version.minor() == Minor::V3_4 && spec.arch != Arch::Amd64 {
@@ -62,23 +64,23 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     }
     let sandbox = Sandbox {
         capabilities,
-        hidden: None,
-        writes: Writes::Folders(&[data.as_str()]),
-        programs: Some(Programs {
-            note: Some(
+        inaccessible_dir: None,
+        writable_paths: WritablePaths::Dirs(&[data.as_str()]),
+        allowed_programs: Some(AllowedPrograms {
+            unit_file_comment: Some(
                 "# The shell becomes etcd, which may need libraries: nothing else is run here, and above all nothing that etcd wrote itself.",
             ),
             allows_system_programs: false,
-            own: Some(binary.as_str()),
-            never_from: &[data.as_str(), run.as_str()],
+            extra_path: Some(binary.as_str()),
+            no_exec_dirs: &[data.as_str(), run.as_str()],
         }),
         removes_ipc: true,
-        sockets: "AF_INET AF_INET6 AF_UNIX AF_NETLINK",
+        address_families: "AF_INET AF_INET6 AF_UNIX AF_NETLINK",
     };
-    unit.paragraph()
-        .grants(capabilities)
+    unit.blank_line()
+        .ambient_capabilities(capabilities)
         .sandbox(&sandbox)
-        .at_boot()
+        .start_at_boot()
         .to_string()
 }
 
@@ -88,7 +90,7 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
 pub fn guard(layout: &Layout) -> String {
     format!(
         "#!/bin/sh
-{MANAGED}
+{MANAGED_BY_TERRAFORM_HEADER}
 cluster={}
 etc={}
 run={}
@@ -97,14 +99,14 @@ user={}
 refused={REFUSED_STATUS}
 hosts_file={}
 rest=5
-{DISK}{PRIVILEGE}{HAS_LOG}{}{}",
+{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{HAS_LOG}{}{}",
         layout.cluster(),
         layout.etc_dir(),
         layout.run_dir(),
         layout.data_dir(),
         layout.user(),
         hosts_file::PATH,
-        hosts_file::EDIT,
+        hosts_file::EDIT_HOSTS_FUNCTION,
         include_str!("unit/guard.sh")
     )
 }

@@ -23,7 +23,7 @@ use crate::fleet::scripts::WHOLE_KEY;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, StepError, on_each};
 use crate::fleet::servers::ports;
-use crate::host::{FileSpec, Fragment, Host, MOUNTS, PRIVILEGE, RunError, Script, remote_text};
+use crate::host::{FileSpec, Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, remote_text};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 pub(crate) use down::note;
@@ -32,11 +32,14 @@ use files::{
 };
 
 /// The script that removes links from a server.
-const FORGET: Fragment = Fragment::functions(include_str!("links/forget.sh"), &[MOUNTS]);
+const FORGET: Fragment = Fragment::functions(include_str!("links/forget.sh"), &[MOUNT_FUNCTIONS]);
 const KEYS_DUE: &str = include_str!("links/keys_due.sh");
-const DAMAGED: Fragment = Fragment::steps(include_str!("links/damaged.sh"), &[WHOLE_KEY]);
-const KEYS: Fragment = Fragment::steps(include_str!("links/keys.sh"), &[PRIVILEGE, WHOLE_KEY, ports::SCRIPT]);
-const AWAIT: Fragment = Fragment::steps(include_str!("links/await.sh"), &[PRIVILEGE]);
+const DAMAGED: Fragment = Fragment::commands(include_str!("links/damaged.sh"), &[WHOLE_KEY]);
+const KEYS: Fragment = Fragment::commands(
+    include_str!("links/keys.sh"),
+    &[PRIVILEGE_FUNCTIONS, WHOLE_KEY, ports::SCRIPT],
+);
+const AWAIT: Fragment = Fragment::commands(include_str!("links/await.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 pub(crate) struct Linking<'a> {
     pub connections: &'a Connections,
@@ -238,15 +241,15 @@ impl Linking<'_> {
             .set("cluster", self.name())
             .set("generation", format!("({})", self.rotation.unwrap_or_default()))
             .set("switch", if switch { "yes" } else { "" })
-            .include(PRIVILEGE)
+            .include(PRIVILEGE_FUNCTIONS)
             .set("link_port", self.traffic.relay_port().to_string())
             .include(ports::SCRIPT)
             .line(KEYS_DUE)
             .include(KEYS);
         let output = host.run_checked(&script).await?;
-        let mut known = keys_in(output.text("let-in").unwrap_or_default(), TrustFile::LetIn);
+        let mut known = keys_in(output.multiline_value("let-in").unwrap_or_default(), TrustFile::LetIn);
         known.append(&mut keys_in(
-            output.text("believed").unwrap_or_default(),
+            output.multiline_value("believed").unwrap_or_default(),
             TrustFile::Believed,
         ));
         Ok(Keys {
@@ -254,7 +257,7 @@ impl Linking<'_> {
             host_key: output.values("host_key").filter_map(public_key).take(2).collect(),
             known,
             port_holder: ports::read(&output).pop().map(|(_, process)| process),
-            lacks: output.value("lacks").map(remote_text::name),
+            lacks: output.value("lacks").map(remote_text::sanitize_name),
         })
     }
 

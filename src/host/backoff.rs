@@ -8,43 +8,49 @@ use tokio::time::Instant;
 use super::errors::ConnectError;
 
 /// How long a machine is dialled as often as callers ask.
-const EAGER: Duration = Duration::from_secs(30);
+const UNTHROTTLED_PERIOD: Duration = Duration::from_secs(30);
 /// The time between two dials after that.
-const PAUSE: Duration = Duration::from_secs(15);
+const THROTTLED_DIAL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The dials that a machine has rejected in a row.
 #[derive(Default)]
-pub(super) struct Backoff(Option<Rejected>);
+pub(super) struct Backoff(Option<RejectionStreak>);
 
-struct Rejected {
-    first: Instant,
-    last: Instant,
-    error: ConnectError,
+struct RejectionStreak {
+    first_rejected_at: Instant,
+    last_rejected_at: Instant,
+    last_error: ConnectError,
 }
 
 impl Backoff {
     /// The last error, if it is too early for another dial.
-    pub(super) fn check(&self, now: Instant) -> Result<(), ConnectError> {
+    pub(super) fn check_may_dial(&self, now: Instant) -> Result<(), ConnectError> {
         match &self.0 {
-            Some(rejected) if now - rejected.first >= EAGER && now - rejected.last < PAUSE => {
-                Err(rejected.error.clone())
+            Some(rejected)
+                if now - rejected.first_rejected_at >= UNTHROTTLED_PERIOD
+                    && now - rejected.last_rejected_at < THROTTLED_DIAL_INTERVAL =>
+            {
+                Err(rejected.last_error.clone())
             }
             _ => Ok(()),
         }
     }
 
-    pub(super) fn note(&mut self, now: Instant, failure: Option<&ConnectError>) {
+    pub(super) fn record_dial(&mut self, now: Instant, failure: Option<&ConnectError>) {
         let is_rejection = |error: &&ConnectError| {
             matches!(
                 error,
                 ConnectError::Unreachable { .. } | ConnectError::BastionRefused { .. }
             )
         };
-        let earlier = self.0.take().filter(|rejected| now - rejected.last < EAGER);
-        self.0 = failure.filter(is_rejection).map(|error| Rejected {
-            first: earlier.map_or(now, |rejected| rejected.first),
-            last: now,
-            error: error.clone(),
+        let earlier = self
+            .0
+            .take()
+            .filter(|rejected| now - rejected.last_rejected_at < UNTHROTTLED_PERIOD);
+        self.0 = failure.filter(is_rejection).map(|error| RejectionStreak {
+            first_rejected_at: earlier.map_or(now, |rejected| rejected.first_rejected_at),
+            last_rejected_at: now,
+            last_error: error.clone(),
         });
     }
 }
@@ -54,7 +60,7 @@ mod tests {
     use super::*;
 
     /// The second at which a caller that asks each second gets past `ufw limit`, to a machine whose sshd listens from `up` on.
-    fn gets_in(up: u64) -> Option<u64> {
+    fn seconds_until_connected(up: u64) -> Option<u64> {
         let (began, mut backoff, mut dials) = (Instant::now(), Backoff::default(), Vec::new());
         let rejected = ConnectError::Unreachable {
             server: "a1".to_owned(),
@@ -62,20 +68,20 @@ mod tests {
         };
         (0..600).find(|second| {
             let now = began + Duration::from_secs(*second);
-            if backoff.check(now).is_err() {
+            if backoff.check_may_dial(now).is_err() {
                 return false;
             }
             dials.push(*second);
             let is_open = *second >= up && dials.iter().filter(|dial| second - **dial <= 30).count() < 6;
-            backoff.note(now, (!is_open).then_some(&rejected));
+            backoff.record_dial(now, (!is_open).then_some(&rejected));
             is_open
         })
     }
 
     #[test]
     fn a_caller_that_waits_does_not_keep_itself_blocked() {
-        assert_eq!(gets_in(3), Some(3));
-        assert_eq!(gets_in(10), Some(59));
-        assert_eq!(gets_in(200), Some(209));
+        assert_eq!(seconds_until_connected(3), Some(3));
+        assert_eq!(seconds_until_connected(10), Some(59));
+        assert_eq!(seconds_until_connected(200), Some(209));
     }
 }

@@ -5,9 +5,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::output::Output;
 
 /// The end of the year 9999.
-const LAST_SECOND: i64 = 253_402_300_799;
+const MAX_UNIX_SECONDS: i64 = 253_402_300_799;
 
-/// The line whose answer [`ClockOffset::roughly`] reads.
+/// The line whose answer [`ClockOffset::from_single_reading`] reads.
 pub(super) const REPORT_CLOCK_SCRIPT: &str = "tell clock \"$(date +%s.%N)\"\n";
 
 /// A machine's clock against ours.
@@ -24,8 +24,8 @@ impl ClockOffset {
     ///
     /// Counts the time outside the script as network delay, half in each direction.
     pub fn from_two_readings(output: &Output, received: SystemTime) -> Option<Self> {
-        let (first, _) = output.value("date_first").and_then(milliseconds)?;
-        let (last, exact) = output.value("date_last").and_then(milliseconds)?;
+        let (first, _) = output.value("date_first").and_then(parse_unix_millis)?;
+        let (last, exact) = output.value("date_last").and_then(parse_unix_millis)?;
         let elapsed = i64::try_from(output.elapsed.as_millis()).unwrap_or(i64::MAX);
         let one_way = elapsed.saturating_sub(last.saturating_sub(first).max(0)).max(0) / 2;
         let ours = received
@@ -39,8 +39,8 @@ impl ClockOffset {
     }
 
     /// From a single date, which the script read at some moment while it ran.
-    pub(super) fn roughly(output: &Output, received: SystemTime) -> Option<Self> {
-        let (theirs, _) = output.value("clock").and_then(milliseconds)?;
+    pub(super) fn from_single_reading(output: &Output, received: SystemTime) -> Option<Self> {
+        let (theirs, _) = output.value("clock").and_then(parse_unix_millis)?;
         let half = i64::try_from(output.elapsed.as_millis() / 2).ok()?;
         let ours = i64::try_from(received.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
         Some(Self {
@@ -51,13 +51,13 @@ impl ClockOffset {
 }
 
 /// `1700000000.123456789`, or with anything but digits behind the point. The flag says whether there were parts of a second.
-fn milliseconds(date: &str) -> Option<(i64, bool)> {
+fn parse_unix_millis(date: &str) -> Option<(i64, bool)> {
     let (seconds, fraction) = date.trim().split_once('.').unwrap_or((date.trim(), ""));
     // A clock that is beyond this is none, and would not fit into what is computed of it.
     let seconds: i64 = seconds
         .parse()
         .ok()
-        .filter(|seconds| (0..=LAST_SECOND).contains(seconds))?;
+        .filter(|seconds| (0..=MAX_UNIX_SECONDS).contains(seconds))?;
     let exact = fraction.len() >= 3 && fraction.bytes().all(|byte| byte.is_ascii_digit());
     let fraction = if exact { fraction[..3].parse().ok()? } else { 0 };
     Some((seconds * 1000 + fraction, exact))
@@ -83,10 +83,10 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_none_is_not_compared() {
-        assert_eq!(milliseconds("9223372036854775.999"), None);
-        assert_eq!(milliseconds("-9223372036854775.0"), None);
-        assert_eq!(milliseconds("0.5"), Some((0, false)));
-        assert_eq!(milliseconds("253402300799.999"), Some((253_402_300_799_999, true)));
+    fn an_invalid_time_gives_no_offset() {
+        assert_eq!(parse_unix_millis("9223372036854775.999"), None);
+        assert_eq!(parse_unix_millis("-9223372036854775.0"), None);
+        assert_eq!(parse_unix_millis("0.5"), Some((0, false)));
+        assert_eq!(parse_unix_millis("253402300799.999"), Some((253_402_300_799_999, true)));
     }
 }

@@ -9,42 +9,44 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::authentication::{LoginFailure, Shown, handshake_and_authenticate};
+use super::algorithms::{OfferParseResult, ServerOffer};
+use super::authentication::{LoginFailure, PresentedHostKey, handshake_and_authenticate};
 use super::errors::ConnectError;
 use super::known_hosts::HostKey;
-use super::methods::{Offer, Reading};
 use super::target::Target;
 use crate::host::platform::{Socket, Stream};
-use crate::host::ssh::{ConnectionStatus, QuickAck, Ssh, Wire};
+use crate::host::ssh::{ConnectionStatus, QuickAck, SessionSocket, Ssh};
 
 /// The longest that one attempt may take: a machine that drops packets must not eat all of the patience.
-const ATTEMPT: Duration = Duration::from_secs(30);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest that a machine may take to answer a dial: two of its packets may get lost (Linux sends them again after 1 s and 3 s).
 /// One that is there answers in a round trip.
-pub(super) const DIAL: Duration = Duration::from_secs(5);
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between attempts at first; it grows to the other.
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(3);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(250);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Pause after the server has refused the credentials. OpenSSH 9.8 and later adds 5 s of penalty for each such login, and takes no more
 /// connections from 15 s on (`PerSourcePenalties` in sshd_config(5)).
-const REFUSED_PAUSE: Duration = Duration::from_secs(6);
+const REFUSED_LOGIN_DELAY: Duration = Duration::from_secs(6);
 /// A cloud's agent may add the key some seconds after the SSH server starts. fail2ban bans at the fifth refusal (`maxretry`).
-const MOST_REFUSALS: u32 = 4;
+const MAX_REFUSED_LOGINS: u32 = 4;
 /// How long a fault of the configuration is retried: a name without an address, or a bastion that forbids forwarding. Both may be new.
-const SETTLING: Duration = Duration::from_secs(30);
+const CONFIG_ERROR_RETRY_PERIOD: Duration = Duration::from_secs(30);
 /// From one address of a name to the next when the first doesn't answer (RFC 8305 suggests 250 ms).
-const NEXT_ADDRESS: Duration = Duration::from_millis(300);
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(300);
 
 /// Until when an error is hoped to pass. A name that was only just made may not be known everywhere yet; one that is misspelt never is.
-fn waits_until(error: &ConnectError, started: Instant, deadline: Instant) -> Instant {
-    match error.innermost() {
-        ConnectError::Resolve { .. } | ConnectError::BastionProhibits { .. } => deadline.min(started + SETTLING),
+fn retry_deadline(error: &ConnectError, started: Instant, deadline: Instant) -> Instant {
+    match error.root_cause() {
+        ConnectError::Resolve { .. } | ConnectError::BastionForbidsForwarding { .. } => {
+            deadline.min(started + CONFIG_ERROR_RETRY_PERIOD)
+        }
         _ => deadline,
     }
 }
 
 /// One attempt after the other until `deadline`, when `retry`; else one.
-pub(super) async fn with_patience<T, F>(
+pub(super) async fn connect_with_retries<T, F>(
     server: &str,
     deadline: Instant,
     retry: bool,
@@ -54,14 +56,14 @@ where
     F: Future<Output = Result<T, ConnectError>>,
 {
     let started = Instant::now();
-    let mut pause = FIRST_PAUSE;
+    let mut pause = INITIAL_RETRY_DELAY;
     let (mut attempts, mut refusals) = (0, 0);
     let mut before: Option<ConnectError> = None;
     let mut refused: Option<ConnectError> = None;
     loop {
         attempts += 1;
         let until = if retry {
-            deadline.min(Instant::now() + ATTEMPT)
+            deadline.min(Instant::now() + ATTEMPT_TIMEOUT)
         } else {
             deadline
         };
@@ -69,14 +71,14 @@ where
             Ok(connected) => return Ok(connected),
             Err(error) => error,
         };
-        if !retry || !error.may_pass() {
+        if !retry || !error.is_retryable() {
             return Err(error);
         }
-        let deadline = waits_until(&error, started, deadline);
-        let kind = std::mem::discriminant(error.innermost());
+        let deadline = retry_deadline(&error, started, deadline);
+        let kind = std::mem::discriminant(error.root_cause());
         if before
             .as_ref()
-            .is_none_or(|before| std::mem::discriminant(before.innermost()) != kind)
+            .is_none_or(|before| std::mem::discriminant(before.root_cause()) != kind)
         {
             let up_to = deadline.saturating_duration_since(Instant::now()).as_secs();
             tracing::info!(server, %error, up_to_seconds = up_to, "waiting for the server, as for a machine that is being created");
@@ -85,10 +87,10 @@ where
         }
         if error.is_refusal() {
             refused.get_or_insert_with(|| error.clone());
-            pause = REFUSED_PAUSE * (1 << refusals);
+            pause = REFUSED_LOGIN_DELAY * (1 << refusals);
             refusals += 1;
         }
-        if Instant::now() + pause >= deadline || refusals == MOST_REFUSALS {
+        if Instant::now() + pause >= deadline || refusals == MAX_REFUSED_LOGINS {
             // An attempt that the end of all patience cut off says less than the one before it.
             let cut_off = until == deadline && matches!(error, ConnectError::TimedOut { .. });
             // A server that has refused us too often ends further connections without a reason.
@@ -101,12 +103,16 @@ where
         }
         before = Some(error);
         sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = (pause * 2).min(MAX_RETRY_DELAY);
     }
 }
 
 /// The wire for an SSH session on top of a TCP connection.
-pub(super) async fn dial(target: &Target, fate: Arc<ConnectionStatus>, until: Instant) -> Result<Wire, ConnectError> {
+pub(super) async fn dial(
+    target: &Target,
+    fate: Arc<ConnectionStatus>,
+    until: Instant,
+) -> Result<SessionSocket, ConnectError> {
     let server = target.to_string();
     let asked = Instant::now();
     let timed_out = |step| ConnectError::TimedOut {
@@ -124,11 +130,11 @@ pub(super) async fn dial(target: &Target, fate: Arc<ConnectionStatus>, until: In
         })?
         .collect();
     let dialled = Instant::now();
-    let tcp = timeout_at(until.min(dialled + DIAL), connect_to_any_address(addresses))
+    let tcp = timeout_at(until.min(dialled + DIAL_TIMEOUT), connect_to_any_address(addresses))
         .await
         .map_err(|_| ConnectError::TimedOut {
             server: server.clone(),
-            step: super::errors::DIALLING,
+            step: super::errors::TCP_CONNECT_STEP,
             waited: dialled.elapsed(),
         })?
         .map_err(|error| ConnectError::Unreachable {
@@ -141,12 +147,12 @@ pub(super) async fn dial(target: &Target, fate: Arc<ConnectionStatus>, until: In
     };
     tcp.set_nodelay(true).map_err(unusable)?;
     let (reader, writer) = tcp.into_split();
-    Wire::to(tokio::io::join(QuickAck(reader), writer), fate).map_err(unusable)
+    SessionSocket::connected_to(tokio::io::join(QuickAck(reader), writer), fate).map_err(unusable)
 }
 
 impl Target {
     /// Whether a TCP connection to its SSH port opens within the time.
-    pub async fn takes_connections(&self, within: Duration) -> bool {
+    pub async fn accepts_tcp_connections(&self, within: Duration) -> bool {
         let opening = async {
             connect_to_any_address(
                 tokio::net::lookup_host((self.host.as_str(), self.port))
@@ -168,7 +174,7 @@ async fn connect_to_any_address(addresses: Vec<SocketAddr>) -> std::io::Result<T
         .into_iter()
         .zip(0u32..)
         .map(|(address, position)| async move {
-            sleep(NEXT_ADDRESS * position).await;
+            sleep(NEXT_ADDRESS_DELAY * position).await;
             TcpStream::connect(address).await
         })
         .collect();
@@ -185,20 +191,20 @@ async fn connect_to_any_address(addresses: Vec<SocketAddr>) -> std::io::Result<T
 /// Handshake and authentication over `wire`; gives up at `until`.
 pub(super) async fn log_in(
     target: &Target,
-    wire: Wire,
+    wire: SessionSocket,
     fate: Arc<ConnectionStatus>,
     until: Instant,
     seen_before: Option<HostKey>,
     spare_channel: bool,
-) -> Result<(Ssh, Shown), LoginFailure> {
+) -> Result<(Ssh, PresentedHostKey), LoginFailure> {
     let server = target.to_string();
     let asked = Instant::now();
-    let broken = |error: std::io::Error| ConnectError::Broken {
+    let broken = |error: std::io::Error| ConnectError::ConnectionBroken {
         server: server.clone(),
         step: "preparing",
         detail: error.to_string(),
     };
-    let breaker = Breaker(Some(wire.socket.try_clone().map_err(broken)?));
+    let breaker = SocketShutdownGuard(Some(wire.socket.try_clone().map_err(broken)?));
     let watched = wire.try_clone().map_err(broken)?;
     let time = until.saturating_duration_since(asked).max(Duration::from_millis(1));
     let owned = target.clone();
@@ -213,68 +219,72 @@ pub(super) async fn log_in(
     let (session, shown) = timeout_at(until, thread)
         .await
         .map_err(|_| timed_out())?
-        .map_err(|error| ConnectError::Broken {
+        .map_err(|error| ConnectError::ConnectionBroken {
             server: server.clone(),
             step: "performing the SSH handshake",
             detail: error.to_string(),
         })?
         // If we ended the connection, our reason says more than libssh2's error.
-        .map_err(|error| match fate.ended() {
-            Some(reason) if fate.is_final() => LoginFailure::from(ConnectError::Misconfigured {
+        .map_err(|error| match fate.abort_reason() {
+            Some(reason) if fate.is_permanent_failure() => LoginFailure::from(ConnectError::Misconfigured {
                 server: server.clone(),
                 detail: format!("{reason}. Install that program on the machine that runs Terraform, or correct the SSH configuration"),
             }),
-            Some(reason) => LoginFailure::from(ConnectError::Broken {
+            Some(reason) => LoginFailure::from(ConnectError::ConnectionBroken {
                 server: server.clone(),
                 step: "performing the SSH handshake and authenticating",
                 detail: reason.to_owned(),
             }),
             None => error,
         })?;
-    fate.logged_in();
-    let ssh = Ssh::start(session, watched, target.keep_alive, fate, spare_channel).map_err(broken)?;
-    breaker.keep();
+    fate.mark_logged_in();
+    let ssh = Ssh::start(session, watched, target.keep_alive_interval, fate, spare_channel).map_err(broken)?;
+    breaker.disarm();
     Ok((ssh, shown))
 }
 
 /// Asks a machine, over a fresh wire, which methods it offers, after a handshake found none in common. `None` if that is not the reason.
-pub(super) async fn compare_methods(target: &Target, wire: Wire, until: Instant) -> Option<ConnectError> {
+pub(super) async fn diagnose_algorithm_mismatch(
+    target: &Target,
+    wire: SessionSocket,
+    until: Instant,
+) -> Option<ConnectError> {
     wire.socket.set_nonblocking(true).ok()?;
     let mut socket = Stream::from_std(wire.socket).ok()?;
     let asking = async {
         socket.write_all(b"SSH-2.0-terraform_provider_etcd\r\n").await.ok()?;
         let mut bytes = Vec::new();
         loop {
-            match Offer::read(&bytes) {
-                Reading::Complete(offer) => return Some(offer.gaps()),
-                Reading::Nonsense => return None,
-                Reading::Incomplete => {}
+            match ServerOffer::parse(&bytes) {
+                OfferParseResult::Complete(offer) => return Some(offer.mismatches()),
+                OfferParseResult::Invalid => return None,
+                OfferParseResult::Incomplete => {}
             }
             if socket.read_buf(&mut bytes).await.ok()? == 0 {
                 return None;
             }
         }
     };
-    let gaps = timeout_at(until.min(Instant::now() + DIAL), asking)
+    let mismatches = timeout_at(until.min(Instant::now() + DIAL_TIMEOUT), asking)
         .await
         .ok()
         .flatten()?;
-    (!gaps.is_empty()).then(|| ConnectError::NothingInCommon {
+    (!mismatches.is_empty()).then(|| ConnectError::NoCommonAlgorithm {
         server: target.to_string(),
-        gaps,
+        mismatches,
     })
 }
 
 /// Ends the connection when its maker gives up: the thread that blocks on it then returns.
-struct Breaker(Option<Socket>);
+struct SocketShutdownGuard(Option<Socket>);
 
-impl Breaker {
-    fn keep(mut self) {
+impl SocketShutdownGuard {
+    fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Breaker {
+impl Drop for SocketShutdownGuard {
     fn drop(&mut self) {
         if let Some(socket) = &self.0 {
             // It may be gone already.
@@ -288,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_without_an_address_is_not_waited_for_as_long_as_a_machine() {
+    fn dns_errors_are_retried_for_a_shorter_time() {
         let (server, detail) = ("a".to_owned(), "no".to_owned());
         let resolve = ConnectError::Resolve {
             server: server.clone(),
@@ -303,26 +313,26 @@ mod tests {
             server: server.clone(),
             source: Box::new(resolve.clone()),
         };
-        let unusable = ConnectError::Unusable {
+        let unusable = ConnectError::NoUsableCredentials {
             server,
-            tried: Vec::new(),
-            offered: "publickey".to_owned(),
+            credential_errors: Vec::new(),
+            server_methods: "publickey".to_owned(),
         };
         let started = Instant::now();
         let deadline = started + Duration::from_secs(300);
-        let waits = |error: &ConnectError| waits_until(error, started, deadline) - started;
-        assert_eq!(waits(&resolve), SETTLING);
-        assert_eq!(waits(&bastion), SETTLING);
+        let waits = |error: &ConnectError| retry_deadline(error, started, deadline) - started;
+        assert_eq!(waits(&resolve), CONFIG_ERROR_RETRY_PERIOD);
+        assert_eq!(waits(&bastion), CONFIG_ERROR_RETRY_PERIOD);
         assert_eq!(waits(&refused), Duration::from_secs(300));
-        assert_eq!(waits_until(&resolve, started, started), started, "never longer");
-        assert!(!unusable.may_pass(), "no waiting makes a key readable");
+        assert_eq!(retry_deadline(&resolve, started, started), started, "never longer");
+        assert!(!unusable.is_retryable(), "no waiting makes a key readable");
     }
 
-    fn refused() -> ConnectError {
+    fn authentication_error() -> ConnectError {
         ConnectError::Authentication {
             server: "a".to_owned(),
-            tried: Vec::new(),
-            offered: "publickey".to_owned(),
+            failed_attempts: Vec::new(),
+            server_methods: "publickey".to_owned(),
         }
     }
 
@@ -334,7 +344,7 @@ mod tests {
         };
         let mut attempts = 0;
         let deadline = Instant::now() + Duration::from_secs(1);
-        let gave_up = with_patience("a", deadline, true, |until| {
+        let gave_up = connect_with_retries("a", deadline, true, |until| {
             attempts += 1;
             let first = attempts == 1;
             async move {
@@ -357,14 +367,17 @@ mod tests {
     }
 
     /// A server as of OpenSSH 9.8: each refused login adds a penalty, and from 15 s of it on no connection is taken.
-    async fn with_penalties(each: Duration, knows_the_key_after: Duration) -> (Result<(), ConnectError>, usize) {
+    async fn connect_to_penalizing_server(
+        each: Duration,
+        knows_the_key_after: Duration,
+    ) -> (Result<(), ConnectError>, usize) {
         let started = Instant::now();
         let (mut free, mut ignored) = (started, 0);
-        let outcome = with_patience("a", started + Duration::from_secs(300), true, |_| {
+        let outcome = connect_with_retries("a", started + Duration::from_secs(300), true, |_| {
             let now = Instant::now();
             let outcome = if free.saturating_duration_since(now) >= Duration::from_secs(15) {
                 ignored += 1;
-                Err(ConnectError::Broken {
+                Err(ConnectError::ConnectionBroken {
                     server: "a".to_owned(),
                     step: "shaking hands",
                     detail: "Failed getting banner".to_owned(),
@@ -373,7 +386,7 @@ mod tests {
                 Ok(())
             } else {
                 free = free.max(now) + each;
-                Err(refused())
+                Err(authentication_error())
             };
             std::future::ready(outcome)
         });
@@ -383,13 +396,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn retries_stay_below_the_penalty_limit_of_sshd() {
-        let (outcome, ignored) = with_penalties(Duration::from_secs(5), Duration::from_secs(40)).await;
+        let (outcome, ignored) = connect_to_penalizing_server(Duration::from_secs(5), Duration::from_secs(40)).await;
         assert!(outcome.is_ok() && ignored == 0, "{outcome:?}, {ignored}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_wrong_key_is_offered_too_seldom_for_fail2ban() {
-        let (outcome, _) = with_penalties(Duration::ZERO, Duration::MAX).await;
+        let (outcome, _) = connect_to_penalizing_server(Duration::ZERO, Duration::MAX).await;
         assert!(
             matches!(outcome, Err(ConnectError::GaveUp { attempts: 4, waited, .. }) if waited.as_secs() == 42),
             "{outcome:?}"
@@ -397,8 +410,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_shuts_us_out_does_not_hide_the_reason() {
-        let (outcome, ignored) = with_penalties(Duration::from_secs(86400), Duration::MAX).await;
+    async fn a_lockout_does_not_hide_the_refused_login() {
+        let (outcome, ignored) = connect_to_penalizing_server(Duration::from_secs(86400), Duration::MAX).await;
         let error = outcome.expect_err("never let in");
         assert!(
             ignored > 0

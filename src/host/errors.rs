@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use super::algorithms::AlgorithmMismatch;
 use super::known_hosts::HostKey;
-use super::methods::Gap;
 
 /// The step of [`ConnectError::TimedOut`] that a firewall makes fail.
-pub(super) const DIALLING: &str = "opening a TCP connection";
+pub(super) const TCP_CONNECT_STEP: &str = "opening a TCP connection";
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConnectError {
@@ -31,7 +31,7 @@ pub enum ConnectError {
         server: String,
         detail: String,
     },
-    #[error("{server}: no answer within {}s while {step}{}", waited.as_secs(), if *.step == DIALLING { ". Check that the machine is up, that the SSH port is right, and that firewalls let it through" } else { "" })]
+    #[error("{server}: no answer within {}s while {step}{}", waited.as_secs(), if *.step == TCP_CONNECT_STEP { ". Check that the machine is up, that the SSH port is right, and that firewalls let it through" } else { "" })]
     TimedOut {
         /// `user@host:port`.
         server: String,
@@ -40,7 +40,7 @@ pub enum ConnectError {
     },
     /// The connection ended, or didn't speak SSH.
     #[error("{server}: the SSH connection failed while {step}: {detail}")]
-    Broken {
+    ConnectionBroken {
         /// `user@host:port`.
         server: String,
         step: &'static str,
@@ -50,33 +50,33 @@ pub enum ConnectError {
     #[error(
         "{server}: its host key is not known: the server presented {} ({}). Compare that fingerprint with what `ssh-keygen -lf \
          /etc/ssh/ssh_host_*_key.pub` prints on the machine. If the fingerprints are equal, write this into the server's `ssh`:\n  host_key = \
-         \"{}\"\nor this line into a known_hosts file:\n  {name} {}\nWith `ssh.host_key_checking = \"accept_new\"` the first key of a server is \
+         \"{}\"\nor this line into a known_hosts file:\n  {known_hosts_name} {}\nWith `ssh.host_key_checking = \"accept_new\"` the first key of a server is \
          accepted and pinned{}",
-        .presented_key.fingerprint(), .presented_key.algorithm(), .presented_key.line(), .presented_key.line(), not_used(.unused)
+        .presented_key.fingerprint(), .presented_key.algorithm(), .presented_key.to_openssh_line(), .presented_key.to_openssh_line(), format_unusable_lines(.unusable_lines)
     )]
     HostKeyUnknown {
         /// `user@host:port`.
         server: String,
         /// Its name in known_hosts files.
-        name: String,
+        known_hosts_name: String,
         /// The key that it showed.
         presented_key: Box<HostKey>,
         /// Lines about it in known_hosts files that can't be used, each with the reason.
-        unused: Vec<String>,
+        unusable_lines: Vec<String>,
     },
     /// A known_hosts file has an authority for the machine, and that does not vouch for it.
     #[error(
-        "{server}: {known_from} names an SSH CA for this server, but {why}. Nothing was sent. Sign the server's host key for this name. Or check the \
+        "{server}: {ca_lines} names an SSH CA for this server, but {reason}. Nothing was sent. Sign the server's host key for this name. Or check the \
          fingerprint {} on the machine, and write this into the server's `ssh`:\n  host_key = \"{}\"",
-        .presented_key.fingerprint(), .presented_key.line()
+        .presented_key.fingerprint(), .presented_key.to_openssh_line()
     )]
-    NotCertified {
+    HostKeyNotCertified {
         /// `user@host:port`.
         server: String,
         /// The files and lines of the authorities.
-        known_from: String,
+        ca_lines: String,
         /// The flaw of its certificate.
-        why: String,
+        reason: String,
         /// The key that it showed.
         presented_key: Box<HostKey>,
     },
@@ -85,13 +85,13 @@ pub enum ConnectError {
         "{server}: ITS HOST KEY HAS CHANGED: expected {}, but the server presented {}. Either the machine was reinstalled, or another machine intercepts \
          the connection. Nothing was sent. Compare the new fingerprint with what `for key in /etc/ssh/ssh_host_*_key.pub; do ssh-keygen -lf $key; done` \
          prints at the machine's console. {advice}",
-        .expected.join(" or "), .presented_key.fingerprint()
+        .expected_fingerprints.join(" or "), .presented_key.fingerprint()
     )]
     HostKeyChanged {
         /// `user@host:port`.
         server: String,
         /// Fingerprints of the keys that are known.
-        expected: Vec<String>,
+        expected_fingerprints: Vec<String>,
         /// Where they are known from, and what to run if the change is right.
         advice: String,
         /// The key that it showed.
@@ -99,59 +99,59 @@ pub enum ConnectError {
     },
     /// A key that a known_hosts file marks `@revoked`.
     #[error(
-        "{server}: its host key {} is marked as revoked ({known_from}). Nothing was sent. Give the machine a new host key, and pin the new key",
+        "{server}: its host key {} is marked as revoked ({revoking_line}). Nothing was sent. Give the machine a new host key, and pin the new key",
         .presented_key.fingerprint()
     )]
     HostKeyRevoked {
         /// `user@host:port`.
         server: String,
         /// File and line.
-        known_from: String,
+        revoking_line: String,
         /// The key that it showed.
         presented_key: Box<HostKey>,
     },
     /// The source of the known host keys can't be read.
     #[error("{server}: {detail}")]
-    HostKeySource {
+    HostKeySourceUnreadable {
         /// `user@host:port`.
         server: String,
         /// Which file or text, and why.
         detail: String,
     },
     /// Both sides have no method in common. Nothing was sent.
-    #[error("{server}: {}. Enable one of these in the server's sshd_config", .gaps.iter().map(describe).collect::<Vec<_>>().join("; "))]
-    NothingInCommon {
+    #[error("{server}: {}. Enable one of these in the server's sshd_config", .mismatches.iter().map(describe_algorithm_mismatch).collect::<Vec<_>>().join("; "))]
+    NoCommonAlgorithm {
         /// `user@host:port`.
         server: String,
         /// Each kind of method that is missing.
-        gaps: Vec<Gap>,
+        mismatches: Vec<AlgorithmMismatch>,
     },
     /// The machine let none of the credentials in.
     #[error(
-        "{server}: authentication failed. Tried: {}. The server accepts: {offered}. Check the user and its key or password in `ssh`",
-        if .tried.is_empty() { "nothing (no credentials were given)".to_owned() } else { .tried.join("; ") }
+        "{server}: authentication failed. Tried: {}. The server accepts: {server_methods}. Check the user and its key or password in `ssh`",
+        if .failed_attempts.is_empty() { "nothing (no credentials were given)".to_owned() } else { .failed_attempts.join("; ") }
     )]
     Authentication {
         /// `user@host:port`.
         server: String,
         /// Each method, with why it failed.
-        tried: Vec<String>,
+        failed_attempts: Vec<String>,
         /// The methods that the server names.
-        offered: String,
+        server_methods: String,
     },
     /// None of the credentials could be tried. The fault is local, so a retry won't help.
     #[error(
-        "{server}: no usable credentials: {}. The server accepts: {offered}. Nothing was sent. Correct the credentials in `ssh` of the etcd_server or of \
+        "{server}: no usable credentials: {}. The server accepts: {server_methods}. Nothing was sent. Correct the credentials in `ssh` of the etcd_server or of \
          the provider",
-        if .tried.is_empty() { "no credentials were given".to_owned() } else { .tried.join("; ") }
+        if .credential_errors.is_empty() { "no credentials were given".to_owned() } else { .credential_errors.join("; ") }
     )]
-    Unusable {
+    NoUsableCredentials {
         /// `user@host:port`.
         server: String,
         /// Each credential, with what is wrong with it.
-        tried: Vec<String>,
+        credential_errors: Vec<String>,
         /// The methods that the server names.
-        offered: String,
+        server_methods: String,
     },
     /// The bastion can't be entered, or doesn't lead further.
     #[error("{server}: its bastion: {source}")]
@@ -175,7 +175,7 @@ pub enum ConnectError {
         "{server}: the bastion {bastion} does not forward connections to the server: {detail}. Allow forwarding in the bastion's sshd_config \
          (`AllowTcpForwarding local`, `PermitOpen`)"
     )]
-    BastionProhibits {
+    BastionForbidsForwarding {
         /// `user@host:port`.
         server: String,
         bastion: String,
@@ -206,9 +206,9 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// The error of the machine that it is about, which may be a bastion, in the attempt that says most.
-    pub fn innermost(&self) -> &Self {
+    pub fn root_cause(&self) -> &Self {
         match self {
-            Self::Bastion { source: inner, .. } | Self::GaveUp { reason: inner, .. } => inner.innermost(),
+            Self::Bastion { source: inner, .. } | Self::GaveUp { reason: inner, .. } => inner.root_cause(),
             other => other,
         }
     }
@@ -217,12 +217,12 @@ impl ConnectError {
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::HostKeyUnknown { .. }
-            | Self::NotCertified { .. }
+            | Self::HostKeyNotCertified { .. }
             | Self::HostKeyChanged { .. }
             | Self::HostKeyRevoked { .. }
-            | Self::HostKeySource { .. }
-            | Self::NothingInCommon { .. }
-            | Self::Unusable { .. }
+            | Self::HostKeySourceUnreadable { .. }
+            | Self::NoCommonAlgorithm { .. }
+            | Self::NoUsableCredentials { .. }
             | Self::Misconfigured { .. }
             | Self::Authentication { .. } => true,
             Self::Bastion { source, .. } => source.is_refusal(),
@@ -230,32 +230,32 @@ impl ConnectError {
             Self::Resolve { .. }
             | Self::Unreachable { .. }
             | Self::TimedOut { .. }
-            | Self::Broken { .. }
+            | Self::ConnectionBroken { .. }
             | Self::BastionRefused { .. }
-            | Self::BastionProhibits { .. }
+            | Self::BastionForbidsForwarding { .. }
             | Self::Cancelled { .. } => false,
         }
     }
 
     /// Whether a machine that is only just being created may fail in this way. Authentication counts: cloud-init may
     /// not have written the key yet. A wrong host key never does.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         match self {
             Self::Resolve { .. }
             | Self::Unreachable { .. }
             | Self::TimedOut { .. }
-            | Self::Broken { .. }
+            | Self::ConnectionBroken { .. }
             | Self::Authentication { .. }
             | Self::BastionRefused { .. }
-            | Self::BastionProhibits { .. } => true,
-            Self::Bastion { source, .. } => source.may_pass(),
+            | Self::BastionForbidsForwarding { .. } => true,
+            Self::Bastion { source, .. } => source.is_retryable(),
             Self::HostKeyUnknown { .. }
-            | Self::NotCertified { .. }
+            | Self::HostKeyNotCertified { .. }
             | Self::HostKeyChanged { .. }
             | Self::HostKeyRevoked { .. }
-            | Self::HostKeySource { .. }
-            | Self::NothingInCommon { .. }
-            | Self::Unusable { .. }
+            | Self::HostKeySourceUnreadable { .. }
+            | Self::NoCommonAlgorithm { .. }
+            | Self::NoUsableCredentials { .. }
             | Self::Misconfigured { .. }
             | Self::GaveUp { .. }
             | Self::Cancelled { .. } => false,
@@ -264,17 +264,17 @@ impl ConnectError {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RootError {
+pub enum BecomeRootError {
     /// Not root, and sudo is not to be used.
     #[error(
         "the SSH user isn't root, and sudo is disabled. Set `ssh.user` to root, or remove `ssh.sudo.enabled = false`"
     )]
-    NotRoot,
+    SudoDisabled,
     /// There is neither `sudo` nor `doas` on the machine.
     #[error(
         "the SSH user isn't root and the machine has neither sudo nor doas. Install one of them on the machine, or set `ssh.user` to root"
     )]
-    NoSudo,
+    SudoNotInstalled,
     /// doas has no rule that lets this user become root without a password.
     #[error("the machine has no sudo, and its doas refuses: {message}. Add `permit nopass` for this user to doas.conf")]
     NoDoasRights { message: String },
@@ -285,12 +285,12 @@ pub enum RootError {
         "sudo allows this user only some commands without a password, and the provider needs a root shell. Add `USER ALL=(root) NOPASSWD: ALL` to \
          the sudoers file. If `sudo -l` shows that the user may run all commands with a password, set ETCD_SSH_SUDO_PASSWORD instead"
     )]
-    OnlySomeCommands,
+    SudoLimitedToSomeCommands,
     #[error(
         "the root shell is not allowed to run programs, which happens with `noexec` in the sudoers file. Add `Defaults:USER !noexec` to that file, and \
          remove any NOEXEC tag of this user"
     )]
-    NoExec,
+    SudoNoExec,
     /// sudo wants a password and none was given.
     #[error(
         "sudo asks for a password and none is configured. Set `ssh.sudo.password` of the provider, or ETCD_SSH_SUDO_PASSWORD"
@@ -302,7 +302,7 @@ pub enum RootError {
     SudoPasswordWrong,
     /// `Defaults requiretty`.
     #[error("sudo wants a terminal (`Defaults requiretty` in the sudoers file): switch that off for this user")]
-    NeedsTerminal,
+    SudoNeedsTerminal,
     #[error("the root shell did not start: {message}")]
     Other {
         /// The last lines of standard error.
@@ -315,11 +315,11 @@ pub enum RunError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error("{server}: {source}")]
-    Root {
+    BecomeRoot {
         /// `user@host:port`.
         server: String,
         #[source]
-        source: RootError,
+        source: BecomeRootError,
     },
     /// The connection ended before the script's result came. When `sent`, the script runs to its end over there.
     #[error("{server}: the connection was lost {} \"{title}\": {detail}", if *.sent { "while running" } else { "before it could run" })]
@@ -333,15 +333,15 @@ pub enum RunError {
     },
     /// The answer was longer than any of the provider's scripts gives. The connection is not used again.
     #[error(
-        "{server}: \"{title}\" returned {excess}. The connection was closed, but the step may have run on the server anyway. None of the provider's \
+        "{server}: \"{title}\" returned {exceeded_limit}. The connection was closed, but the step may have run on the server anyway. None of the provider's \
          scripts prints that much: check that server's login scripts and its sshd"
     )]
-    TooMuch {
+    OutputTooLarge {
         /// `user@host:port`.
         server: String,
         title: String,
         /// Names the limit that was exceeded, and its size.
-        excess: String,
+        exceeded_limit: String,
     },
     /// No result within the script's time. It may still be running over there.
     #[error("{server}: \"{title}\" did not finish within {}s (it may still be running on the server). If the server is only slow, raise \
@@ -373,14 +373,14 @@ pub enum RunError {
     },
     /// The script ran, but its answer can't be used.
     #[error(
-        "{server}: the output of \"{title}\" can't be used: {fault}. Either the server is damaged, or it is not the server that you expect. Check the \
+        "{server}: the output of \"{title}\" can't be used: {parse_error}. Either the server is damaged, or it is not the server that you expect. Check the \
          server's address, and log in to check the machine"
     )]
     InvalidReport {
         /// `user@host:port`.
         server: String,
         title: String,
-        fault: super::reported_values::ReportParseError,
+        parse_error: super::reported_values::ReportParseError,
     },
     /// The user asked to stop, and the script had not been sent.
     #[error("{server}: stopped on request before \"{title}\"")]
@@ -396,7 +396,7 @@ impl RunError {
     pub fn is_connection_error(&self) -> bool {
         matches!(
             self,
-            Self::Connect(_) | Self::ConnectionLost { .. } | Self::TooMuch { .. }
+            Self::Connect(_) | Self::ConnectionLost { .. } | Self::OutputTooLarge { .. }
         )
     }
 }
@@ -414,7 +414,7 @@ pub enum TunnelError {
         address: String,
         detail: String,
         /// Whether the SSH server's settings forbid the forwarding.
-        prohibited: bool,
+        is_forwarding_prohibited: bool,
     },
     #[error("{server}: stopped on request while opening a tunnel")]
     Cancelled {
@@ -428,7 +428,7 @@ pub enum UploadError {
     #[error(transparent)]
     Run(#[from] RunError),
     #[error("{path}: {source}")]
-    Local {
+    LocalFile {
         path: String,
         #[source]
         source: std::io::Error,
@@ -437,7 +437,7 @@ pub enum UploadError {
     #[error(
         "{server}: {path} arrived with sha256 {actual} instead of {expected}; this step changed nothing. Apply again to repeat the upload"
     )]
-    Checksum {
+    ChecksumMismatch {
         /// `user@host:port`.
         server: String,
         path: String,
@@ -448,7 +448,7 @@ pub enum UploadError {
     },
     /// The connection ended, or the user asked to stop, in the middle; nothing was put in place.
     #[error("{server}: the upload of {path} was interrupted: {detail}. Apply again to repeat the upload")]
-    Broken {
+    Interrupted {
         /// `user@host:port`.
         server: String,
         path: String,
@@ -456,7 +456,7 @@ pub enum UploadError {
     },
 }
 
-fn not_used(lines: &[String]) -> String {
+fn format_unusable_lines(lines: &[String]) -> String {
     match lines {
         [] => String::new(),
         lines => format!(". Not used: {}", lines.join("; ")),
@@ -464,13 +464,13 @@ fn not_used(lines: &[String]) -> String {
 }
 
 /// A server may offer any number of names of any length.
-fn describe(gap: &Gap) -> String {
+fn describe_algorithm_mismatch(gap: &AlgorithmMismatch) -> String {
     let offered: String = gap.offered.join(", ").chars().take(400).collect();
     let offered = if offered.is_empty() { "nothing" } else { &offered };
     format!(
         "no {} in common: the server offers {offered}, and the provider supports {}",
         gap.kind,
-        gap.taken.join(", ")
+        gap.supported.join(", ")
     )
 }
 

@@ -12,12 +12,12 @@ use super::hosts::Host;
 use super::init::{self, InitSystem};
 use super::output::Output;
 use super::script::Script;
-use super::{carried, remote_text};
+use super::{remote_text, shell_tunnel};
 use crate::ambient::clock;
 
 /// The facts that a machine reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct HostFacts {
     /// `ID` of `/etc/os-release`: `debian`, `rhel`, `alpine`, … Empty where there is none.
     pub os_id: String,
     /// `VERSION_ID` of `/etc/os-release`. Empty where there is none.
@@ -30,27 +30,27 @@ pub struct Facts {
     pub kernel: String,
     pub init_system: InitSystem,
     /// The settings of the sandbox that the machine can't apply. `None` if it could not be tried.
-    pub sandbox_omits: Option<Vec<String>>,
-    /// Whether [`Host::tcp`] works there.
-    pub has_tunnels: bool,
+    pub unsupported_sandbox_settings: Option<Vec<String>>,
+    /// Whether [`Host::open_tunnel`] works there.
+    pub supports_tunnels: bool,
     pub hostname: String,
     /// A digest of its machine ID, its hardware's UUID, and the times at which its ID and host keys were written. It outlives a reboot. It changes
     /// with the machine, also if an image brings the ID along and cloud-init gives it the old host key.
-    pub identity: String,
+    pub machine_identity: String,
     /// Addresses of all interfaces, loopback included.
     pub addresses: Vec<IpAddr>,
     /// Those of them that come and go: of the loopback interface, of containers and services, and temporary ones.
-    pub passing: Vec<IpAddr>,
+    pub transient_addresses: Vec<IpAddr>,
     /// The machine's clock minus ours, in milliseconds.
     pub clock_offset_ms: i64,
     /// `clock_offset_ms` may be wrong by as much: half of what the answer took on its way, and a second where the machine's `date` knows no parts of one.
     pub clock_uncertainty_ms: i64,
     /// The state of cloud-init; `None` if the machine has none.
-    pub cloud_init: Option<CloudInit>,
+    pub cloud_init: Option<CloudInitStatus>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CloudInit {
+pub enum CloudInitStatus {
     /// It still works on this boot: wait.
     Running,
     /// It is done, with errors or without.
@@ -64,35 +64,35 @@ impl Host {
     ///
     /// # Errors
     /// [`RunError`].
-    pub async fn facts(&self) -> Result<Facts, RunError> {
-        let output = self.run_checked(&script()).await?;
+    pub async fn facts(&self) -> Result<HostFacts, RunError> {
+        let output = self.run_checked(&facts_script()).await?;
         let mut facts = parse(&output, clock::system_time());
         // Most machines have bash and ten sessions. They are spared the round trips.
         if output.value("few_means").is_some() {
-            facts.has_tunnels = carried::is_possible(&self.ssh_and_sudo().await?.0).await;
+            facts.supports_tunnels = shell_tunnel::can_open_tunnels(&self.ssh_and_sudo().await?.0).await;
         }
         Ok(facts)
     }
 
-    /// [`Facts::identity`] alone.
+    /// [`HostFacts::machine_identity`] alone.
     ///
     /// # Errors
     /// [`RunError`].
     pub async fn machine_identity(&self) -> Result<String, RunError> {
-        let script = Script::new("asking the machine for its identity").line(IDENTITY);
-        Ok(identity(&self.run_checked(&script).await?))
+        let script = Script::new("asking the machine for its identity").line(IDENTITY_SCRIPT);
+        Ok(machine_identity_digest(&self.run_checked(&script).await?))
     }
 }
 
-const IDENTITY: &str = r#"tell_first_line machine_id /etc/machine-id
+const IDENTITY_SCRIPT: &str = r#"tell_first_line machine_id /etc/machine-id
 tell_first_line product_uuid /sys/class/dmi/id/product_uuid
 tell installed "$(stat -c %Y /etc/machine-id /etc/ssh/ssh_host_*_key 2>/dev/null | tr '\n' ' ')"
 "#;
-const ADDRESSES: &str = concat!(include_str!("interfaces.sh"), include_str!("addresses.sh"));
+const ADDRESSES_SCRIPT: &str = concat!(include_str!("interfaces.sh"), include_str!("addresses.sh"));
 
 /// Answers with what even busybox has. Cloud-init's own files are looked at, since `cloud-init status` starts Python and takes a second.
 /// In a container without namespaces, the trial of the sandbox starts 16 services. On a busy machine that took more than 30 s.
-fn script() -> Script {
+fn facts_script() -> Script {
     Script::new("asking the machine about itself").line(
         r#"set +e
 tell date_first "$(date +%s.%N)"
@@ -104,14 +104,14 @@ read -r kernel </proc/sys/kernel/osrelease && tell kernel "$kernel"
 read -r hostname </proc/sys/kernel/hostname && tell hostname "$hostname"
 "#,
     )
-    .line(IDENTITY)
-    .line(init::DETECT)
+    .line(IDENTITY_SCRIPT)
+    .line(init::DETECT_INIT_SYSTEM_SCRIPT)
     .line(
         r#"if ! command -v bash >/dev/null || grep -qsiE '^[[:space:]]*MaxSessions[[:space:]=]+[0-3]([^0-9]|$)' /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*; then tell few_means yes; fi
 "#,
     )
     .line(init::PROBE_SANDBOX_SCRIPT)
-    .line(ADDRESSES)
+    .line(ADDRESSES_SCRIPT)
     .line(
         r#"if [ -e /run/cloud-init/disabled ]; then tell cloud_init disabled
 elif [ -e /var/lib/cloud/instance/boot-finished ] || [ -e /run/cloud-init/result.json ]; then tell cloud_init done
@@ -124,54 +124,57 @@ exit 0"#,
 
 /// The addresses of a machine's interfaces, from the answers of `interfaces.sh` or `addresses.sh`.
 pub fn interface_addresses(output: &Output) -> Vec<IpAddr> {
-    addresses(output, "address")
+    parse_addresses(output, "address")
 }
 
-fn addresses(output: &Output, key: &str) -> Vec<IpAddr> {
+fn parse_addresses(output: &Output, key: &str) -> Vec<IpAddr> {
     let parsed = |address: &str| address.split('%').next()?.parse().ok();
     output.values(key).filter_map(parsed).collect()
 }
 
 /// `received` is when the answer was there, by our clock.
-fn parse(output: &Output, received: SystemTime) -> Facts {
+fn parse(output: &Output, received: SystemTime) -> HostFacts {
     let text = |key| output.value(key).unwrap_or_default().trim().to_owned();
     let clock = ClockOffset::from_two_readings(output, received).unwrap_or(ClockOffset {
         ms: 0,
         uncertainty_ms: i64::MAX,
     });
-    Facts {
+    HostFacts {
         os_id: text("os_id"),
         os_version: text("os_version"),
         os_name: text("os_name"),
-        arch: architecture(&text("machine")),
+        arch: etcd_architecture_name(&text("machine")),
         kernel: text("kernel"),
         init_system: InitSystem::from_output(output),
-        sandbox_omits: output
-            .value("sandbox_omits")
-            .map(|all| all.split_whitespace().take(50).map(remote_text::name).collect()),
-        has_tunnels: true,
+        unsupported_sandbox_settings: output.value("sandbox_omits").map(|all| {
+            all.split_whitespace()
+                .take(50)
+                .map(remote_text::sanitize_name)
+                .collect()
+        }),
+        supports_tunnels: true,
         hostname: text("hostname"),
-        identity: identity(output),
+        machine_identity: machine_identity_digest(output),
         addresses: interface_addresses(output),
-        passing: addresses(output, "passing"),
+        transient_addresses: parse_addresses(output, "passing"),
         clock_offset_ms: clock.ms,
         clock_uncertainty_ms: clock.uncertainty_ms,
         cloud_init: match output.value("cloud_init") {
-            Some("running") => Some(CloudInit::Running),
-            Some("done") => Some(CloudInit::Done),
-            Some("disabled") => Some(CloudInit::Disabled),
+            Some("running") => Some(CloudInitStatus::Running),
+            Some("done") => Some(CloudInitStatus::Done),
+            Some("disabled") => Some(CloudInitStatus::Disabled),
             _ => None,
         },
     }
 }
 
 /// machine-id(5) asks to keep the ID itself confidential.
-fn identity(output: &Output) -> String {
+fn machine_identity_digest(output: &Output) -> String {
     let parts = ["machine_id", "product_uuid", "installed"].map(|key| output.value(key).unwrap_or_default().trim());
     HEXLOWER.encode(&Sha256::digest(parts.join(" "))[..8])
 }
 
-fn architecture(machine: &str) -> String {
+fn etcd_architecture_name(machine: &str) -> String {
     match machine {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -191,18 +194,18 @@ mod tests {
         output
     }
 
-    fn at(ms: u64) -> SystemTime {
+    fn time_from_unix_millis(ms: u64) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(ms)
     }
 
     #[test]
-    fn addresses_that_come_and_go() {
+    fn transient_addresses_are_recognized() {
         let shown = "1: lo: <LOOPBACK,UP>\n    inet 127.0.0.1/8 scope host lo\n    inet6 ::1/128 scope host\n\
                      2: eth0@if3: <BROADCAST>\n    inet 10.0.0.11/24 brd 10.0.0.255 scope global eth0\n    \
                      inet6 2001:db8::77/64 scope global temporary dynamic\n    inet6 2001:db8::11/64 scope global dynamic\n\
                      3: docker0: <NO-CARRIER>\n    inet 172.17.0.1/16 scope global docker0\n";
         let script = format!(
-            "{}\nip() {{ printf '%s' '{shown}'; }}\n{ADDRESSES}",
+            "{}\nip() {{ printf '%s' '{shown}'; }}\n{ADDRESSES_SCRIPT}",
             include_str!("answers.sh")
         );
         let ran = std::process::Command::new("sh")
@@ -211,7 +214,7 @@ mod tests {
             .unwrap();
         let output = Output::from_reported_lines(&String::from_utf8(ran.stdout).unwrap());
         let all = interface_addresses(&output);
-        let passing = addresses(&output, "passing");
+        let passing = parse_addresses(&output, "passing");
         let stays: Vec<String> = all
             .iter()
             .filter(|one| !passing.contains(one))
@@ -224,13 +227,13 @@ mod tests {
     }
 
     #[test]
-    fn a_debian() {
+    fn facts_of_debian_are_parsed() {
         let facts = parse(
             &script_output(
                 "date_first=1700000005.000000000\nos_id=debian\nos_version=12\nos_name=Debian GNU/Linux 12 (bookworm)\nmachine=x86_64\nkernel=6.1.0\nhostname=a1\ninit=systemd\nsystemd=252\naddress[]=127.0.0.1\naddress[]=10.0.0.11\naddress[]=100.64.77.1\npassing[]=127.0.0.1\npassing[]=100.64.77.1\naddress[]=::1\naddress[]=fe80::1\ncloud_init=running\ndate_last=1700000005.020000000\n",
                 120,
             ),
-            at(1_700_000_000_070),
+            time_from_unix_millis(1_700_000_000_070),
         );
         assert_eq!(
             (facts.os_id.as_str(), facts.arch.as_str(), facts.hostname.as_str()),
@@ -239,20 +242,20 @@ mod tests {
         assert_eq!(facts.init_system, InitSystem::Systemd { version: 252 });
         assert!(facts.addresses.contains(&"10.0.0.11".parse().expect("an address")));
         assert_eq!(facts.addresses.len(), 5);
-        assert_eq!(facts.passing.len(), 2);
-        assert_eq!(facts.cloud_init, Some(CloudInit::Running));
+        assert_eq!(facts.transient_addresses.len(), 2);
+        assert_eq!(facts.cloud_init, Some(CloudInitStatus::Running));
         // 120 ms, of which 20 in the script: 50 ms on the way back. The host wrote 5.020 when we had 0.020.
         assert_eq!((facts.clock_offset_ms, facts.clock_uncertainty_ms), (5000, 51));
     }
 
     #[test]
-    fn a_busybox_without_much() {
+    fn facts_of_a_minimal_busybox_are_parsed() {
         let facts = parse(
             &script_output(
                 "date_first=1700000000.%N\nmachine=aarch64\ninit=init\ndate_last=1700000000.%N\n",
                 10,
             ),
-            at(1_700_000_000_005),
+            time_from_unix_millis(1_700_000_000_005),
         );
         assert_eq!(
             (facts.arch.as_str(), facts.init_system, facts.cloud_init),
@@ -263,11 +266,11 @@ mod tests {
 
     #[test]
     fn the_script_runs_in_every_shell() {
-        for shell in crate::host::shells() {
+        for shell in crate::host::test_shells() {
             let ran = std::process::Command::new(shell[0])
                 .args(&shell[1..])
                 .arg("-c")
-                .arg(script().render(crate::host::init::Init::Systemd))
+                .arg(facts_script().render(crate::host::init::InitFlavor::Systemd))
                 .output()
                 .expect("the shell runs");
             let facts = parse(

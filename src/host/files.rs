@@ -24,7 +24,7 @@ pub struct FileSpec {
     /// `user:group`, names or numbers.
     pub owner: String,
     /// The contents, which may be any bytes.
-    pub contents: Contents,
+    pub contents: FileContents,
 }
 
 impl FileSpec {
@@ -40,43 +40,43 @@ impl FileSpec {
 
 /// The bytes of a file. `Debug` shows its length only.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Contents(Vec<u8>);
+pub struct FileContents(Vec<u8>);
 
-impl<T: Into<Vec<u8>>> From<T> for Contents {
+impl<T: Into<Vec<u8>>> From<T> for FileContents {
     fn from(bytes: T) -> Self {
         Self(bytes.into())
     }
 }
 
-impl fmt::Debug for Contents {
+impl fmt::Debug for FileContents {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "Contents({} bytes)", self.0.len())
     }
 }
 
-impl Contents {
+impl FileContents {
     /// Where it is text that ends in a newline: the text without that.
-    fn lines(&self) -> Option<&str> {
+    fn text_without_final_newline(&self) -> Option<&str> {
         let text = std::str::from_utf8(&self.0).ok()?.strip_suffix('\n')?;
         (!text.contains('\0')).then_some(text)
     }
 }
 
-/// The shell functions that write files: `write_text`, and those that [`put`] needs. An external `printf` would show the text in its argument list.
+/// The shell functions that write files: `write_text`, and those that [`render_file_writes`] needs. An external `printf` would show the text in its argument list.
 /// `set -C` refuses a temporary file that another user has put there.
-pub(super) const FUNCTIONS: &str = concat!(include_str!("disk.sh"), include_str!("files.sh"));
+pub(super) const WRITE_FILE_FUNCTIONS: &str = concat!(include_str!("disk.sh"), include_str!("files.sh"));
 
 /// The text that writes these files, whose paths differ. On a failure none of the temporary files stays, and the script ends.
-pub(super) fn put(files: &[FileSpec]) -> String {
+pub(super) fn render_file_writes(files: &[FileSpec]) -> String {
     let temporary = |file: &FileSpec| format!("{}.$$.new", quote(&file.path));
     let mut steps = Vec::new();
     let mut modes: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     let mut owners: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for file in files {
         let beside = temporary(file);
-        steps.push(match file.contents.lines() {
+        steps.push(match file.contents.text_without_final_newline() {
             Some(text) => format!("put_text {beside} {} &&\n", quote(text)),
-            None => bytes(&beside, &file.contents.0),
+            None => render_base64_write(&beside, &file.contents.0),
         });
         modes.entry(file.mode).or_default().push(beside.clone());
         owners.entry(&file.owner).or_default().push(beside);
@@ -99,7 +99,7 @@ pub(super) fn put(files: &[FileSpec]) -> String {
     format!("{{\n{}; }} || put_failed {all}\n", steps.concat())
 }
 
-fn bytes(beside: &str, contents: &[u8]) -> String {
+fn render_base64_write(beside: &str, contents: &[u8]) -> String {
     let mut text = format!("put_bytes {beside} <<'END-OF-FILE' &&\n");
     let encoded = STANDARD.encode(contents);
     // Some implementations of base64 dislike long lines.
@@ -115,17 +115,20 @@ mod tests {
     use std::process::{Command, Output};
 
     use super::*;
-    use crate::host::{ANSWERS, shells};
+    use crate::host::{ANSWERS, test_shells};
 
     /// Writes two files into an empty folder, with this body in the place of the program `sync`. Returns the output, and how many files are left.
-    fn write(shell: &[&str], sync: &str) -> (Output, usize) {
+    fn write_with_fake_sync(shell: &[&str], sync: &str) -> (Output, usize) {
         let folder = tempfile::tempdir().unwrap();
         let (user, group) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
         let files = ["./one", "./two.crt"].map(|path| FileSpec {
             owner: format!("{user}:{group}"),
             ..FileSpec::owned_by_root(path, 0o600, "text\n")
         });
-        let script = format!("{ANSWERS}{FUNCTIONS}sync() {{ shift 2; {sync}; }}\n{}", put(&files));
+        let script = format!(
+            "{ANSWERS}{WRITE_FILE_FUNCTIONS}sync() {{ shift 2; {sync}; }}\n{}",
+            render_file_writes(&files)
+        );
         let mut command = Command::new(shell[0]);
         let output = command
             .args(&shell[1..])
@@ -136,9 +139,9 @@ mod tests {
     }
 
     #[test]
-    fn contents_are_synced_before_the_renames_and_the_folder_after_them() {
-        for shell in shells() {
-            let (output, _) = write(shell, r#"echo sync "$@" with * | sed "s/$$/PID/g""#);
+    fn contents_are_synced_before_the_renames_and_the_directory_after() {
+        for shell in test_shells() {
+            let (output, _) = write_with_fake_sync(shell, r#"echo sync "$@" with * | sed "s/$$/PID/g""#);
             let said = String::from_utf8_lossy(&output.stdout);
             let syncs: Vec<&str> = said.lines().filter(|line| line.starts_with("sync ")).collect();
             let contents = "sync ./one.PID.new ./two.crt.PID.new with one.PID.new two.crt.PID.new";
@@ -148,13 +151,13 @@ mod tests {
 
     #[test]
     fn only_a_certificate_may_be_renamed_by_another_process() {
-        for shell in shells() {
+        for shell in test_shells() {
             for (meanwhile, is_written) in [
                 ("mv two.crt.$$.new two.crt", true),
                 ("rm two.crt.$$.new", false),
                 ("mv one.$$.new one", false),
             ] {
-                let (output, _) = write(shell, &format!(r#"[ "$1" = ./. ] || {meanwhile}"#));
+                let (output, _) = write_with_fake_sync(shell, &format!(r#"[ "$1" = ./. ] || {meanwhile}"#));
                 assert_eq!(output.status.success(), is_written, "{shell:?}: {meanwhile}");
             }
         }
@@ -162,10 +165,10 @@ mod tests {
 
     #[test]
     fn a_sync_that_fails_ends_the_script() {
-        for shell in shells() {
-            let (output, left) = write(shell, "false");
+        for shell in test_shells() {
+            let (output, left) = write_with_fake_sync(shell, "false");
             assert_eq!((output.status.code(), left), (Some(1), 0), "{shell:?}: of the contents");
-            let (output, _) = write(shell, r#"[ "$1" != ./. ]"#);
+            let (output, _) = write_with_fake_sync(shell, r#"[ "$1" != ./. ]"#);
             assert_eq!(output.status.code(), Some(1), "{shell:?}: of the folder");
         }
     }

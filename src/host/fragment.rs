@@ -8,26 +8,26 @@ use std::fmt;
 #[derive(Clone, Copy)]
 pub struct Fragment {
     pub(super) text: &'static str,
-    pub(super) needs: &'static [Fragment],
-    pub(super) only_defines: bool,
+    pub(super) dependencies: &'static [Fragment],
+    pub(super) only_defines_functions: bool,
 }
 
 impl Fragment {
     /// Text that only defines functions. A script has it once, however many fragments need it.
-    pub const fn functions(text: &'static str, needs: &'static [Self]) -> Self {
+    pub const fn functions(text: &'static str, dependencies: &'static [Self]) -> Self {
         Self {
             text,
-            needs,
-            only_defines: true,
+            dependencies,
+            only_defines_functions: true,
         }
     }
 
     /// Text that does something, each time that it is included.
-    pub const fn steps(text: &'static str, needs: &'static [Self]) -> Self {
+    pub const fn commands(text: &'static str, dependencies: &'static [Self]) -> Self {
         Self {
             text,
-            needs,
-            only_defines: false,
+            dependencies,
+            only_defines_functions: false,
         }
     }
 
@@ -51,8 +51,8 @@ mod tests {
     fn functions_come_once_and_before_their_callers() {
         const INNER: Fragment = Fragment::functions("inner", &[]);
         const OUTER: Fragment = Fragment::functions("outer", &[INNER]);
-        const STEP: Fragment = Fragment::steps("step", &[OUTER, INNER]);
+        const STEP: Fragment = Fragment::commands("step", &[OUTER, INNER]);
         let script = Script::new("test").include(STEP).include(INNER).include(STEP);
-        assert_eq!(script.own_text(), "inner\nouter\nstep\nstep\n");
+        assert_eq!(script.render_body(), "inner\nouter\nstep\nstep\n");
     }
 }

@@ -10,25 +10,25 @@ use std::io::Write as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use super::errors::RootError;
-use super::marks::Marked;
+use super::errors::BecomeRootError;
+use super::marked_stream::MarkedStream;
 use super::output::Output;
-use super::remote_text::{last_lines, one_line, text};
+use super::remote_text::{decode_lossy, last_lines, to_single_line};
 use super::shell::quote;
 use super::target::Sudo;
 
 const MAGIC: &str = "terraform-provider-etcd-frame";
 /// From this length on scripts are compressed, in bytes.
-const LONG: usize = 10 * 1024;
+const COMPRESSION_THRESHOLD: usize = 10 * 1024;
 /// The shell writes this if it can't unpack a script, because gzip is missing. The script does not run.
-const NOT_UNPACKED: &str = "tpe:not-unpacked";
+const GZIP_MISSING_MARKER: &str = "tpe:not-unpacked";
 
 /// Runs frames until its standard input ends. The script runs in a subshell whose output goes through `cat`: when the connection is cut, the
 /// second `cat` swallows the rest, so that the script isn't ended by a broken pipe halfway.
 /// If gzip ends early, `cat` reads the rest of the frame: the shell would take it for the next header.
 /// `dd` with single bytes doesn't read beyond the frame, where the script's own standard input follows (mode `input`). `head` may (busybox does), but
 /// otherwise nothing follows a frame before it was answered.
-const LOOP: &str = concat!(
+const FRAME_LOOP_SCRIPT: &str = concat!(
     "trap : HUP; trap \"\" PIPE; umask 077; LC_ALL=C; PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin; export LC_ALL PATH; unset LANGUAGE TMOUT; cd /; ",
     "drained() { cat 2>/dev/null || cat >/dev/null; }; ",
     "framed() { ( tell_mark=$nonce; eval \"$script\" ) 3>&- 4>&- 5>&-; echo $? >&5; }; ",
@@ -49,26 +49,29 @@ const LOOP: &str = concat!(
 );
 
 /// With sudo's `noexec` the shell starts, and can run no program.
-const MAY_EXECUTE: &str = "cat </dev/null 2>/dev/null; if [ $? = 126 ]; then echo tpe:no-exec >&2; exit 96; fi";
+const NOEXEC_CHECK_SCRIPT: &str = "cat </dev/null 2>/dev/null; if [ $? = 126 ]; then echo tpe:no-exec >&2; exit 96; fi";
 
 /// The command to execute for a root shell. It holds no newline, exclamation mark or secret: it is seen in the process list, and the
 /// user's login shell may be any.
-pub fn root_command(sudo: &Sudo) -> String {
-    let (inner, may_execute) = (quote(&format!("{MAY_EXECUTE}; {LOOP}")), quote(MAY_EXECUTE));
+pub fn root_shell_command(sudo: &Sudo) -> String {
+    let (inner, may_execute) = (
+        quote(&format!("{NOEXEC_CHECK_SCRIPT}; {FRAME_LOOP_SCRIPT}")),
+        quote(NOEXEC_CHECK_SCRIPT),
+    );
     // doas reads passwords from a terminal alone, so it has to allow this user without one.
     let without_sudo = format!(
         "command -v sudo >/dev/null 2>&1 || {{ command -v doas >/dev/null 2>&1 && exec doas -n sh -c {inner}; echo tpe:no-sudo >&2; exit 96; }}; "
     );
     let become_root = match sudo {
-        Sudo::No => "echo tpe:not-root >&2; exit 96".to_owned(),
+        Sudo::Disabled => "echo tpe:not-root >&2; exit 96".to_owned(),
         // sudo asks for a password before it refuses a command. It lists the user's rules without one if any of them needs none.
-        Sudo::Yes { password: None } => format!(
+        Sudo::Enabled { password: None } => format!(
             "{without_sudo}sudo -n sh -c {inner}; code=$?; [ $code = 1 ] && rules=$(sudo -n -l 2>/dev/null) && \
              case $rules in *\") ALL\"* | *\" PASSWD: ALL\"*) ;; *) echo tpe:some-commands >&2 ;; esac; exit $code"
         ),
         // A first run of sudo is given the password and then the end of its input, so that a wrong one counts once: otherwise sudo would
         // take what follows for further attempts, and the account may be locked.
-        Sudo::Yes { password: Some(_) } => format!(
+        Sudo::Enabled { password: Some(_) } => format!(
             "{without_sudo}printf \"%s\\n\" \"$password\" | sudo -S -p \"\" sh -c {may_execute} || exit 95; \
              {{ printf \"%s\\n\" \"$password\"; unset password; exec cat; }} | sudo -S -p \"\" sh -c {inner}"
         ),
@@ -83,23 +86,23 @@ pub fn root_command(sudo: &Sudo) -> String {
 /// The line that the shell reads first.
 pub fn password_line(sudo: &Sudo) -> String {
     match sudo {
-        Sudo::Yes {
+        Sudo::Enabled {
             password: Some(password),
         } => format!("{}\n", password.expose().lines().next().unwrap_or_default()),
-        Sudo::Yes { password: None } | Sudo::No => "\n".to_owned(),
+        Sudo::Enabled { password: None } | Sudo::Disabled => "\n".to_owned(),
     }
 }
 
 /// Where a script's standard input comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Input {
-    Nothing,
+pub enum ScriptStdin {
+    Empty,
     /// From what follows the frame, to the end of the channel: the shell's last script.
-    Follows,
+    RestOfChannel,
 }
 
 /// Command substitution drops newlines at the end, so there must be none.
-fn terminated(script: &str) -> String {
+fn with_final_noop(script: &str) -> String {
     format!("{}\n:", script.trim_end_matches('\n'))
 }
 
@@ -116,19 +119,19 @@ impl Frame {
         }
     }
 
-    pub fn encode(&self, script: &str, input: Input) -> Vec<u8> {
+    pub fn encode(&self, script: &str, input: ScriptStdin) -> Vec<u8> {
         let mode = match input {
-            Input::Nothing => "quiet",
-            Input::Follows => "input",
+            ScriptStdin::Empty => "quiet",
+            ScriptStdin::RestOfChannel => "input",
         };
-        let script = terminated(script);
+        let script = with_final_noop(script);
         self.with_header(script.len(), mode, script.as_bytes())
     }
 
     /// The same, compressed; `None` if the script is short.
-    pub fn pack(&self, script: &str) -> Option<Vec<u8>> {
-        let script = terminated(script);
-        if script.len() < LONG {
+    pub fn encode_compressed(&self, script: &str) -> Option<Vec<u8>> {
+        let script = with_final_noop(script);
+        if script.len() < COMPRESSION_THRESHOLD {
             return None;
         }
         let mut packed = GzEncoder::new(Vec::new(), Compression::default());
@@ -142,63 +145,68 @@ impl Frame {
     }
 
     /// Whether the script did not run, because the machine has no gzip.
-    pub fn is_not_unpacked(output: &Output) -> bool {
-        output.stderr.trim_end() == NOT_UNPACKED && output.stdout.is_empty()
+    pub fn gzip_was_missing(output: &Output) -> bool {
+        output.stderr.trim_end() == GZIP_MISSING_MARKER && output.stdout.is_empty()
     }
 
     /// One of the two streams that the answer comes on, of `most` bytes.
-    pub fn stream(&self, most: usize) -> Marked {
+    pub fn stream_parser(&self, most: usize) -> MarkedStream {
         let (start, end) = (format!("{}<\n", self.nonce), format!("\n{}>", self.nonce));
-        Marked::new(start.into_bytes(), end.into_bytes(), most)
+        MarkedStream::new(start.into_bytes(), end.into_bytes(), most)
     }
 
     /// The prefix of the script's answers.
-    pub fn mark(&self) -> &str {
+    pub fn report_prefix(&self) -> &str {
         &self.nonce
     }
 
     /// Both streams, once both are complete. `mark` is that of the frame.
-    pub fn output(mark: &str, stdout: &Marked, stderr: &Marked) -> Option<Output> {
-        let (out, code) = stdout.text()?;
-        let (err, _) = stderr.text()?;
+    pub fn complete_output(mark: &str, stdout: &MarkedStream, stderr: &MarkedStream) -> Option<Output> {
+        let (out, code) = stdout.text_and_exit_code()?;
+        let (err, _) = stderr.text_and_exit_code()?;
         let code = std::str::from_utf8(code).ok().and_then(|code| code.parse().ok());
-        Some(Output::new(&text(out), text(err), code.unwrap_or(255), mark))
+        Some(Output::new(
+            &decode_lossy(out),
+            decode_lossy(err),
+            code.unwrap_or(255),
+            mark,
+        ))
     }
 }
 
 /// Why the shell ended before it ran anything, from what was on standard error (in the C locale).
-pub fn root_error(stderr: &str) -> RootError {
+pub fn parse_become_root_error(stderr: &str) -> BecomeRootError {
     let has = |part: &str| stderr.contains(part);
     let line_with = |parts: &[&str]| {
         stderr
             .lines()
             .find(|line| parts.iter().any(|part| line.contains(part)))
-            .map(one_line)
+            .map(to_single_line)
     };
     if has("tpe:not-root") {
-        return RootError::NotRoot;
+        return BecomeRootError::SudoDisabled;
     }
     if has("tpe:no-exec") {
-        return RootError::NoExec;
+        return BecomeRootError::SudoNoExec;
     }
     if has("tpe:no-sudo") {
-        return RootError::NoSudo;
+        return BecomeRootError::SudoNotInstalled;
     }
     if has("you must have a tty") {
-        return RootError::NeedsTerminal;
+        return BecomeRootError::SudoNeedsTerminal;
     }
     if let Some(message) = line_with(&["is not in the sudoers file", "is not allowed to", "may not run sudo"]) {
-        return RootError::NoSudoRights { message };
+        return BecomeRootError::NoSudoRights { message };
     }
     if let Some(message) = line_with(&["doas: "]) {
-        return RootError::NoDoasRights { message };
+        return BecomeRootError::NoDoasRights { message };
     }
     if has("Sorry, try again")
         || has("incorrect password")
         || has("Authentication failed")
         || has("incorrect authentication attempt")
     {
-        return RootError::SudoPasswordWrong;
+        return BecomeRootError::SudoPasswordWrong;
     }
     if has("a password is required")
         || has("no password was provided")
@@ -207,8 +215,8 @@ pub fn root_error(stderr: &str) -> RootError {
         || has("interactive authentication is required")
     {
         return match has("tpe:some-commands") {
-            true => RootError::OnlySomeCommands,
-            false => RootError::SudoPasswordNeeded,
+            true => BecomeRootError::SudoLimitedToSomeCommands,
+            false => BecomeRootError::SudoPasswordNeeded,
         };
     }
     let message = match stderr.trim().is_empty() {
@@ -216,7 +224,7 @@ pub fn root_error(stderr: &str) -> RootError {
             (~/.bashrc)".to_owned(),
         false => last_lines(stderr, 5),
     };
-    RootError::Other { message }
+    BecomeRootError::Other { message }
 }
 
 #[cfg(test)]
@@ -227,11 +235,11 @@ mod tests {
     use std::process::{Command, Stdio};
 
     /// Sends frames to a local shell, and returns its output.
-    fn converse(shell: &[&str], input: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    fn run_frames_in_local_shell(shell: &[&str], input: &[u8]) -> (Vec<u8>, Vec<u8>) {
         let mut child = Command::new(shell[0])
             .args(&shell[1..])
             .arg("-c")
-            .arg(root_command(&Sudo::No))
+            .arg(root_shell_command(&Sudo::Disabled))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -246,10 +254,10 @@ mod tests {
     }
 
     fn parse_frame_output(frame: &Frame, stdout: &[u8], stderr: &[u8]) -> Option<Output> {
-        let [mut out, mut err] = [frame.stream(1 << 20), frame.stream(1 << 20)];
-        out.take(stdout).expect("not too much");
-        err.take(stderr).expect("not too much");
-        Frame::output(frame.mark(), &out, &err)
+        let [mut out, mut err] = [frame.stream_parser(1 << 20), frame.stream_parser(1 << 20)];
+        out.feed(stdout).expect("not too much");
+        err.feed(stderr).expect("not too much");
+        Frame::complete_output(frame.report_prefix(), &out, &err)
     }
 
     #[test]
@@ -259,11 +267,11 @@ mod tests {
         }
         for shell in [vec!["dash"], vec!["bash"], vec!["busybox", "sh"]] {
             let frame = Frame::new(7);
-            let (out, err) = converse(
+            let (out, err) = run_frames_in_local_shell(
                 &shell,
                 &[
                     b"\n".to_vec(),
-                    frame.encode("echo out; echo err >&2; exit 3\n\n", Input::Nothing),
+                    frame.encode("echo out; echo err >&2; exit 3\n\n", ScriptStdin::Empty),
                 ]
                 .concat(),
             );
@@ -289,28 +297,28 @@ mod tests {
         }
         let script = format!("{}echo \"${{#text}}\"", "text=$text.\n".repeat(2000));
         let frame = Frame::new(10);
-        let packed = frame.pack(&script).expect("it is long");
+        let packed = frame.encode_compressed(&script).expect("it is long");
         assert!(packed.len() * 20 < script.len());
-        assert_eq!(frame.pack("echo short"), None);
+        assert_eq!(frame.encode_compressed("echo short"), None);
         for shell in [vec!["dash"], vec!["bash"], vec!["busybox", "sh"]] {
-            let (out, err) = converse(&shell, &[b"\n", packed.as_slice()].concat());
+            let (out, err) = run_frames_in_local_shell(&shell, &[b"\n", packed.as_slice()].concat());
             let output = parse_frame_output(&frame, &out, &err).expect("answered");
             assert_eq!(output.stdout.trim(), "2000", "{shell:?}");
-            assert!(!Frame::is_not_unpacked(&output));
+            assert!(!Frame::gzip_was_missing(&output));
         }
         // As without gzip.
         let mut other = packed.clone();
         let middle = other.len() / 2;
         other[middle] ^= 0xff;
-        let (out, err) = converse(&["dash"], &[b"\n", other.as_slice()].concat());
-        assert!(Frame::is_not_unpacked(
+        let (out, err) = run_frames_in_local_shell(&["dash"], &[b"\n", other.as_slice()].concat());
+        assert!(Frame::gzip_was_missing(
             &parse_frame_output(&frame, &out, &err).expect("answered")
         ));
     }
 
     /// The shell must not take the rest of a script for the next one's header.
     #[test]
-    fn a_script_that_was_not_unpacked_leaves_nothing() {
+    fn a_frame_is_consumed_even_without_gzip() {
         if !etcd_lab::needs::root() {
             return;
         }
@@ -318,16 +326,16 @@ mod tests {
             .map(|number| format!("{:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
             .collect();
         let (long, next) = (Frame::new(11), Frame::new(12));
-        let mut packed = long.pack(&format!("# {noise}")).expect("it is long");
+        let mut packed = long.encode_compressed(&format!("# {noise}")).expect("it is long");
         assert!(packed.len() > 300_000);
         // With another first byte gzip ends at once. A server without gzip does the same.
         let header = packed.iter().position(|byte| *byte == b'\n').expect("a header");
         packed[header + 1] ^= 0xff;
-        let next_bytes = next.encode("echo next", Input::Nothing);
+        let next_bytes = next.encode("echo next", ScriptStdin::Empty);
         // The `head` of busybox reads on, so nothing may follow a frame there before it is answered.
         for shell in [["dash"], ["bash"]] {
-            let (out, err) = converse(&shell, &[b"\n", packed.as_slice(), &next_bytes].concat());
-            assert!(Frame::is_not_unpacked(
+            let (out, err) = run_frames_in_local_shell(&shell, &[b"\n", packed.as_slice(), &next_bytes].concat());
+            assert!(Frame::gzip_was_missing(
                 &parse_frame_output(&long, &out, &err).expect("answered")
             ));
             assert_eq!(
@@ -338,14 +346,18 @@ mod tests {
     }
 
     #[test]
-    fn a_script_may_read_what_follows() {
+    fn a_script_can_read_the_bytes_after_its_frame() {
         if !etcd_lab::needs::root() {
             return;
         }
         let frame = Frame::new(8);
-        let mut input = [b"secret\n".to_vec(), frame.encode("cat | wc -c", Input::Follows)].concat();
+        let mut input = [
+            b"secret\n".to_vec(),
+            frame.encode("cat | wc -c", ScriptStdin::RestOfChannel),
+        ]
+        .concat();
         input.extend(vec![0xff; 200_000]);
-        let (out, err) = converse(&["sh"], &input);
+        let (out, err) = run_frames_in_local_shell(&["sh"], &input);
         assert_eq!(
             parse_frame_output(&frame, &out, &err).expect("answered").stdout.trim(),
             "200000"
@@ -358,64 +370,64 @@ mod tests {
         if !etcd_lab::needs::root() {
             return;
         }
-        let complete = Frame::new(9).encode("echo ran; echo ran; echo ran", Input::Nothing);
+        let complete = Frame::new(9).encode("echo ran; echo ran; echo ran", ScriptStdin::Empty);
         for cut in [complete.len() - 1, complete.len() - 9, 40, 10] {
-            let (out, _) = converse(&["sh"], &[b"\n", &complete[..cut]].concat());
+            let (out, _) = run_frames_in_local_shell(&["sh"], &[b"\n", &complete[..cut]].concat());
             assert_eq!(String::from_utf8_lossy(&out), "", "cut at {cut}");
         }
         let frame = Frame::new(9);
-        let packed = frame.pack(&"echo ran\n".repeat(2000)).expect("it is long");
+        let packed = frame.encode_compressed(&"echo ran\n".repeat(2000)).expect("it is long");
         for cut in [packed.len() - 1, packed.len() - 9, packed.len() / 2] {
-            let (out, err) = converse(&["sh"], &[b"\n", &packed[..cut]].concat());
+            let (out, err) = run_frames_in_local_shell(&["sh"], &[b"\n", &packed[..cut]].concat());
             assert!(!String::from_utf8_lossy(&out).contains("ran"), "cut at {cut}");
-            assert!(parse_frame_output(&frame, &out, &err).is_none_or(|output| Frame::is_not_unpacked(&output)));
+            assert!(parse_frame_output(&frame, &out, &err).is_none_or(|output| Frame::gzip_was_missing(&output)));
         }
     }
 
     #[test]
     fn nothing_secret_in_the_command() {
-        let sudo = Sudo::Yes {
+        let sudo = Sudo::Enabled {
             password: Some(Secret::new("hunter2")),
         };
-        let command = root_command(&sudo);
+        let command = root_shell_command(&sudo);
         assert!(!command.contains("hunter2") && !command.contains('\n') && !command.contains('!'));
         assert_eq!(password_line(&sudo), "hunter2\n");
     }
 
     #[test]
-    fn sudo_is_understood() {
+    fn sudo_errors_are_classified() {
         for (said, error) in [
-            ("sudo: a password is required\n", RootError::SudoPasswordNeeded),
+            ("sudo: a password is required\n", BecomeRootError::SudoPasswordNeeded),
             (
                 "Sorry, try again.\nsudo: no password was provided\nsudo: 1 incorrect password attempt\n",
-                RootError::SudoPasswordWrong,
+                BecomeRootError::SudoPasswordWrong,
             ),
             (
                 "sudo: sorry, you must have a tty to run sudo\n",
-                RootError::NeedsTerminal,
+                BecomeRootError::SudoNeedsTerminal,
             ),
             (
                 "bob is not in the sudoers file.\n",
-                RootError::NoSudoRights {
+                BecomeRootError::NoSudoRights {
                     message: "bob is not in the sudoers file.".to_owned(),
                 },
             ),
             (
                 "doas: Authentication required\n",
-                RootError::NoDoasRights {
+                BecomeRootError::NoDoasRights {
                     message: "doas: Authentication required".to_owned(),
                 },
             ),
-            ("tpe:no-sudo\n", RootError::NoSudo),
-            ("tpe:not-root\n", RootError::NotRoot),
+            ("tpe:no-sudo\n", BecomeRootError::SudoNotInstalled),
+            ("tpe:not-root\n", BecomeRootError::SudoDisabled),
             (
                 "This account is currently not available.\n",
-                RootError::Other {
+                BecomeRootError::Other {
                     message: "This account is currently not available.".to_owned(),
                 },
             ),
         ] {
-            assert_eq!(root_error(said), error);
+            assert_eq!(parse_become_root_error(said), error);
         }
     }
 
@@ -426,12 +438,12 @@ mod tests {
             let mut stream = before.into_bytes();
             stream.extend(b"00000000000000000000000000001234<\n");
             stream.extend(&text);
-            let mut out = frame.stream(200);
-            out.take(&stream).expect("not too much");
-            prop_assert_eq!(out.text(), None);
-            out.take(format!("\n00000000000000000000000000001234>{code}\n").as_bytes()).expect("not too much");
+            let mut out = frame.stream_parser(200);
+            out.feed(&stream).expect("not too much");
+            prop_assert_eq!(out.text_and_exit_code(), None);
+            out.feed(format!("\n00000000000000000000000000001234>{code}\n").as_bytes()).expect("not too much");
             let code = code.to_string();
-            prop_assert_eq!(out.text(), Some((text.as_slice(), code.as_bytes())));
+            prop_assert_eq!(out.text_and_exit_code(), Some((text.as_slice(), code.as_bytes())));
         }
     }
 }

@@ -4,9 +4,9 @@ use aws_lc_rs::signature::{self as checks, RsaPublicKeyComponents, UnparsedPubli
 use ssh_key::public::KeyData;
 use ssh_key::{Algorithm, Certificate, EcdsaCurve, HashAlg, PublicKey};
 
-use super::identity::take;
+use super::identity::read_ssh_string;
 use super::known_hosts::HostKey;
-use super::remote_text::one_line;
+use super::remote_text::to_single_line;
 
 /// The certificate that a machine showed in the handshake.
 pub(super) struct HostCertificate {
@@ -14,20 +14,20 @@ pub(super) struct HostCertificate {
     pub(super) key: HostKey,
     pub(super) ca_key: HostKey,
     certificate: Certificate,
-    signed: Vec<u8>,
+    signed_bytes: Vec<u8>,
 }
 
 /// Why a certificate does not vouch for a machine.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Flaw {
+pub(super) enum HostCertificateError {
     #[error("has a signature that is wrong, or uses SHA-1 or a security key")]
-    Signature,
+    InvalidSignature,
     #[error("is for a user, or has critical options")]
     NotForHosts,
     #[error("has expired, or is not valid yet")]
-    Time,
+    OutsideValidityPeriod,
     #[error("is for other names: {0}")]
-    Names(String),
+    WrongPrincipals(String),
 }
 
 impl HostCertificate {
@@ -41,31 +41,31 @@ impl HostCertificate {
         Some(Self {
             key: plain(certificate.public_key())?,
             ca_key: plain(certificate.signature_key())?,
-            signed: blob.get(..blob.len().checked_sub(tail)?)?.to_vec(),
+            signed_bytes: blob.get(..blob.len().checked_sub(tail)?)?.to_vec(),
             certificate,
         })
     }
 
     /// Whether its authority vouches for `host`. `now` is in seconds since 1970.
-    pub(super) fn check(&self, host: &str, now: u64) -> Result<(), Flaw> {
+    pub(super) fn check(&self, host: &str, now: u64) -> Result<(), HostCertificateError> {
         let certificate = &self.certificate;
-        self.verify().ok_or(Flaw::Signature)?;
+        self.verify_signature().ok_or(HostCertificateError::InvalidSignature)?;
         if !certificate.cert_type().is_host() || !certificate.critical_options().is_empty() {
-            return Err(Flaw::NotForHosts);
+            return Err(HostCertificateError::NotForHosts);
         }
         if !(certificate.valid_after()..certificate.valid_before()).contains(&now) {
-            return Err(Flaw::Time);
+            return Err(HostCertificateError::OutsideValidityPeriod);
         }
         match certificate.valid_principals() {
             names if names.iter().any(|name| name.eq_ignore_ascii_case(host)) => Ok(()),
             // With such a certificate, one machine could pass for every other.
-            [] => Err(Flaw::Names("it names none".to_owned())),
-            names => Err(Flaw::Names(one_line(&names.join(", ")))),
+            [] => Err(HostCertificateError::WrongPrincipals("it names none".to_owned())),
+            names => Err(HostCertificateError::WrongPrincipals(to_single_line(&names.join(", ")))),
         }
     }
 
-    fn verify(&self) -> Option<()> {
-        let (signature, signed) = (self.certificate.signature(), &self.signed);
+    fn verify_signature(&self) -> Option<()> {
+        let (signature, signed) = (self.certificate.signature(), &self.signed_bytes);
         let mut bytes = signature.as_bytes();
         match (self.certificate.signature_key(), signature.algorithm()) {
             (KeyData::Ed25519(key), Algorithm::Ed25519) => UnparsedPublicKey::new(&checks::ED25519, key.0)
@@ -78,8 +78,8 @@ impl HostCertificate {
                     EcdsaCurve::NistP521 => (&checks::ECDSA_P521_SHA512_FIXED, 66),
                 };
                 let mut fixed = Vec::new();
-                for number in [take(&mut bytes)?, take(&mut bytes)?] {
-                    let number = unsigned(number);
+                for number in [read_ssh_string(&mut bytes)?, read_ssh_string(&mut bytes)?] {
+                    let number = strip_leading_zero(number);
                     fixed.extend(std::iter::repeat_n(0, size.checked_sub(number.len())?));
                     fixed.extend(number);
                 }
@@ -93,7 +93,10 @@ impl HostCertificate {
                     HashAlg::Sha512 => &checks::RSA_PKCS1_2048_8192_SHA512,
                     _ => return None,
                 };
-                let (n, e) = (unsigned(key.n().as_bytes()), unsigned(key.e().as_bytes()));
+                let (n, e) = (
+                    strip_leading_zero(key.n().as_bytes()),
+                    strip_leading_zero(key.e().as_bytes()),
+                );
                 RsaPublicKeyComponents { n, e }.verify(check, signed, bytes).ok()
             }
             _ => None,
@@ -102,7 +105,7 @@ impl HostCertificate {
 }
 
 /// SSH puts a zero before a number whose first bit is set (RFC 4251, 5).
-fn unsigned(number: &[u8]) -> &[u8] {
+fn strip_leading_zero(number: &[u8]) -> &[u8] {
     number.strip_prefix(&[0]).unwrap_or(number)
 }
 
@@ -130,7 +133,11 @@ mod tests {
                 .collect();
             let check = |blob: &[u8]| HostCertificate::parse(blob).map(|certificate| certificate.check("a1", 1));
             assert_eq!(check(made[0].blob()), Some(Ok(())), "{kind}");
-            assert_eq!(check(made[1].blob()), Some(Err(Flaw::NotForHosts)), "{kind}");
+            assert_eq!(
+                check(made[1].blob()),
+                Some(Err(HostCertificateError::NotForHosts)),
+                "{kind}"
+            );
             for at in 0..made[0].blob().len() {
                 let mut forged = made[0].blob().to_vec();
                 forged[at] ^= 1;

@@ -12,20 +12,20 @@ use futures::FutureExt as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::authentication::{Shown, fits_pin};
+use super::authentication::{PresentedHostKey, check_pinned_key};
 use super::backoff::Backoff;
-use super::carried;
 use super::clock::ClockOffset;
-use super::connecting::{compare_methods, dial, log_in, with_patience};
+use super::connecting::{connect_with_retries, diagnose_algorithm_mismatch, dial, log_in};
 use super::errors::{ConnectError, RunError, TunnelError};
 use super::known_hosts::HostKey;
-use super::proxy::Proxy;
+use super::proxy::ProxyProcess;
 use super::root_shell::{RootShell, ShellError};
+use super::shell_tunnel;
 use super::target::{Sudo, Target};
-use crate::host::ssh::{ConnectionStatus, Near, Ssh, Wire};
+use crate::host::ssh::{ChannelStream, ConnectionStatus, SessionSocket, Ssh};
 
 /// A TCP connection that starts on the machine. It outlives the [`Host`] that opened it.
-pub type Tunnel = Near;
+pub type Tunnel = ChannelStream;
 
 /// How patient to be with a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Default for ConnectOptions {
 /// not sent. A script that was sent is seen through, so that its caller knows what it did.
 #[derive(Clone)]
 pub struct Hosts {
-    slots: Arc<Mutex<HashMap<Target, Arc<Slot>>>>,
+    entries: Arc<Mutex<HashMap<Target, Arc<PoolEntry>>>>,
     cancelled: CancellationToken,
 }
 
@@ -62,40 +62,40 @@ pub struct Hosts {
 #[derive(Clone)]
 pub struct Host {
     target: Arc<Target>,
-    slot: Arc<Slot>,
-    hosts: Hosts,
-    shown: Shown,
-    bastion: Option<Shown>,
+    pool_entry: Arc<PoolEntry>,
+    pool: Hosts,
+    presented_key: PresentedHostKey,
+    bastion_presented_key: Option<PresentedHostKey>,
     /// When the time of its caller ends.
     deadline: Option<Instant>,
 }
 
 #[derive(Default)]
-struct Slot {
+struct PoolEntry {
     connection: tokio::sync::Mutex<Option<Connection>>,
     backoff: Mutex<Backoff>,
     /// The first host key that the machine showed. It must not change within one run.
-    shown: OnceLock<Shown>,
+    first_host_key: OnceLock<PresentedHostKey>,
     /// The first script reads it, so that it costs no round trip.
-    clock: Mutex<Option<ClockOffset>>,
+    clock_offset: Mutex<Option<ClockOffset>>,
     /// Held while this bastion opens a tunnel over `connection`.
-    opening: tokio::sync::Mutex<()>,
+    tunnel_open_lock: tokio::sync::Mutex<()>,
     /// The connection to its bastion that this machine has blocked. Further attempts use it, and so cost no login there.
-    stalled: tokio::sync::Mutex<Option<Connection>>,
+    stalled_bastion_connection: tokio::sync::Mutex<Option<Connection>>,
 }
 
 #[derive(Clone)]
 struct Connection {
     ssh: Arc<Ssh>,
     shell: RootShell,
-    carriers: Arc<carried::Carriers>,
+    shell_tunnels: Arc<shell_tunnel::ShellTunnelPool>,
 }
 
 impl Hosts {
     /// An empty pool. `cancelled` ends all waiting.
     pub fn new(cancelled: CancellationToken) -> Self {
         Self {
-            slots: Arc::default(),
+            entries: Arc::default(),
             cancelled,
         }
     }
@@ -105,16 +105,23 @@ impl Hosts {
     /// # Errors
     /// [`ConnectError`]; with `retry` mostly [`ConnectError::GaveUp`] with the reason.
     pub async fn connect(&self, target: &Target, options: ConnectOptions) -> Result<Host, ConnectError> {
-        self.enter(target, options, Role::Destination).boxed().await
+        self.connect_as(target, options, ConnectionRole::Destination)
+            .boxed()
+            .await
     }
 
-    async fn enter(&self, target: &Target, options: ConnectOptions, role: Role) -> Result<Host, ConnectError> {
-        let slot = self.slot(target);
+    async fn connect_as(
+        &self,
+        target: &Target,
+        options: ConnectOptions,
+        role: ConnectionRole,
+    ) -> Result<Host, ConnectError> {
+        let pool_entry = self.entry_for(target);
         let deadline = Instant::now() + options.timeout;
         let server = target.to_string();
         let work = async {
-            with_patience(&server, deadline, options.retry, |until| {
-                self.attempt(target, &slot, until, role)
+            connect_with_retries(&server, deadline, options.retry, |until| {
+                self.reuse_or_connect(target, &pool_entry, until, role)
             })
             .await
         };
@@ -123,50 +130,58 @@ impl Hosts {
             () = self.cancelled.cancelled() => return Err(ConnectError::Cancelled { server: target.to_string() }),
             connected = work => connected?,
         };
-        let shown = slot.shown.get().cloned().ok_or_else(|| ConnectError::Broken {
-            server: target.to_string(),
-            step: "connecting",
-            detail: "no host key".to_owned(),
-        })?;
-        let bastion = target.bastion.as_deref().map(|bastion| self.slot(bastion));
-        let bastion = bastion.and_then(|slot| slot.shown.get().cloned());
+        let presented_key = pool_entry
+            .first_host_key
+            .get()
+            .cloned()
+            .ok_or_else(|| ConnectError::ConnectionBroken {
+                server: target.to_string(),
+                step: "connecting",
+                detail: "no host key".to_owned(),
+            })?;
+        let bastion_presented_key = target
+            .bastion
+            .as_deref()
+            .map(|bastion_presented_key| self.entry_for(bastion_presented_key));
+        let bastion_presented_key =
+            bastion_presented_key.and_then(|pool_entry| pool_entry.first_host_key.get().cloned());
         Ok(Host {
             target: Arc::new(target.clone()),
-            slot,
-            hosts: self.clone(),
-            shown,
-            bastion,
+            pool_entry,
+            pool: self.clone(),
+            presented_key,
+            bastion_presented_key,
             deadline: None,
         })
     }
 
     /// One slot for each machine, whichever keys are pinned: within one run a machine has one key.
-    fn slot(&self, target: &Target) -> Arc<Slot> {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+    fn entry_for(&self, target: &Target) -> Arc<PoolEntry> {
+        let mut slots = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(slots.entry(target.clone().without_pins()).or_default())
     }
 
     /// Whether a machine that was entered before, and its bastion, showed the keys that are pinned now.
-    fn fits_pins(&self, target: &Target) -> Result<(), ConnectError> {
-        if let Some(shown) = self.slot(target).shown.get() {
-            fits_pin(target, &shown.key)?;
+    fn check_pinned_keys(&self, target: &Target) -> Result<(), ConnectError> {
+        if let Some(shown) = self.entry_for(target).first_host_key.get() {
+            check_pinned_key(target, &shown.key)?;
         }
         let Some(bastion) = &target.bastion else {
             return Ok(());
         };
-        self.fits_pins(bastion).map_err(|source| ConnectError::Bastion {
+        self.check_pinned_keys(bastion).map_err(|source| ConnectError::Bastion {
             server: target.to_string(),
             source: Box::new(source),
         })
     }
 
     /// The slot's connection if it lives, else a new one.
-    async fn attempt(
+    async fn reuse_or_connect(
         &self,
         target: &Target,
-        slot: &Slot,
+        slot: &PoolEntry,
         until: Instant,
-        role: Role,
+        role: ConnectionRole,
     ) -> Result<Connection, ConnectError> {
         let waiting = Instant::now();
         let mut cached = tokio::time::timeout_at(until, slot.connection.lock())
@@ -178,35 +193,37 @@ impl Hosts {
             })?;
         if let Some(connection) = cached
             .as_ref()
-            .filter(|connection| connection.ssh.status().reason().is_none())
+            .filter(|connection| connection.ssh.status().close_reason().is_none())
         {
-            self.fits_pins(target)?;
+            self.check_pinned_keys(target)?;
             return Ok(connection.clone());
         }
         *cached = None;
         let fate = Arc::new(ConnectionStatus::default());
         let backoff = || slot.backoff.lock().unwrap_or_else(PoisonError::into_inner);
-        backoff().check(Instant::now())?;
-        let wire = self.wire(target, &fate, until).await;
-        backoff().note(Instant::now(), wire.as_ref().err());
+        backoff().check_may_dial(Instant::now())?;
+        let wire = self.open_session_socket(target, &fate, until).await;
+        backoff().record_dial(Instant::now(), wire.as_ref().err());
         let wire = wire?;
         // A bastion's first channel is a tunnel: one to run commands would only delay it.
-        let spare_channel = role == Role::Destination;
-        let seen_before = slot.shown.get().map(|shown| shown.key.clone());
+        let spare_channel = role == ConnectionRole::Destination;
+        let seen_before = slot.first_host_key.get().map(|shown| shown.key.clone());
         let (ssh, shown) = match log_in(target, wire, fate, until, seen_before, spare_channel).await {
             Ok(entered) => entered,
-            Err(refusal) if refusal.disagrees => {
-                let wire = self.wire(target, &Arc::default(), until).await?;
-                return Err(compare_methods(target, wire, until).await.unwrap_or(refusal.error));
+            Err(refusal) if refusal.may_lack_common_algorithm => {
+                let wire = self.open_session_socket(target, &Arc::default(), until).await?;
+                return Err(diagnose_algorithm_mismatch(target, wire, until)
+                    .await
+                    .unwrap_or(refusal.error));
             }
             Err(refusal) => return Err(refusal.error),
         };
         let ssh = Arc::new(ssh);
         // The first key stays; later ones were compared with it.
-        let _ = slot.shown.set(shown);
+        let _ = slot.first_host_key.set(shown);
         let connection = Connection {
             shell: RootShell::new(Arc::clone(&ssh), target.sudo.clone(), self.cancelled.clone()),
-            carriers: Arc::new(carried::Carriers::new()),
+            shell_tunnels: Arc::new(shell_tunnel::ShellTunnelPool::new()),
             ssh,
         };
         tracing::info!(server = %target, millis = u64::try_from(waiting.elapsed().as_millis()).unwrap_or(u64::MAX), "connected");
@@ -215,28 +232,36 @@ impl Hosts {
     }
 
     /// A wire to `target`, from here or from its bastion.
-    async fn wire(&self, target: &Target, fate: &Arc<ConnectionStatus>, until: Instant) -> Result<Wire, ConnectError> {
+    async fn open_session_socket(
+        &self,
+        target: &Target,
+        fate: &Arc<ConnectionStatus>,
+        until: Instant,
+    ) -> Result<SessionSocket, ConnectError> {
         match (&target.proxy_command, &target.bastion) {
             (Some(line), _) => {
                 let unusable = |error: std::io::Error| ConnectError::Unreachable {
                     server: target.to_string(),
                     detail: format!("its ProxyCommand can't be started: {error}"),
                 };
-                Wire::to(
-                    Proxy::start(line, Arc::clone(fate)).map_err(unusable)?,
+                SessionSocket::connected_to(
+                    ProxyProcess::start(line, Arc::clone(fate)).map_err(unusable)?,
                     Arc::clone(fate),
                 )
                 .map_err(unusable)
             }
             (None, None) => dial(target, Arc::clone(fate), until).await,
-            (None, Some(bastion)) => self.through(bastion, target, until, Arc::clone(fate)).await,
+            (None, Some(bastion)) => {
+                self.dial_through_bastion(bastion, target, until, Arc::clone(fate))
+                    .await
+            }
         }
     }
 }
 
 /// The first use of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum ConnectionRole {
     Destination,
     Bastion,
 }
@@ -247,30 +272,30 @@ impl Host {
     }
 
     pub fn host_key(&self) -> &HostKey {
-        &self.shown.key
+        &self.presented_key.key
     }
 
     /// The key that its bastion showed, if it has one.
     pub fn bastion_key(&self) -> Option<&HostKey> {
-        self.bastion.as_ref().map(|shown| &shown.key)
+        self.bastion_presented_key.as_ref().map(|shown| &shown.key)
     }
 
     /// The lines of known_hosts files about this machine and its bastion that can't be used, each with the reason. A machine whose key is
     /// known has none.
-    pub fn unused_lines(&self) -> impl Iterator<Item = &str> {
-        let shown = std::iter::once(&self.shown).chain(&self.bastion);
-        shown.flat_map(|shown| shown.unused.iter().map(String::as_str))
+    pub fn unusable_known_hosts_lines(&self) -> impl Iterator<Item = &str> {
+        let shown = std::iter::once(&self.presented_key).chain(&self.bastion_presented_key);
+        shown.flat_map(|shown| shown.unusable_known_hosts_lines.iter().map(String::as_str))
     }
 
     /// Opens a TCP connection from the machine to `address` (a name or an IP address there, `127.0.0.1` for itself).
     ///
     /// # Errors
     /// [`TunnelError::Refused`] if no process listens there. Also if the SSH server forwards no connections and the machine has no bash.
-    pub async fn tcp(&self, address: &str, port: u16) -> Result<Tunnel, TunnelError> {
-        self.tcp_over(self.connection().await?, address, port).await
+    pub async fn open_tunnel(&self, address: &str, port: u16) -> Result<Tunnel, TunnelError> {
+        self.open_tunnel_over(self.connection().await?, address, port).await
     }
 
-    async fn tcp_over(&self, connection: Connection, address: &str, port: u16) -> Result<Tunnel, TunnelError> {
+    async fn open_tunnel_over(&self, connection: Connection, address: &str, port: u16) -> Result<Tunnel, TunnelError> {
         let server = || self.target.to_string();
         let named = || {
             if address.contains(':') {
@@ -279,58 +304,62 @@ impl Host {
                 format!("{address}:{port}")
             }
         };
-        let refusal = |detail: String, prohibited| TunnelError::Refused {
+        let refusal = |detail: String, is_forwarding_prohibited| TunnelError::Refused {
             server: server(),
             address: named(),
             detail,
-            prohibited,
+            is_forwarding_prohibited,
         };
         let refused = |detail| refusal(detail, false);
         let carried = || async {
             let opened = connection
-                .carriers
-                .open(&connection.ssh, || self.further_ssh(), address, port);
+                .shell_tunnels
+                .open(&connection.ssh, || self.open_extra_connection(), address, port);
             let refused = |why| refusal(format!("its SSH server does not allow TCP forwarding, and {why}"), true);
             opened.boxed().await.map_err(refused)
         };
-        if connection.ssh.forwards_none() {
+        if connection.ssh.is_forwarding_prohibited() {
             return carried().await;
         }
         let (tunnel, opened) = connection
             .ssh
-            .tcp(address, port)
+            .open_tunnel(address, port)
             .map_err(|error| refused(error.to_string()))?;
         let lost = || {
             refused(
                 connection
                     .ssh
                     .status()
-                    .reason()
+                    .close_reason()
                     .unwrap_or("the connection was closed")
                     .to_owned(),
             )
         };
         let opened = tokio::select! {
             opened = opened => opened.map_err(|_| lost())?,
-            () = self.hosts.cancelled.cancelled() => return Err(TunnelError::Cancelled { server: server() }),
+            () = self.pool.cancelled.cancelled() => return Err(TunnelError::Cancelled { server: server() }),
         };
         match opened {
             Ok(()) => Ok(tunnel),
-            Err(refusal) if carried::forwards_none(&refusal) => {
+            Err(refusal) if shell_tunnel::is_forwarding_prohibited(&refusal) => {
                 tracing::debug!(server = %self.target, "its SSH server forwards no connections: a shell there carries them");
                 // `PermitOpen` may prohibit only this address. So later connections skip forwarding only if the shell works.
-                carried().await.inspect(|_| connection.ssh.note_forwards_none())
+                carried().await.inspect(|_| connection.ssh.mark_forwarding_prohibited())
             }
             Err(refusal) => Err(refused(refusal)),
         }
     }
 
     /// A connection of its own to the same machine, for a server that allows one session for each (`MaxSessions 1`).
-    pub(super) async fn further_ssh(&self) -> Result<Arc<Ssh>, ConnectError> {
+    pub(super) async fn open_extra_connection(&self) -> Result<Arc<Ssh>, ConnectError> {
         let until = Instant::now() + ConnectOptions::default().timeout;
         let fate = Arc::default();
-        let wire = self.hosts.wire(&self.target, &fate, until).boxed().await?;
-        let key = Some(self.shown.key.clone());
+        let wire = self
+            .pool
+            .open_session_socket(&self.target, &fate, until)
+            .boxed()
+            .await?;
+        let key = Some(self.presented_key.key.clone());
         let entered = log_in(&self.target, wire, fate, until, key, true).boxed().await;
         entered.map(|(ssh, _)| Arc::new(ssh)).map_err(|refusal| refusal.error)
     }
@@ -340,33 +369,33 @@ impl Host {
     }
 
     pub(super) async fn cancelled(&self) {
-        self.hosts.cancelled.cancelled().await;
+        self.pool.cancelled.cancelled().await;
     }
 
     async fn connection(&self) -> Result<Connection, ConnectError> {
         let until = Instant::now() + ConnectOptions::default().timeout;
         tokio::select! {
-            connection = self.hosts.attempt(&self.target, &self.slot, until, Role::Destination).boxed() => connection,
-            () = self.hosts.cancelled.cancelled() => Err(ConnectError::Cancelled { server: self.target.to_string() }),
+            connection = self.pool.reuse_or_connect(&self.target, &self.pool_entry, until, ConnectionRole::Destination).boxed() => connection,
+            () = self.pool.cancelled.cancelled() => Err(ConnectError::Cancelled { server: self.target.to_string() }),
         }
     }
 
     /// Puts names to a shell's error.
-    pub(super) fn explain(&self, title: &str, error: ShellError) -> RunError {
+    pub(super) fn to_run_error(&self, title: &str, error: ShellError) -> RunError {
         let server = self.target.to_string();
         let title = title.to_owned();
         match error {
-            ShellError::Root(source) => RunError::Root { server, source },
-            ShellError::Lost { sent, detail } => RunError::ConnectionLost {
+            ShellError::BecomeRoot(source) => RunError::BecomeRoot { server, source },
+            ShellError::ConnectionLost { sent, detail } => RunError::ConnectionLost {
                 server,
                 title,
                 sent,
                 detail,
             },
-            ShellError::TooMuch(excess) => RunError::TooMuch {
+            ShellError::OutputTooLarge(excess) => RunError::OutputTooLarge {
                 server,
                 title,
-                excess: excess.to_string(),
+                exceeded_limit: excess.to_string(),
             },
             ShellError::TimedOut { waited } => RunError::TimedOut { server, title, waited },
             ShellError::Busy { waited } => RunError::Busy { server, title, waited },

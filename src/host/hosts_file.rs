@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::files::FileSpec;
 use super::output::Output;
-use super::privilege::PRIVILEGE;
+use super::privilege::PRIVILEGE_FUNCTIONS;
 use super::script::Script;
 use crate::core::topology::{ClusterName, PeerAddressView, Topology};
 use crate::host::Fragment;
@@ -18,25 +18,25 @@ use crate::host::Fragment;
 /// The place of the file on every server.
 pub const PATH: &str = "/etc/hosts";
 /// A service that runs as root needs these to write `/etc/hosts`: any user may own that file.
-const WRITES_HOSTS: &str = "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER";
+const WRITE_CAPABILITIES: &str = "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER";
 /// How long the members may take to see a changed hosts file: Go keeps what it read of it for 5 s
 /// (`net/hosts.go`, `cacheMaxAge`).
-pub const RESOLVER: Duration = Duration::from_secs(6);
+pub const RESOLVER_CACHE_DELAY: Duration = Duration::from_secs(6);
 /// Says how old a server's hosts file is.
-pub const HOSTS_AGE: &str = "tell age \"$(($(date +%s) - $(stat -L -c %Y /etc/hosts 2>/dev/null || echo 0)))\"";
+pub const REPORT_AGE_SCRIPT: &str = "tell age \"$(($(date +%s) - $(stat -L -c %Y /etc/hosts 2>/dev/null || echo 0)))\"";
 
 /// How old the hosts file is, as the server says.
-pub fn hosts_age(said: &Output) -> Duration {
+pub fn parse_age(said: &Output) -> Duration {
     let seconds = said.value("age").and_then(|age| age.parse().ok());
     Duration::from_secs(seconds.unwrap_or(0))
 }
 
 /// The text before the cluster's name in the first line of a block.
-const BEGIN_PREFIX: &str = "# BEGIN etcd cluster ";
+const BEGIN_MARK_PREFIX: &str = "# BEGIN etcd cluster ";
 
 /// The first line of the cluster's block, without line end.
 fn begin_mark(cluster: &ClusterName) -> String {
-    format!("{BEGIN_PREFIX}{cluster} (managed by Terraform)")
+    format!("{BEGIN_MARK_PREFIX}{cluster} (managed by Terraform)")
 }
 
 /// The last line of the cluster's block, without line end.
@@ -46,7 +46,7 @@ fn end_mark(cluster: &ClusterName) -> String {
 
 /// The cluster's block with these lines between its marks; every line ends with a newline.
 #[must_use]
-pub fn render(cluster: &ClusterName, lines: &[String]) -> String {
+pub fn render_block(cluster: &ClusterName, lines: &[String]) -> String {
     let mut block = begin_mark(cluster);
     block.push('\n');
     for line in lines {
@@ -64,14 +64,14 @@ pub fn render(cluster: &ClusterName, lines: &[String]) -> String {
 /// edit_hosts FILE BEGIN_MARK END_MARK BLOCK
 /// ```
 ///
-/// `BLOCK` is what [`render`] gives, or empty to remove the block. It prints `changed` or `unchanged` and returns 0;
+/// `BLOCK` is what [`render_block`] gives, or empty to remove the block. It prints `changed` or `unchanged` and returns 0;
 /// if the marks are not what it wrote, it returns 65 and says why on standard error, and 74 if the file can't be read
 /// or written. The file is written in place, never replaced, and only when its content changes; a lock (where the
-/// host has `flock`) keeps two clusters' edits apart. Needs [`DISK`](super::DISK), and only awk, head, tail, tr, wc, mktemp and cat.
-pub const EDIT: &str = include_str!("hosts_file/edit.sh");
+/// host has `flock`) keeps two clusters' edits apart. Needs [`DISK_SYNC_FUNCTIONS`](super::DISK_SYNC_FUNCTIONS), and only awk, head, tail, tr, wc, mktemp and cat.
+pub const EDIT_HOSTS_FUNCTION: &str = include_str!("hosts_file/edit.sh");
 
 /// The shell function `edit_templates BEGIN_MARK END_MARK BLOCK`, for programs that write the hosts file from a template.
-const TEMPLATES: &str = include_str!("hosts_file/template.sh");
+const EDIT_TEMPLATES_FUNCTION: &str = include_str!("hosts_file/template.sh");
 
 /// A POSIX shell function that checks the outcome for other users than root:
 ///
@@ -80,85 +80,91 @@ const TEMPLATES: &str = include_str!("hosts_file/template.sh");
 /// ```
 ///
 /// It ends the script with the reason if a name has another address than the block says.
-const CHECK: &str = include_str!("hosts_file/names.sh");
+const CHECK_NAMES_FUNCTION: &str = include_str!("hosts_file/names.sh");
 
 /// POSIX shell functions that look up the names of servers whose address may change:
 ///
 /// ```text
 /// look_up_names BLOCK KNOWN; all_known BLOCK; at_present PLACE...
 /// ```
-pub const DNS_LOOKUP_FUNCTIONS: Fragment = Fragment::functions(include_str!("hosts_file/look_up.sh"), &[PRIVILEGE]);
+pub const DNS_LOOKUP_FUNCTIONS: Fragment =
+    Fragment::functions(include_str!("hosts_file/look_up.sh"), &[PRIVILEGE_FUNCTIONS]);
 
-/// Tells the lines of the cluster's block. Needs [`with_marks`].
+/// Tells the lines of the cluster's block. Needs [`with_block_marks`].
 pub const REPORT_BLOCK_SCRIPT: &str = include_str!("hosts_file/tell.sh");
-/// The shell function `remove_block CLUSTER`. Needs [`with_editor`] and [`with_marks`].
-pub const REMOVE: &str = concat!(
+/// The shell function `remove_block CLUSTER`. Needs [`with_edit_functions`] and [`with_block_marks`].
+pub const REMOVE_BLOCK_FUNCTION: &str = concat!(
     include_str!("hosts_file/look_up/forget.sh"),
     include_str!("hosts_file/remove.sh")
 );
 
 /// Gives a script the functions that edit the file and its templates.
-pub fn with_editor(script: Script) -> Script {
-    script.include(PRIVILEGE).line(EDIT).line(TEMPLATES)
+pub fn with_edit_functions(script: Script) -> Script {
+    script
+        .include(PRIVILEGE_FUNCTIONS)
+        .line(EDIT_HOSTS_FUNCTION)
+        .line(EDIT_TEMPLATES_FUNCTION)
 }
 
 /// Gives a script the first and the last line of the cluster's block.
-pub fn with_marks(script: Script, cluster: &ClusterName) -> Script {
+pub fn with_block_marks(script: Script, cluster: &ClusterName) -> Script {
     script
         .set("begin_mark", begin_mark(cluster))
         .set("end_mark", end_mark(cluster))
 }
 
-fn view(topology: &Topology, server: &str) -> Option<PeerAddressView> {
+fn peer_address_view(topology: &Topology, server: &str) -> Option<PeerAddressView> {
     topology.peer_address_view(topology.find_server(server).ok()?.0).ok()
 }
 
-fn block(topology: &Topology, server: &str, kept: &[String]) -> String {
-    let lines = view(topology, server).map(|view| view.hosts_lines);
-    render(topology.cluster_name(), &[&lines.unwrap_or_default(), kept].concat())
+fn render_server_block(topology: &Topology, server: &str, kept: &[String]) -> String {
+    let lines = peer_address_view(topology, server).map(|view| view.hosts_lines);
+    render_block(topology.cluster_name(), &[&lines.unwrap_or_default(), kept].concat())
 }
 
 /// The copy of the cluster's block, for the [`watcher`].
-fn copy(cluster: &ClusterName) -> String {
+fn block_copy_path(cluster: &ClusterName) -> String {
     format!("/etc/etcd/{cluster}/hosts")
 }
 
 /// Another cluster's run may be writing the file, which is empty for a moment then.
-const CHECK_ALONE: &str = r#"(alone_on hosts 30; names_hold /etc/hosts "$block" 9>&-)"#;
+const LOCKED_NAME_CHECK_SCRIPT: &str = r#"(alone_on hosts 30; names_hold /etc/hosts "$block" 9>&-)"#;
 
 /// Writes a server's view, and checks that the names resolve. `make_folder` creates the cluster's folder, which gets the copy.
 /// `kept` are further lines of the block.
-pub fn write(
+pub fn add_write_steps(
     script: Script,
     topology: &Topology,
     server: &str,
     kept: &[String],
     make_folder: impl FnOnce(Script) -> Script,
 ) -> Script {
-    let (cluster, block) = (topology.cluster_name(), block(topology, server, kept));
+    let (cluster, block) = (topology.cluster_name(), render_server_block(topology, server, kept));
     let looks_up = look_up::is_needed_on(topology, server);
     let script = script.line(include_str!("hosts_file/dangling.sh"));
-    let script = make_folder(with_marks(with_editor(script), cluster).set("block", &block));
+    let script = make_folder(with_block_marks(with_edit_functions(script), cluster).set("block", &block));
     // The copy comes first, so that the watcher never puts an earlier block back.
     let script = match looks_up {
-        true => look_up::resolve(script, topology)
-            .set("copy", copy(cluster))
+        true => look_up::add_resolve_steps(script, topology)
+            .set("copy", block_copy_path(cluster))
             .line("write_text \"$copy\" \"$block\""),
-        false => script.write_file(&FileSpec::owned_by_root(copy(cluster), 0o600, block)),
+        false => script.write_file(&FileSpec::owned_by_root(block_copy_path(cluster), 0o600, block)),
     };
     let script = script
         .line("edit_hosts /etc/hosts \"$begin_mark\" \"$end_mark\" \"$block\"")
         .line("edit_templates \"$begin_mark\" \"$end_mark\" \"$block\"")
-        .line(CHECK)
-        .line(CHECK_ALONE);
+        .line(CHECK_NAMES_FUNCTION)
+        .line(LOCKED_NAME_CHECK_SCRIPT);
     match looks_up {
-        true => look_up::begin(script, topology),
-        false => script.line(look_up::FORGET).line(format!("forget_look_up {cluster}")),
+        true => look_up::add_install_steps(script, topology),
+        false => script
+            .line(look_up::UNINSTALL_FUNCTION)
+            .line(format!("forget_look_up {cluster}")),
     }
 }
 
 /// The command with which a user removes the cluster's block from the file and its templates.
-pub fn remove_by_hand(cluster: &ClusterName) -> String {
+pub fn manual_removal_command(cluster: &ClusterName) -> String {
     let (begin, end) = (begin_mark(cluster), end_mark(cluster));
     format!(
         "sed -i '/^{begin}$/,/^{end}$/d' $(readlink -f {PATH}) $(grep -ls '^# BEGIN etcd' /etc/cloud/templates/hosts.*)"
@@ -167,34 +173,38 @@ pub fn remove_by_hand(cluster: &ClusterName) -> String {
 
 /// A line of a block on a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Line<'a> {
+pub struct BlockEntry<'a> {
     /// The address that the member's name has there.
     pub address: &'a str,
-    pub member: &'a str,
+    pub member_host_name: &'a str,
     /// The name of the server whose address that is now.
-    pub name: Option<&'a str>,
+    pub dns_name: Option<&'a str>,
 }
 
-impl<'a> Line<'a> {
+impl<'a> BlockEntry<'a> {
     /// Reads the answers to [`REPORT_BLOCK_SCRIPT`].
-    pub fn all(output: &'a Output) -> impl Iterator<Item = Self> {
+    pub fn parse_all(output: &'a Output) -> impl Iterator<Item = Self> {
         output.values("hosts").filter_map(Self::parse)
     }
 
     fn parse(text: &'a str) -> Option<Self> {
-        let (entry, name) = match text.split_once(" # ") {
-            Some((entry, name)) => (entry, Some(name.trim())),
+        let (entry, dns_name) = match text.split_once(" # ") {
+            Some((entry, dns_name)) => (entry, Some(dns_name.trim())),
             None => (text, None),
         };
         let mut words = entry.split_whitespace();
-        let (address, member) = (words.next()?, words.next()?);
-        Some(Self { address, member, name })
+        let (address, member_host_name) = (words.next()?, words.next()?);
+        Some(Self {
+            address,
+            member_host_name,
+            dns_name,
+        })
     }
 
     /// The text in the configuration: the name, or else the address.
     #[must_use]
-    pub fn configured(&self) -> &'a str {
-        self.name.unwrap_or(self.address)
+    pub fn configured_address(&self) -> &'a str {
+        self.dns_name.unwrap_or(self.address)
     }
 }
 

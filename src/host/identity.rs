@@ -5,7 +5,7 @@ use std::fmt;
 use super::known_hosts::HostKey;
 
 /// The first bytes of a decoded OpenSSH private key.
-const MAGIC: &[u8] = b"openssh-key-v1\0";
+const OPENSSH_KEY_MAGIC: &[u8] = b"openssh-key-v1\0";
 
 /// A key to log in with, by its public part.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -23,18 +23,19 @@ impl Identity {
         if block.tag() != "OPENSSH PRIVATE KEY" {
             return None;
         }
-        let mut rest = block.contents().strip_prefix(MAGIC)?;
+        let mut rest = block.contents().strip_prefix(OPENSSH_KEY_MAGIC)?;
         // Cipher, how its key is derived, and the options of that; then the number of keys, which is one.
         for _ in 0..3 {
-            take(&mut rest)?;
+            read_ssh_string(&mut rest)?;
         }
         let (_, mut rest) = rest.split_at_checked(4)?;
-        HostKey::from_blob(take(&mut rest)?).map(Self)
+        HostKey::from_blob(read_ssh_string(&mut rest)?).map(Self)
     }
 
     /// Whether a private key in any form needs a passphrase.
     pub fn is_encrypted(text: &str) -> bool {
-        let cipher = |block: pem::Pem| Some(take(&mut block.contents().strip_prefix(MAGIC)?)? != b"none");
+        let cipher =
+            |block: pem::Pem| Some(read_ssh_string(&mut block.contents().strip_prefix(OPENSSH_KEY_MAGIC)?)? != b"none");
         pem::parse(text)
             .ok()
             .and_then(cipher)
@@ -47,8 +48,9 @@ impl Identity {
     }
 
     /// Whether this wire form is the key, or a certificate for it.
-    pub(super) fn is_or_certified(&self, blob: &[u8]) -> bool {
-        self.is(blob) || HostKey::from_blob(blob).is_some_and(|other| self.is_certified_by(&other.line()))
+    pub(super) fn matches_key_or_certificate(&self, blob: &[u8]) -> bool {
+        self.matches_blob(blob)
+            || HostKey::from_blob(blob).is_some_and(|other| self.is_certified_by(&other.to_openssh_line()))
     }
 
     /// Whether a FIDO device holds its private part.
@@ -57,7 +59,7 @@ impl Identity {
     }
 
     /// Whether it is the key with this wire form.
-    pub fn is(&self, blob: &[u8]) -> bool {
+    pub fn matches_blob(&self, blob: &[u8]) -> bool {
         self.0.blob() == blob
     }
 
@@ -67,7 +69,7 @@ impl Identity {
         let own = |blob: &[u8], skipped: usize| {
             let mut rest = blob;
             for _ in 0..skipped {
-                take(&mut rest)?;
+                read_ssh_string(&mut rest)?;
             }
             Some(rest.to_vec())
         };
@@ -98,7 +100,7 @@ impl fmt::Debug for Identity {
 }
 
 /// The next string of SSH's wire form (RFC 4251, 5).
-pub(super) fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn read_ssh_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, after) = rest.split_first_chunk::<4>()?;
     let (taken, next) = after.split_at_checked(u32::from_be_bytes(*length) as usize)?;
     *rest = next;

@@ -31,39 +31,39 @@
 //! | `schedule_fault EXPRESSION` | prints why a timer can't use it, or nothing |
 //! | `sandbox_omits` | sets `omitted` to the settings of the sandbox that the machine lacks. Fails if it can't tell |
 
-pub mod by_hand;
 pub mod calendar;
+pub mod manual_commands;
 pub mod sandbox;
 pub(super) mod state;
 pub mod unit;
 
 use std::sync::LazyLock;
 
-use self::unit::MANAGED;
+use self::unit::MANAGED_BY_TERRAFORM_HEADER;
 use super::Fragment;
 use super::output::Output;
-use super::privilege::PRIVILEGE;
+use super::privilege::PRIVILEGE_FUNCTIONS;
 use super::remote_text;
 use super::shell::{quote, without_comments};
 
 /// A script for systemd writes this on a server with OpenRC, and does nothing else.
-const HAS_OPENRC: &str = "tpe:openrc";
+const OPENRC_DETECTED_MARKER: &str = "tpe:openrc";
 
 /// The shell function `has_package_of_etcd`.
-pub const PACKAGED: Fragment = Fragment::functions(include_str!("init/packaged.sh"), &[]);
+pub const ETCD_PACKAGE_CHECK_FUNCTION: Fragment = Fragment::functions(include_str!("init/packaged.sh"), &[]);
 
 /// The shell function `service_state UNIT`, for scripts that a server runs by itself.
-pub const SERVICE_STATE: &str = "service_state() { if [ -d /run/etcd-services ]; then /bin/sh /etc/etcd-services state \"$1\"; \
+pub const SERVICE_STATE_FUNCTION: &str = "service_state() { if [ -d /run/etcd-services ]; then /bin/sh /etc/etcd-services state \"$1\"; \
     else systemctl is-active \"$1\" || true; fi; }\n";
 
 /// The shell function `try_as_service UNIT SETTINGS FOLDER`.
-pub const TRY_AS_SERVICE: super::Fragment = super::Fragment::functions(include_str!("init/trial.sh"), &[]);
+pub const TRY_AS_SERVICE_FUNCTION: super::Fragment = super::Fragment::functions(include_str!("init/trial.sh"), &[]);
 
 /// The units filter system calls by the group `@system-service`, which came with this version (systemd's NEWS).
-const OLDEST_SYSTEMD: u32 = 239;
+const MIN_SYSTEMD_VERSION: u32 = 239;
 
 /// Answers for [`InitSystem::from_output`].
-pub(super) const DETECT: &str = r#"read -r init </proc/1/comm && tell init "$init"
+pub(super) const DETECT_INIT_SYSTEM_SCRIPT: &str = r#"read -r init </proc/1/comm && tell init "$init"
 if [ -d /run/systemd/system ]; then tell systemd "$(systemctl --version 2>/dev/null | { read -r _ version _; echo "$version"; })"
 elif [ -f /run/openrc/softlevel ]; then
   tell openrc yes
@@ -90,7 +90,7 @@ pub enum InitSystem {
     },
     OpenRc {
         /// Packages that the server needs and lacks, by Alpine's names. A server with systemd has them all.
-        lacks: Vec<String>,
+        missing_packages: Vec<String>,
     },
     /// Anything else: the name of process 1.
     Other(String),
@@ -103,7 +103,7 @@ impl InitSystem {
                 version: version.trim().parse().unwrap_or(0),
             },
             None if output.value("openrc").is_some() => Self::OpenRc {
-                lacks: output.values("lacks").map(remote_text::name).collect(),
+                missing_packages: output.values("lacks").map(remote_text::sanitize_name).collect(),
             },
             None => Self::Other(output.value("init").unwrap_or_default().trim().to_owned()),
         }
@@ -119,22 +119,22 @@ impl InitSystem {
     }
 
     /// The summary and the detail of an error, if this server can't run the provider's services.
-    pub fn fault(&self, server: &str) -> Option<(String, String)> {
+    pub fn unsupported_error(&self, server: &str) -> Option<(String, String)> {
         match self {
             Self::Systemd {
-                version: version @ 1..OLDEST_SYSTEMD,
+                version: version @ 1..MIN_SYSTEMD_VERSION,
             } => Some((
                 format!("The systemd of server {server} is too old"),
                 format!(
-                    "The server has systemd {version}, and the provider needs {OLDEST_SYSTEMD} or later. This step changed nothing. Use a newer system, such \
+                    "The server has systemd {version}, and the provider needs {MIN_SYSTEMD_VERSION} or later. This step changed nothing. Use a newer system, such \
                      as RHEL 8, Amazon Linux 2023 or Debian 12."
                 ),
             )),
-            Self::OpenRc { lacks } if !lacks.is_empty() => Some((
+            Self::OpenRc { missing_packages } if !missing_packages.is_empty() => Some((
                 format!("Server {server} lacks programs"),
                 format!(
                     "This step changed nothing. Install these packages on the server, and apply again. On Alpine, run: apk add {}",
-                    lacks.join(" ")
+                    missing_packages.join(" ")
                 ),
             )),
             Self::Other(name) => Some((
@@ -149,7 +149,7 @@ impl InitSystem {
     }
 
     /// Tells a user why services run without these settings of the sandbox.
-    pub fn why_it_omits(&self, omits: &[String]) -> String {
+    pub fn explain_missing_sandbox(&self, omits: &[String]) -> String {
         match self {
             Self::Systemd { .. } => format!(
                 "This container does not allow these sandbox settings: {}. To enable them, allow nesting for the container.",
@@ -162,15 +162,15 @@ impl InitSystem {
 
 /// The init system that a script is rendered for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Init {
+pub(super) enum InitFlavor {
     #[default]
     Systemd,
     OpenRc,
 }
 
-impl Init {
-    pub(super) fn functions(self) -> &'static str {
-        static SYSTEMD: LazyLock<String> = LazyLock::new(|| {
+impl InitFlavor {
+    pub(super) fn shell_functions(self) -> &'static str {
+        static SYSTEMD_FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
             let functions = without_comments(concat!(
                 include_str!("init/units.sh"),
                 include_str!("init/renewable.sh"),
@@ -178,17 +178,24 @@ impl Init {
                 include_str!("init/sandbox.sh")
             ));
             format!(
-                "if [ ! -d /run/systemd/system ] && [ -f /run/openrc/softlevel ]; then echo {HAS_OPENRC} >&2; exit 1; fi\n{functions}"
+                "if [ ! -d /run/systemd/system ] && [ -f /run/openrc/softlevel ]; then echo {OPENRC_DETECTED_MARKER} >&2; exit 1; fi\n{functions}"
             )
         });
-        static OPENRC: LazyLock<String> = LazyLock::new(|| {
+        static OPENRC_FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
             let shared = concat!(
                 include_str!("init/openrc/state.sh"),
                 include_str!("init/openrc/calendar.sh")
             );
             let supervisor = format!(
-                "#!/bin/sh\n{MANAGED}\n{}",
-                without_comments(&[PRIVILEGE.text(), shared, include_str!("init/openrc/supervisor.sh")].concat())
+                "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\n{}",
+                without_comments(
+                    &[
+                        PRIVILEGE_FUNCTIONS.text(),
+                        shared,
+                        include_str!("init/openrc/supervisor.sh")
+                    ]
+                    .concat()
+                )
             );
             let functions = without_comments(
                 &[
@@ -202,14 +209,14 @@ impl Init {
             format!("rc_supervisor={}\n{functions}", quote(supervisor.trim_end()))
         });
         match self {
-            Self::Systemd => &SYSTEMD,
-            Self::OpenRc => &OPENRC,
+            Self::Systemd => &SYSTEMD_FUNCTIONS,
+            Self::OpenRc => &OPENRC_FUNCTIONS,
         }
     }
 
     /// The server's init system, if the script did not run because it was rendered for another one.
-    pub(super) fn corrected_by(self, output: &Output) -> Option<Self> {
-        (self == Self::Systemd && output.stderr.trim_end() == HAS_OPENRC).then_some(Self::OpenRc)
+    pub(super) fn detect_mismatch(self, output: &Output) -> Option<Self> {
+        (self == Self::Systemd && output.stderr.trim_end() == OPENRC_DETECTED_MARKER).then_some(Self::OpenRc)
     }
 }
 

@@ -54,7 +54,7 @@ impl HostKey {
     }
 
     /// The OpenSSH line, `ssh-ed25519 AAAA…`. Keys are pinned in this form.
-    pub fn line(&self) -> String {
+    pub fn to_openssh_line(&self) -> String {
         format!("{} {}", self.algorithm, STANDARD.encode(&self.blob))
     }
 
@@ -66,7 +66,7 @@ impl HostKey {
 
 impl fmt::Debug for HostKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "HostKey({})", self.line())
+        write!(formatter, "HostKey({})", self.to_openssh_line())
     }
 }
 
@@ -75,12 +75,12 @@ impl fmt::Debug for HostKey {
 pub struct Entry {
     /// File and line, for messages.
     origin: String,
-    names: Names,
+    hosts: EntryHosts,
     kind: EntryKind,
 }
 
 #[derive(Clone, Debug)]
-enum Names {
+enum EntryHosts {
     Patterns(Vec<String>),
     Hashed {
         salt: Vec<u8>,
@@ -92,13 +92,13 @@ enum Names {
 
 #[derive(Clone, Debug)]
 enum EntryKind {
-    Right(HostKey),
+    TrustedKey(HostKey),
     CaKey(HostKey),
-    Revoked(HostKey),
+    RevokedKey(HostKey),
     /// It can't be used, and what it says could at most have made a key right.
-    Unused(&'static str),
+    Unusable(&'static str),
     /// It may revoke a key, and which one can't be read.
-    MayRevoke(&'static str),
+    UnreadableRevocation(&'static str),
 }
 
 impl Entry {
@@ -115,43 +115,45 @@ impl Entry {
         } else {
             (None, line)
         };
-        let (names, key) = rest.split_once(blank).unwrap_or((rest, ""));
-        let names = Names::parse(names);
-        let unreadable = matches!(names, Names::Unreadable);
+        let (hosts, key) = rest.split_once(blank).unwrap_or((rest, ""));
+        let hosts = EntryHosts::parse(hosts);
+        let unreadable = matches!(hosts, EntryHosts::Unreadable);
         let kind = match (marker, HostKey::from_line(key)) {
             (Some("@cert-authority"), Some(key)) if !unreadable => EntryKind::CaKey(key),
-            (Some("@cert-authority"), _) => EntryKind::Unused("its CA key or its host names can't be read"),
-            (Some("@revoked"), Some(key)) => EntryKind::Revoked(key),
-            (Some("@revoked"), None) => EntryKind::MayRevoke("its key can't be read"),
-            (Some(_), _) => EntryKind::MayRevoke("its marker is neither @revoked nor @cert-authority"),
-            (None, _) if unreadable => EntryKind::Unused("its host names can't be read"),
-            (None, Some(key)) => EntryKind::Right(key),
-            (None, None) => EntryKind::Unused("its key can't be read"),
+            (Some("@cert-authority"), _) => EntryKind::Unusable("its CA key or its host names can't be read"),
+            (Some("@revoked"), Some(key)) => EntryKind::RevokedKey(key),
+            (Some("@revoked"), None) => EntryKind::UnreadableRevocation("its key can't be read"),
+            (Some(_), _) => EntryKind::UnreadableRevocation("its marker is neither @revoked nor @cert-authority"),
+            (None, _) if unreadable => EntryKind::Unusable("its host names can't be read"),
+            (None, Some(key)) => EntryKind::TrustedKey(key),
+            (None, None) => EntryKind::Unusable("its key can't be read"),
         };
-        Some(Self { origin, names, kind })
+        Some(Self { origin, hosts, kind })
     }
 
     /// Whether this line is about `name`, as made by [`lookup_name`].
-    pub fn is_about(&self, name: &str) -> bool {
-        match &self.names {
-            Names::Unreadable => true,
-            Names::Hashed { salt, hash } => {
+    pub fn applies_to_host(&self, name: &str) -> bool {
+        match &self.hosts {
+            EntryHosts::Unreadable => true,
+            EntryHosts::Hashed { salt, hash } => {
                 let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, salt);
                 hmac::verify(&key, name.as_bytes(), hash).is_ok()
             }
-            Names::Patterns(patterns) => {
+            EntryHosts::Patterns(patterns) => {
                 let (refused, named): (Vec<&str>, Vec<&str>) = patterns
                     .iter()
                     .map(String::as_str)
                     .partition(|pattern| pattern.starts_with('!'));
-                let refused = refused.into_iter().any(|pattern| matches(&pattern[1..], name));
-                !refused && named.into_iter().any(|pattern| matches(pattern, name))
+                let refused = refused
+                    .into_iter()
+                    .any(|pattern| matches_wildcard_pattern(&pattern[1..], name));
+                !refused && named.into_iter().any(|pattern| matches_wildcard_pattern(pattern, name))
             }
         }
     }
 }
 
-impl Names {
+impl EntryHosts {
     fn parse(text: &str) -> Self {
         let hashed = |text: &str| {
             let (salt, hash) = text.strip_prefix("1|")?.split_once('|')?;
@@ -174,7 +176,7 @@ pub fn lookup_name(host: &str, port: u16) -> String {
 }
 
 /// `*` and `?` as in OpenSSH's patterns.
-fn matches(pattern: &str, name: &str) -> bool {
+fn matches_wildcard_pattern(pattern: &str, name: &str) -> bool {
     let (pattern, name) = (pattern.as_bytes(), name.as_bytes());
     let (mut at_pattern, mut at_name) = (0, 0);
     let mut last_star = None;
@@ -203,32 +205,32 @@ fn matches(pattern: &str, name: &str) -> bool {
 
 /// The trusted and revoked keys of one machine.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
-    right: Vec<(HostKey, String)>,
+pub struct KnownKeys {
+    trusted: Vec<(HostKey, String)>,
     /// The keys of the same host at port 22. OpenSSH accepts them at another port of which it knows no key.
-    at_usual_port: Vec<HostKey>,
+    trusted_at_port_22: Vec<HostKey>,
     ca_keys: Vec<(HostKey, String)>,
     revoked: Vec<(HostKey, String)>,
-    unused: Vec<String>,
+    unusable_lines: Vec<String>,
 }
 
 /// The result of checking a machine's host key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    Right,
+pub enum HostKeyCheckResult {
+    Trusted,
     /// No key of this machine is known.
     Unknown {
         /// The lines about this machine that can't be used, each with the reason.
-        unused: Vec<String>,
+        unusable_lines: Vec<String>,
     },
     /// Other keys of this machine are known.
     Changed {
-        expected: Vec<String>,
-        known_from: String,
+        expected_fingerprints: Vec<String>,
+        expected_key_origin: String,
     },
     /// It is marked `@revoked`.
     Revoked {
-        known_from: String,
+        revoking_line: String,
     },
 }
 
@@ -243,7 +245,7 @@ pub struct UnreadableRevocation {
     problem: &'static str,
 }
 
-impl Known {
+impl KnownKeys {
     /// Collects the `entries` that apply to the machine.
     ///
     /// # Errors
@@ -257,20 +259,21 @@ impl Known {
         let without_port = lookup_name(host, 22);
         let mut known = Self::default();
         for entry in entries {
-            let about = entry.is_about(&name);
+            let about = entry.applies_to_host(&name);
             // A key that was lost is lost at every port.
-            let revokes = matches!(entry.kind, EntryKind::Revoked(_)) && (about || entry.is_about(&without_port));
+            let revokes =
+                matches!(entry.kind, EntryKind::RevokedKey(_)) && (about || entry.applies_to_host(&without_port));
             // OpenSSH falls back to the name without its port.
-            let elsewhere = port != 22 && entry.is_about(&without_port);
+            let elsewhere = port != 22 && entry.applies_to_host(&without_port);
             let origin = entry.origin;
             match entry.kind {
-                EntryKind::MayRevoke(problem) => return Err(UnreadableRevocation { origin, problem }),
-                EntryKind::Revoked(key) if revokes => known.revoked.push((key, origin)),
-                EntryKind::Right(key) if about => known.right.push((key, origin)),
-                EntryKind::Right(key) if elsewhere => known.at_usual_port.push(key),
-                EntryKind::Unused(reason) if about => known.unused.push(format!("{origin}: {reason}")),
+                EntryKind::UnreadableRevocation(problem) => return Err(UnreadableRevocation { origin, problem }),
+                EntryKind::RevokedKey(key) if revokes => known.revoked.push((key, origin)),
+                EntryKind::TrustedKey(key) if about => known.trusted.push((key, origin)),
+                EntryKind::TrustedKey(key) if elsewhere => known.trusted_at_port_22.push(key),
+                EntryKind::Unusable(reason) if about => known.unusable_lines.push(format!("{origin}: {reason}")),
                 EntryKind::CaKey(key) if about || elsewhere => known.ca_keys.push((key, origin)),
-                EntryKind::CaKey(_) | EntryKind::Revoked(_) | EntryKind::Right(_) | EntryKind::Unused(_) => {}
+                EntryKind::CaKey(_) | EntryKind::RevokedKey(_) | EntryKind::TrustedKey(_) | EntryKind::Unusable(_) => {}
             }
         }
         Ok(known)
@@ -278,17 +281,17 @@ impl Known {
 
     /// Only `key` is right, and only as long as it is not revoked.
     #[must_use]
-    pub fn pinned(mut self, key: HostKey, origin: &str) -> Self {
-        self.right = vec![(key, origin.to_owned())];
-        self.unused.clear();
+    pub fn with_pinned_key(mut self, key: HostKey, origin: &str) -> Self {
+        self.trusted = vec![(key, origin.to_owned())];
+        self.unusable_lines.clear();
         self.ca_keys.clear();
         self
     }
 
     /// The algorithms of the right keys, to be preferred in the handshake: else a machine with several keys looks changed.
-    pub fn algorithms(&self) -> Vec<&str> {
-        match self.right.as_slice() {
-            [] => self.at_usual_port.iter().map(HostKey::algorithm).collect(),
+    pub fn trusted_algorithms(&self) -> Vec<&str> {
+        match self.trusted.as_slice() {
+            [] => self.trusted_at_port_22.iter().map(HostKey::algorithm).collect(),
             right => right.iter().map(|(key, _)| key.algorithm()).collect(),
         }
     }
@@ -300,27 +303,27 @@ impl Known {
 
     /// Judges the key that the machine showed. Stricter than OpenSSH: a machine of which a key is known, but that now
     /// shows one of another algorithm only, has changed.
-    pub fn judge(&self, seen: &HostKey) -> Verdict {
+    pub fn check_key(&self, seen: &HostKey) -> HostKeyCheckResult {
         if let Some((_, origin)) = self.revoked.iter().find(|(key, _)| key == seen) {
-            return Verdict::Revoked {
-                known_from: origin.clone(),
+            return HostKeyCheckResult::Revoked {
+                revoking_line: origin.clone(),
             };
         }
-        if self.right.iter().any(|(key, _)| key == seen) {
-            return Verdict::Right;
+        if self.trusted.iter().any(|(key, _)| key == seen) {
+            return HostKeyCheckResult::Trusted;
         }
-        if self.right.is_empty() && self.at_usual_port.contains(seen) {
-            return Verdict::Right;
+        if self.trusted.is_empty() && self.trusted_at_port_22.contains(seen) {
+            return HostKeyCheckResult::Trusted;
         }
-        if self.right.is_empty() {
-            return Verdict::Unknown {
-                unused: self.unused.clone(),
+        if self.trusted.is_empty() {
+            return HostKeyCheckResult::Unknown {
+                unusable_lines: self.unusable_lines.clone(),
             };
         }
-        Verdict::Changed {
-            expected: self.right.iter().map(|(key, _)| key.fingerprint()).collect(),
-            known_from: self
-                .right
+        HostKeyCheckResult::Changed {
+            expected_fingerprints: self.trusted.iter().map(|(key, _)| key.fingerprint()).collect(),
+            expected_key_origin: self
+                .trusted
                 .iter()
                 .map(|(_, origin)| origin.as_str())
                 .collect::<Vec<_>>()

@@ -3,12 +3,12 @@
 use super::{Output, remote_text};
 use crate::host::Fragment;
 
-/// Shell functions: `missing_mount FOLDER`, and `tell_missing_mount FOLDER` and `lacks_mount FOLDER`, whose answer [`read`] decodes.
-pub const SCRIPT: Fragment = Fragment::functions(include_str!("missing_mount.sh"), &[]);
+/// Shell functions: `missing_mount FOLDER`, and `tell_missing_mount FOLDER` and `lacks_mount FOLDER`, whose answer [`parse`] decodes.
+pub const SHELL_FUNCTIONS: Fragment = Fragment::functions(include_str!("missing_mount.sh"), &[]);
 
 /// The mount point at which nothing is mounted.
-pub fn read(output: &Output) -> Option<String> {
-    output.value("unmounted").map(remote_text::one_line)
+pub fn parse(output: &Output) -> Option<String> {
+    output.value("unmounted").map(remote_text::to_single_line)
 }
 
 #[cfg(test)]
@@ -16,15 +16,15 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::shells;
+    use crate::host::test_shells;
 
     /// What `missing_mount` prints for `/data/member` in a folder of the test, with these mount points in fstab and in units.
-    fn missing(prepare: &str, fstab: &str, unit: &str) -> String {
-        let said = shells().map(|shell| {
+    fn run_missing_mount(prepare: &str, fstab: &str, unit: &str) -> String {
+        let said = test_shells().map(|shell| {
             let folder = tempfile::tempdir().expect("a folder");
             let root = folder.path().canonicalize().expect("it is there").display().to_string();
             std::fs::write(format!("{root}/fstab"), fstab.replace('@', &root)).expect("a file");
-            let functions = SCRIPT.text().replace("/etc/fstab", "fstab");
+            let functions = SHELL_FUNCTIONS.text().replace("/etc/fstab", "fstab");
             let script =
                 format!("{functions}mount_units() {{ echo '{unit}'; }}\n{prepare}\nmissing_mount @/data/member");
             let script = script.replace('@', &root);
@@ -44,25 +44,34 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_point_above_or_below_the_folder_is_missed() {
-        assert_eq!(missing("mkdir data", "LABEL=x @/data/ xfs nofail 0 2\n", ""), "@/data");
-        assert_eq!(missing("", "LABEL=x\t@/data\txfs\tnoauto\n", ""), "@/data");
-        assert_eq!(missing("", "", "@/data/member/wal"), "@/data/member/wal");
+    fn a_missing_mount_above_or_below_the_directory_is_found() {
+        assert_eq!(
+            run_missing_mount("mkdir data", "LABEL=x @/data/ xfs nofail 0 2\n", ""),
+            "@/data"
+        );
+        assert_eq!(run_missing_mount("", "LABEL=x\t@/data\txfs\tnoauto\n", ""), "@/data");
+        assert_eq!(run_missing_mount("", "", "@/data/member/wal"), "@/data/member/wal");
     }
 
     #[test]
-    fn a_link_leads_to_the_mount_point_without_its_disk() {
+    fn a_missing_mount_is_found_through_a_symlink() {
         let fstab = "LABEL=x @/a\\040disk xfs nofail\n";
-        assert_eq!(missing("ln -s 'a disk/etcd/main' data", fstab, ""), "@/a disk");
-        assert_eq!(missing("ln -s data data", fstab, ""), "");
+        assert_eq!(
+            run_missing_mount("ln -s 'a disk/etcd/main' data", fstab, ""),
+            "@/a disk"
+        );
+        assert_eq!(run_missing_mount("ln -s data data", fstab, ""), "");
     }
 
     #[test]
     fn unrelated_fstab_lines_are_ignored() {
         let fstab = "LABEL=r / ext4 defaults\n#LABEL=x @/data xfs\nLABEL=s none swap sw\n\nLABEL=y @/dat xfs\nLABEL=z @/data/backup xfs\n";
-        assert_eq!(missing("mkdir data", fstab, ""), "");
+        assert_eq!(run_missing_mount("mkdir data", fstab, ""), "");
         if cfg!(target_os = "linux") {
-            assert_eq!(missing("ln -s /proc/etcd data", "proc /proc proc defaults\n", ""), "");
+            assert_eq!(
+                run_missing_mount("ln -s /proc/etcd data", "proc /proc proc defaults\n", ""),
+                ""
+            );
         }
     }
 }

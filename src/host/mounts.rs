@@ -4,16 +4,16 @@ use crate::host::Fragment;
 
 /// Shell functions: `mounts`, `decode`, `nothing_mounted_below`, `delete_trees`, `close_folders`.
 /// They need [`super::ANSWERS`], which every script has.
-pub const MOUNTS: Fragment = Fragment::functions(include_str!("mounts.sh"), &[]);
+pub const MOUNT_FUNCTIONS: Fragment = Fragment::functions(include_str!("mounts.sh"), &[]);
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::{ANSWERS, DISK, shells};
+    use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, test_shells};
     use std::process::{Command, Output};
 
     /// Runs it in a mount namespace of its own, in each shell that is there.
-    fn in_each(text: &str) -> Vec<Output> {
+    fn run_in_each_shell(text: &str) -> Vec<Output> {
         if !etcd_lab::needs::root() {
             return Vec::new();
         }
@@ -22,11 +22,15 @@ mod tests {
             let mut command = Command::new("unshare");
             command.args(["--mount", "--propagation", "private"]).args(shell);
             command
-                .args(["-euc", &format!("cd \"$1\"\n{ANSWERS}{DISK}{MOUNTS}{text}"), "sh"])
+                .args([
+                    "-euc",
+                    &format!("cd \"$1\"\n{ANSWERS}{DISK_SYNC_FUNCTIONS}{MOUNT_FUNCTIONS}{text}"),
+                    "sh",
+                ])
                 .arg(folder.path());
             command.output().expect("it runs")
         };
-        shells().map(run).collect()
+        test_shells().map(run).collect()
     }
 
     fn stdout_of_success(output: &Output) -> String {
@@ -45,7 +49,7 @@ mod tests {
             mounts below link 'tree 2' tree/plain nothing/there | while IFS= read -r point; do decode \"$point\"; printf '<%s>' \"${decoded#\"$PWD\"/}\"; done
             mounts at tree/plain; mounts at link
             nothing_mounted_below other; if nothing_mounted_below link; then echo wrong; fi";
-        for output in in_each(text) {
+        for output in run_in_each_shell(text) {
             let said = stdout_of_success(&output);
             assert!(
                 said.starts_with("<tree/plain><tree/line\nend\t0401><tree/a\\040><tree/a 1><tree 2/x>"),
@@ -66,7 +70,7 @@ mod tests {
             cat volume/file; ls gone tree
             umount tree/deep/point; delete_trees gone tree nothing/there; ls -d gone tree 2>/dev/null || true
             mount -t tmpfs tmpfs disk; mkdir -p disk/lost+found disk/a/b; touch disk/.c; delete_trees disk; ls -A disk";
-        for output in in_each(text) {
+        for output in run_in_each_shell(text) {
             assert_eq!(
                 stdout_of_success(&output),
                 "refused\nkept\ngone:\nx\n\ntree:\ndeep\nfile\nlost+found\n"

@@ -37,7 +37,7 @@ impl Output {
     }
 
     /// Why its answers can't be used, if they can't. It has none then.
-    pub fn fault(&self) -> Option<&ReportParseError> {
+    pub fn parse_error(&self) -> Option<&ReportParseError> {
         self.reported_values.as_ref().err()
     }
 
@@ -53,7 +53,7 @@ impl Output {
     }
 
     /// The one value of a key with all its lines: a file (`tell_file`), or a piece of a log.
-    pub fn text(&self, key: &str) -> Option<&str> {
+    pub fn multiline_value(&self, key: &str) -> Option<&str> {
         self.reported_values.as_ref().ok()?.text(key)
     }
 

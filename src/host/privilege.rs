@@ -3,23 +3,23 @@
 use crate::host::Fragment;
 
 /// Shell functions: `without_root`, `as_owner`, `others_write`, `alone_on`.
-pub const PRIVILEGE: Fragment = Fragment::functions(include_str!("privilege.sh"), &[]);
+pub const PRIVILEGE_FUNCTIONS: Fragment = Fragment::functions(include_str!("privilege.sh"), &[]);
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::shells;
+    use crate::host::test_shells;
     use std::fs;
     use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
     use std::path::{Path, PathBuf};
     use std::process::{Command, Output};
 
-    fn run(shell: &[&str], text: &str, arguments: &[&Path]) -> Output {
+    fn run_with_privilege_functions(shell: &[&str], text: &str, arguments: &[&Path]) -> Output {
         let mut command = Command::new(shell[0]);
         command
             .args(&shell[1..])
             .arg("-euc")
-            .arg(format!("{PRIVILEGE}{text}"))
+            .arg(format!("{PRIVILEGE_FUNCTIONS}{text}"))
             .arg("sh");
         command.args(arguments).output().expect("the shell runs")
     }
@@ -30,9 +30,9 @@ mod tests {
     }
 
     /// A folder whose parents are root's alone, as those of a temporary folder are not.
-    struct Rooted(PathBuf);
+    struct RootOwnedDir(PathBuf);
 
-    impl Rooted {
+    impl RootOwnedDir {
         fn new(name: &str) -> Option<Self> {
             if !etcd_lab::needs::root() {
                 return None;
@@ -46,29 +46,32 @@ mod tests {
             Some(Self(path))
         }
 
-        fn at(&self, below: &str) -> PathBuf {
+        fn join(&self, below: &str) -> PathBuf {
             self.0.join(below)
         }
     }
 
-    impl Drop for Rooted {
+    impl Drop for RootOwnedDir {
         fn drop(&mut self) {
             fs::remove_dir_all(&self.0).ok();
         }
     }
 
     #[test]
-    fn a_path_is_roots_or_the_first_that_is_not_is_named() {
-        let Some(rooted) = Rooted::new("path") else { return };
-        let program = rooted.at("a/b/program");
+    fn the_first_path_that_others_can_write_is_named() {
+        let Some(rooted) = RootOwnedDir::new("path") else {
+            return;
+        };
+        let program = rooted.join("a/b/program");
         let loose = |path: &Path| {
-            let answers = shells().map(|shell| stdout_of_success(&run(shell, "others_write \"$1\"", &[path])));
+            let answers = test_shells()
+                .map(|shell| stdout_of_success(&run_with_privilege_functions(shell, "others_write \"$1\"", &[path])));
             let answers: Vec<String> = answers.collect();
             assert!(answers.iter().all(|answer| *answer == answers[0]), "{answers:?}");
             answers[0].clone()
         };
         let mode = |below: &str, mode: u32| {
-            fs::set_permissions(rooted.at(below), fs::Permissions::from_mode(mode)).expect("set");
+            fs::set_permissions(rooted.join(below), fs::Permissions::from_mode(mode)).expect("set");
         };
         assert_eq!(loose(&program), "");
         for (below, bits, usual) in [
@@ -79,53 +82,56 @@ mod tests {
             mode(below, bits);
             assert_eq!(
                 loose(&program),
-                format!("{} root:root {bits:o}", rooted.at(below).display())
+                format!("{} root:root {bits:o}", rooted.join(below).display())
             );
             mode(below, usual);
         }
         for below in ["a", "a/b", "a/b/program"] {
-            chown(rooted.at(below), Some(65534), None).expect("root may");
+            chown(rooted.join(below), Some(65534), None).expect("root may");
             assert_eq!(
                 loose(&program),
-                format!("{} nobody:root 755", rooted.at(below).display())
+                format!("{} nobody:root 755", rooted.join(below).display())
             );
-            chown(rooted.at(below), Some(0), None).expect("root may");
+            chown(rooted.join(below), Some(0), None).expect("root may");
         }
         // Links count as what they lead to, and as the folders that they are in.
-        symlink("b/../b/program", rooted.at("a/relative")).expect("made");
-        symlink(rooted.at("a/relative"), rooted.at("link")).expect("made");
-        assert_eq!(loose(&rooted.at("link")), "");
+        symlink("b/../b/program", rooted.join("a/relative")).expect("made");
+        symlink(rooted.join("a/relative"), rooted.join("link")).expect("made");
+        assert_eq!(loose(&rooted.join("link")), "");
         mode("a/b", 0o777);
         assert_eq!(
-            loose(&rooted.at("link")),
-            format!("{} root:root 777", rooted.at("a/b").display())
+            loose(&rooted.join("link")),
+            format!("{} root:root 777", rooted.join("a/b").display())
         );
         mode("a/b", 0o755);
-        symlink("/tmp/elsewhere", rooted.at("out")).expect("made");
-        assert_eq!(loose(&rooted.at("out")), "/tmp root:root 1777");
-        symlink("loop", rooted.at("loop")).expect("made");
-        assert!(loose(&rooted.at("loop")).contains("/loop root:root"));
+        symlink("/tmp/elsewhere", rooted.join("out")).expect("made");
+        assert_eq!(loose(&rooted.join("out")), "/tmp root:root 1777");
+        symlink("loop", rooted.join("loop")).expect("made");
+        assert!(loose(&rooted.join("loop")).contains("/loop root:root"));
         // Behind a link `..` leads elsewhere.
-        fs::create_dir_all(rooted.at("deep/er")).expect("made");
-        fs::write(rooted.at("deep/x"), "").expect("written");
-        fs::write(rooted.at("x"), "").expect("written");
+        fs::create_dir_all(rooted.join("deep/er")).expect("made");
+        fs::write(rooted.join("deep/x"), "").expect("written");
+        fs::write(rooted.join("x"), "").expect("written");
         mode("deep/x", 0o777);
-        symlink("deep/er", rooted.at("aside")).expect("made");
-        let odd = rooted.at("aside/../x");
-        assert_eq!(loose(&odd), format!("{} root:root 777", rooted.at("deep/x").display()));
-        assert_eq!(loose(&rooted.at("a//./b/../b/program")), "");
-        symlink("b\n/program", rooted.at("a/line")).expect("made");
-        assert_ne!(loose(&rooted.at("a/line")), "");
+        symlink("deep/er", rooted.join("aside")).expect("made");
+        let odd = rooted.join("aside/../x");
+        assert_eq!(
+            loose(&odd),
+            format!("{} root:root 777", rooted.join("deep/x").display())
+        );
+        assert_eq!(loose(&rooted.join("a//./b/../b/program")), "");
+        symlink("b\n/program", rooted.join("a/line")).expect("made");
+        assert_ne!(loose(&rooted.join("a/line")), "");
         // A path that does not exist yet is judged by its parent folders.
-        assert_eq!(loose(&rooted.at("a/none/at/all")), "");
+        assert_eq!(loose(&rooted.join("a/none/at/all")), "");
         mode("a", 0o777);
         assert_eq!(
-            loose(&rooted.at("a/none/at/all")),
-            format!("{} root:root 777", rooted.at("a").display())
+            loose(&rooted.join("a/none/at/all")),
+            format!("{} root:root 777", rooted.join("a").display())
         );
         mode("a", 0o755);
         // Where it can't be told it is not root's.
-        let blind = PRIVILEGE.text().replace("find \"$@\"", "no-such-find \"$@\"");
+        let blind = PRIVILEGE_FUNCTIONS.text().replace("find \"$@\"", "no-such-find \"$@\"");
         let ran = Command::new("sh")
             .arg("-euc")
             .arg(format!("{blind}others_write \"$1\""))
@@ -137,11 +143,11 @@ mod tests {
 
     #[test]
     fn commands_of_another_user_do_not_run_as_root() {
-        if Rooted::new("user").is_none() {
+        if RootOwnedDir::new("user").is_none() {
             return;
         }
-        for shell in shells() {
-            let answer = |text: &str| stdout_of_success(&run(shell, text, &[]));
+        for shell in test_shells() {
+            let answer = |text: &str| stdout_of_success(&run_with_privilege_functions(shell, text, &[]));
             assert_eq!(
                 answer("as_user nobody 5 sh -c 'id -u; id -g; id -G'"),
                 "65534\n65534\n65534",
@@ -176,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_its_user_or_none() {
+    fn as_process_uses_the_process_user_but_never_root() {
         use std::os::unix::process::CommandExt as _;
         if !etcd_lab::needs::root() {
             return;
@@ -185,7 +191,10 @@ mod tests {
             let mut command = Command::new("sleep");
             let mut child = command.arg("60").uid(uid).gid(uid).spawn().expect("it runs");
             let text = format!("as_process {} 5 id -u 2>/dev/null || echo refused", child.id());
-            assert_eq!(stdout_of_success(&run(&["sh"], &text, &[])), answer);
+            assert_eq!(
+                stdout_of_success(&run_with_privilege_functions(&["sh"], &text, &[])),
+                answer
+            );
             child.kill().expect("it ends");
             child.wait().expect("it ended");
         }
@@ -205,17 +214,20 @@ mod tests {
         let mut ready = [0; 1];
         std::io::Read::read_exact(child.stdout.as_mut().expect("piped"), &mut ready).expect("it says so");
         let text = format!("as_process {} 5 id -u 2>/dev/null || echo refused", child.id());
-        assert_eq!(stdout_of_success(&run(&["sh"], &text, &[])), "refused");
+        assert_eq!(
+            stdout_of_success(&run_with_privilege_functions(&["sh"], &text, &[])),
+            "refused"
+        );
         drop(child.stdin.take());
         child.wait().expect("it ends");
     }
 
     #[test]
-    fn a_lock_is_roots_and_waited_for_so_long() {
+    fn a_lock_is_owned_by_root_and_times_out() {
         let folder = tempfile::tempdir().expect("a folder");
         let text = "umask 022; locks=$1; alone_on main 1; ( exec 9>&-; alone_on main 1 ) 2>&1 || echo \"code $?\"; exec 9>&-; alone_on main 1; echo held";
-        for shell in shells() {
-            let said = stdout_of_success(&run(shell, text, &[folder.path()]));
+        for shell in test_shells() {
+            let said = stdout_of_success(&run_with_privilege_functions(shell, text, &[folder.path()]));
             assert!(
                 said.starts_with("another run has worked at the same for 1 s"),
                 "{shell:?}: {said}"

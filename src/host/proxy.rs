@@ -18,24 +18,24 @@ use crate::host::platform::shell_line;
 use crate::host::ssh::ConnectionStatus;
 
 /// Bytes of its errors that are kept.
-const MOST_BUFFERED: usize = 4096;
+const MAX_STDERR_BYTES: usize = 4096;
 /// How long the last errors of a program that ended may take. A child of its own may keep them open for ever.
-const LAST_ERRORS: Duration = Duration::from_millis(200);
+const STDERR_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
 /// The program, its standard input and output being the connection. It ends with this value.
 #[derive(Debug)]
-pub(super) struct Proxy {
+pub(super) struct ProxyProcess {
     child: Child,
     /// The first word of the line.
     program: PathBuf,
     input: ChildStdin,
     output: ChildStdout,
-    errors: Arc<Mutex<Vec<u8>>>,
-    ending: Option<Pin<Box<Sleep>>>,
+    stderr_tail: Arc<Mutex<Vec<u8>>>,
+    stderr_grace_timer: Option<Pin<Box<Sleep>>>,
     status: Arc<ConnectionStatus>,
 }
 
-impl Proxy {
+impl ProxyProcess {
     /// Starts a line of the shell. `fate` gets to know why it ended.
     ///
     /// # Errors
@@ -51,31 +51,34 @@ impl Proxy {
         let missing = || io::Error::other("the program has no standard streams");
         let input = child.stdin.take().ok_or_else(missing)?;
         let output = child.stdout.take().ok_or_else(missing)?;
-        let errors = Arc::default();
-        tokio::spawn(listen(child.stderr.take().ok_or_else(missing)?, Arc::clone(&errors)));
+        let stderr_tail = Arc::default();
+        tokio::spawn(collect_stderr(
+            child.stderr.take().ok_or_else(missing)?,
+            Arc::clone(&stderr_tail),
+        ));
         Ok(Self {
             child,
             program: line.split_whitespace().next().unwrap_or_default().into(),
             input,
             output,
-            errors,
-            ending: None,
+            stderr_tail,
+            stderr_grace_timer: None,
             status,
         })
     }
 
-    fn ended(&mut self) -> io::Error {
+    fn record_exit(&mut self) -> io::Error {
         // The shell's status for a missing program (POSIX). A program such as ssh may also pass it on from another machine.
         if matches!(self.child.try_wait(), Ok(Some(status)) if status.code() == Some(127))
             && !is_installed(&self.program)
         {
-            self.status.note_final();
+            self.status.mark_permanent_failure();
         }
-        let errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let errors = self.stderr_tail.lock().unwrap_or_else(PoisonError::into_inner);
         let said = last_lines(&String::from_utf8_lossy(&errors), 3);
         let said = if said.is_empty() { "it wrote no error" } else { &said };
         let why = format!("its ProxyCommand exited: {said}");
-        self.status.end(&why);
+        self.status.abort(&why);
         io::Error::other(why)
     }
 }
@@ -86,36 +89,38 @@ fn is_installed(program: &Path) -> bool {
 }
 
 /// Takes in all errors, so that the program never waits, and keeps the last ones.
-async fn listen(mut stream: ChildStderr, errors: Arc<Mutex<Vec<u8>>>) {
+async fn collect_stderr(mut stream: ChildStderr, errors: Arc<Mutex<Vec<u8>>>) {
     let mut piece = [0; 1024];
     while let Ok(count @ 1..) = stream.read(&mut piece).await {
         let mut buffered = errors.lock().unwrap_or_else(PoisonError::into_inner);
         buffered.extend(&piece[..count]);
-        let excess = buffered.len().saturating_sub(MOST_BUFFERED);
+        let excess = buffered.len().saturating_sub(MAX_STDERR_BYTES);
         buffered.drain(..excess);
     }
 }
 
-impl AsyncRead for Proxy {
+impl AsyncRead for ProxyProcess {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.ending.is_none() {
+        if self.stderr_grace_timer.is_none() {
             let before = buffer.filled().len();
             ready!(Pin::new(&mut self.output).poll_read(context, buffer))?;
             if buffer.filled().len() > before {
                 return Poll::Ready(Ok(()));
             }
         }
-        let ending = self.ending.get_or_insert_with(|| Box::pin(sleep(LAST_ERRORS)));
+        let ending = self
+            .stderr_grace_timer
+            .get_or_insert_with(|| Box::pin(sleep(STDERR_GRACE_PERIOD)));
         ready!(ending.as_mut().poll(context));
-        Poll::Ready(Err(self.ended()))
+        Poll::Ready(Err(self.record_exit()))
     }
 }
 
-impl AsyncWrite for Proxy {
+impl AsyncWrite for ProxyProcess {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match ready!(Pin::new(&mut self.input).poll_write(context, bytes)) {
             // The end of its output has the reason.
@@ -141,7 +146,7 @@ mod tests {
 
     #[tokio::test]
     async fn bytes_flow_both_ways_and_an_exit_reports_its_reason() {
-        let mut proxy = Proxy::start(
+        let mut proxy = ProxyProcess::start(
             "read -r line; echo \"got $line\"; echo no route to there >&2",
             Arc::default(),
         )
@@ -156,7 +161,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_grandchild_that_keeps_the_errors_open_is_not_waited_for() {
-        let mut proxy = Proxy::start("sleep 20 >/dev/null </dev/null & exit 1", Arc::default()).expect("started");
+        let mut proxy =
+            ProxyProcess::start("sleep 20 >/dev/null </dev/null & exit 1", Arc::default()).expect("started");
         let ended = tokio::time::timeout(Duration::from_secs(10), proxy.read(&mut [0])).await;
         assert!(ended.expect("in time").is_err());
     }

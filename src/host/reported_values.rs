@@ -10,10 +10,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 /// The functions that a script answers by.
-pub const FUNCTIONS: &str = include_str!("answers.sh");
+pub const REPORT_FUNCTIONS: &str = include_str!("answers.sh");
 
 /// How many different keys the answers of a script may have. The most that one has is some dozens.
-const MOST_KEYS: usize = 1000;
+const MAX_KEYS: usize = 1000;
 
 /// Why what a script answered can't be used. The server is damaged, or lies.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,22 +23,22 @@ pub enum ReportParseError {
     MalformedLine(String),
     /// A value has a control character in it.
     #[error("the value of {0} holds a control character")]
-    Control(String),
+    ControlCharacter(String),
     /// A value is said to be base64, and is not.
     #[error("the value of {0} is not base64")]
-    Encoding(String),
+    InvalidBase64(String),
     /// A key that has one value is there twice.
     #[error("{0} appears twice")]
-    Twice(String),
+    DuplicateKey(String),
     /// There are more keys than any script has.
-    #[error("there are more than {MOST_KEYS} different answers")]
-    TooMany,
+    #[error("there are more than {MAX_KEYS} different answers")]
+    TooManyKeys,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReportedValues {
-    one: BTreeMap<String, ReportedValue>,
-    many: BTreeMap<String, Vec<ReportedValue>>,
+    single_valued: BTreeMap<String, ReportedValue>,
+    multi_valued: BTreeMap<String, Vec<ReportedValue>>,
 }
 
 /// A value as it was told.
@@ -46,12 +46,12 @@ pub(super) struct ReportedValues {
 struct ReportedValue {
     text: String,
     /// The same as one line without control characters, if that is another text.
-    line: Option<String>,
+    escaped_line: Option<String>,
 }
 
 impl ReportedValue {
-    fn line(&self) -> &str {
-        self.line.as_deref().unwrap_or(&self.text)
+    fn as_single_line(&self) -> &str {
+        self.escaped_line.as_deref().unwrap_or(&self.text)
     }
 }
 
@@ -64,15 +64,17 @@ impl ReportedValues {
         let (mut answers, mut rest, mut fault) = (Self::default(), String::new(), None);
         for line in output.split_inclusive('\n') {
             match line.strip_prefix(mark) {
-                Some(answer) => fault = fault.or(answers.take(answer.strip_suffix('\n').unwrap_or(answer)).err()),
+                Some(answer) => {
+                    fault = fault.or(answers.insert_line(answer.strip_suffix('\n').unwrap_or(answer)).err())
+                }
                 None => rest.push_str(line),
             }
         }
         (fault.map_or(Ok(answers), Err), rest)
     }
 
-    fn take(&mut self, line: &str) -> Result<(), ReportParseError> {
-        let no_answer = || ReportParseError::MalformedLine(shortened(line));
+    fn insert_line(&mut self, line: &str) -> Result<(), ReportParseError> {
+        let no_answer = || ReportParseError::MalformedLine(excerpt_for_error(line));
         let (key, value) = line.split_once('=').ok_or_else(no_answer)?;
         let (key, encoded) = key.strip_suffix(':').map_or((key, false), |key| (key, true));
         let (key, each) = key.strip_suffix("[]").map_or((key, false), |key| (key, true));
@@ -81,47 +83,54 @@ impl ReportedValues {
             return Err(no_answer());
         }
         if value.chars().any(char::is_control) {
-            return Err(ReportParseError::Control(key.to_owned()));
+            return Err(ReportParseError::ControlCharacter(key.to_owned()));
         }
         let text = if encoded {
             let bytes = STANDARD.decode(value);
-            let bytes = bytes.map_err(|_| ReportParseError::Encoding(key.to_owned()))?;
+            let bytes = bytes.map_err(|_| ReportParseError::InvalidBase64(key.to_owned()))?;
             String::from_utf8_lossy(&bytes).into_owned()
         } else {
             value.to_owned()
         };
         let told = ReportedValue {
-            line: text.chars().any(char::is_control).then(|| in_one_line(&text)),
+            escaped_line: text
+                .chars()
+                .any(char::is_control)
+                .then(|| escape_control_characters(&text)),
             text,
         };
-        if self.one.len() + self.many.len() >= MOST_KEYS {
-            return Err(ReportParseError::TooMany);
+        if self.single_valued.len() + self.multi_valued.len() >= MAX_KEYS {
+            return Err(ReportParseError::TooManyKeys);
         }
         if each {
-            self.many.entry(key.to_owned()).or_default().push(told);
-        } else if self.one.insert(key.to_owned(), told).is_some() {
-            return Err(ReportParseError::Twice(key.to_owned()));
+            self.multi_valued.entry(key.to_owned()).or_default().push(told);
+        } else if self.single_valued.insert(key.to_owned(), told).is_some() {
+            return Err(ReportParseError::DuplicateKey(key.to_owned()));
         }
         Ok(())
     }
 
     /// The one value of a key, as one line: control characters are shown as `\n` or `\u{1b}`.
     pub(super) fn value<'a>(&'a self, key: &str) -> Option<&'a str> {
-        self.one.get(key).map(ReportedValue::line)
+        self.single_valued.get(key).map(ReportedValue::as_single_line)
     }
 
     /// The one value of a key as it is, with all its lines: the contents of a file.
     pub(super) fn text<'a>(&'a self, key: &str) -> Option<&'a str> {
-        self.one.get(key).map(|told| told.text.as_str())
+        self.single_valued.get(key).map(|told| told.text.as_str())
     }
 
     /// All values of a key that may have several, each as one line.
     pub(super) fn values<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.many.get(key).into_iter().flatten().map(ReportedValue::line)
+        self.multi_valued
+            .get(key)
+            .into_iter()
+            .flatten()
+            .map(ReportedValue::as_single_line)
     }
 }
 
-fn in_one_line(text: &str) -> String {
+fn escape_control_characters(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() {
@@ -133,14 +142,14 @@ fn in_one_line(text: &str) -> String {
     line
 }
 
-fn shortened(line: &str) -> String {
-    in_one_line(&line.chars().take(60).collect::<String>())
+fn excerpt_for_error(line: &str) -> String {
+    escape_control_characters(&line.chars().take(60).collect::<String>())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::shells;
+    use crate::host::test_shells;
     use proptest::prelude::*;
     use std::os::unix::ffi::OsStrExt as _;
     use std::process::Command;
@@ -167,11 +176,17 @@ mod tests {
     #[test]
     fn invalid_reported_lines_are_rejected() {
         for (said, fault) in [
-            ("mport=1\nmport=1\n", ReportParseError::Twice("port".to_owned())),
-            ("mport=a\u{1b}[2Jb\n", ReportParseError::Control("port".to_owned())),
-            ("mport=a\rb\n", ReportParseError::Control("port".to_owned())),
-            ("mport=a\u{9b}b\n", ReportParseError::Control("port".to_owned())),
-            ("mport:=a b\n", ReportParseError::Encoding("port".to_owned())),
+            ("mport=1\nmport=1\n", ReportParseError::DuplicateKey("port".to_owned())),
+            (
+                "mport=a\u{1b}[2Jb\n",
+                ReportParseError::ControlCharacter("port".to_owned()),
+            ),
+            ("mport=a\rb\n", ReportParseError::ControlCharacter("port".to_owned())),
+            (
+                "mport=a\u{9b}b\n",
+                ReportParseError::ControlCharacter("port".to_owned()),
+            ),
+            ("mport:=a b\n", ReportParseError::InvalidBase64("port".to_owned())),
             ("mport\n", ReportParseError::MalformedLine("port".to_owned())),
             ("m=1\n", ReportParseError::MalformedLine("=1".to_owned())),
             (
@@ -186,13 +201,13 @@ mod tests {
     #[test]
     fn the_number_of_keys_is_limited() {
         let said = |keys: usize| (0..keys).map(|key| format!("mkey{key}[]=\n")).collect::<String>();
-        assert!(parse_values(&said(MOST_KEYS)).is_ok());
-        assert_eq!(parse_values(&said(MOST_KEYS + 1)), Err(ReportParseError::TooMany));
+        assert!(parse_values(&said(MAX_KEYS)).is_ok());
+        assert_eq!(parse_values(&said(MAX_KEYS + 1)), Err(ReportParseError::TooManyKeys));
     }
 
     /// Runs `call` with these values in a shell, and decodes the answers.
     fn values_reported_by_shell(shell: &[&str], call: &str, values: &[&std::ffi::OsStr]) -> ReportedValues {
-        let script = format!("LC_ALL=C; export LC_ALL; set -eu\n{FUNCTIONS}tell_mark=mark-\n{call}");
+        let script = format!("LC_ALL=C; export LC_ALL; set -eu\n{REPORT_FUNCTIONS}tell_mark=mark-\n{call}");
         let mut command = Command::new(shell[0]);
         let ran = command
             .args(&shell[1..])
@@ -213,17 +228,17 @@ mod tests {
 
         /// No value can make another answer, change one, or get lost: in every shell, whatever its bytes.
         #[test]
-        fn a_value_is_nothing_but_a_value(first in proptest::collection::vec(1u8.., 0..60), second in "(\\PC|\n|\r|=|mark-|\\[\\]|:=){0,20}") {
+        fn no_value_can_forge_or_change_another(first in proptest::collection::vec(1u8.., 0..60), second in "(\\PC|\n|\r|=|mark-|\\[\\]|:=){0,20}") {
             let first = std::ffi::OsStr::from_bytes(&first);
             let second = std::ffi::OsStr::new(&second);
-            for shell in shells() {
+            for shell in test_shells() {
                 let answers = values_reported_by_shell(shell, "tell a \"$1\"; tell_each b \"$2\"; tell_each b \"$1\"; tell c \"$2\"", &[first, second]);
                 let [one, other] = [first, second].map(std::ffi::OsStr::to_string_lossy);
                 prop_assert_eq!(answers.text("a"), Some(&*one));
                 prop_assert_eq!(answers.text("c"), Some(&*other));
-                prop_assert_eq!(answers.one.len(), 2);
-                prop_assert_eq!(answers.many.len(), 1);
-                let all: Vec<&str> = answers.many["b"].iter().map(|told| told.text.as_str()).collect();
+                prop_assert_eq!(answers.single_valued.len(), 2);
+                prop_assert_eq!(answers.multi_valued.len(), 1);
+                let all: Vec<&str> = answers.multi_valued["b"].iter().map(|told| told.text.as_str()).collect();
                 prop_assert_eq!(all, [&*other, &*one]);
                 prop_assert!(answers.values("b").all(|line| !line.chars().any(char::is_control)));
             }
@@ -235,7 +250,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         std::fs::write(&path, "one\ntwo=\u{e9}\n").unwrap();
-        for shell in shells() {
+        for shell in test_shells() {
             let call =
                 "tell_file file \"$1\"; tell_file none \"$1.not\"; tell_lines line <\"$1\"; tell_pairs p. <\"$1\"";
             let answers = values_reported_by_shell(shell, call, &[path.as_os_str()]);

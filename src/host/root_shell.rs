@@ -10,28 +10,28 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::errors::RootError;
-use super::framing::{Frame, Input, password_line, root_command, root_error};
-use super::init::Init;
-use super::marks::{Excess, MOST_ERRORS, MOST_OUTPUT, Marked};
+use super::errors::BecomeRootError;
+use super::framing::{Frame, ScriptStdin, parse_become_root_error, password_line, root_shell_command};
+use super::init::InitFlavor;
+use super::marked_stream::{MAX_STDERR_BYTES, MAX_STDOUT_BYTES, MarkedStream, OutputLimitExceeded};
 use super::output::Output;
-use super::remote_text::{last_lines, text};
+use super::remote_text::{decode_lossy, last_lines};
 use super::script::Script;
 use super::target::Sudo;
 use crate::ambient::random;
-use crate::host::ssh::{Near, RemoteCommand, Ssh};
+use crate::host::ssh::{ChannelStream, RemoteCommand, Ssh};
 
-const PIECE: usize = 16 * 1024;
+const READ_BUFFER_BYTES: usize = 16 * 1024;
 
 /// Why a script has no output, before anybody's names are put to it.
 #[derive(Debug)]
 pub(super) enum ShellError {
-    Root(RootError),
-    Lost {
+    BecomeRoot(BecomeRootError),
+    ConnectionLost {
         sent: bool,
         detail: String,
     },
-    TooMuch(Excess),
+    OutputTooLarge(OutputLimitExceeded),
     TimedOut {
         waited: Duration,
     },
@@ -42,20 +42,20 @@ pub(super) enum ShellError {
     Cancelled,
 }
 
-struct Job {
+struct QueuedScript {
     script: Script,
     /// Set by the first of two: the shell that sends it, or the caller that withdraws it.
-    taken: Arc<AtomicBool>,
+    is_sent_or_withdrawn: Arc<AtomicBool>,
     reply: oneshot::Sender<Result<Output, ShellError>>,
 }
 
 /// The way to a connection's root shell.
 #[derive(Clone, Debug)]
 pub(super) struct RootShell {
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<QueuedScript>,
 }
 
-impl std::fmt::Debug for Job {
+impl std::fmt::Debug for QueuedScript {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "Job({})", self.script.title())
     }
@@ -65,7 +65,7 @@ impl RootShell {
     /// The shell is opened with the first script. It ends with the last clone of this.
     pub(super) fn new(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken) -> Self {
         let (jobs, queue) = mpsc::channel(64);
-        tokio::spawn(serve(ssh, sudo, cancelled, queue));
+        tokio::spawn(run_queued_scripts(ssh, sudo, cancelled, queue));
         Self { jobs }
     }
 
@@ -73,14 +73,14 @@ impl RootShell {
     /// does not come within `patience`.
     pub(super) async fn run(&self, script: Script, patience: Duration) -> Result<Output, ShellError> {
         let (reply, mut answer) = oneshot::channel();
-        let gone = || ShellError::Lost {
+        let gone = || ShellError::ConnectionLost {
             sent: false,
             detail: "the connection was closed".to_owned(),
         };
         let taken = Arc::new(AtomicBool::new(false));
-        let job = Job {
+        let job = QueuedScript {
             script,
-            taken: Arc::clone(&taken),
+            is_sent_or_withdrawn: Arc::clone(&taken),
             reply,
         };
         self.jobs.send(job).await.map_err(|_| gone())?;
@@ -92,13 +92,18 @@ impl RootShell {
     }
 }
 
-async fn serve(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken, mut queue: mpsc::Receiver<Job>) {
-    let mut open: Option<Open> = None;
+async fn run_queued_scripts(
+    ssh: Arc<Ssh>,
+    sudo: Sudo,
+    cancelled: CancellationToken,
+    mut queue: mpsc::Receiver<QueuedScript>,
+) {
+    let mut open: Option<OpenShell> = None;
     // Until the machine turns out to have no gzip.
     let mut packs = true;
-    let mut init = Init::default();
+    let mut init = InitFlavor::default();
     while let Some(job) = queue.recv().await {
-        if job.taken.swap(true, Ordering::Relaxed) {
+        if job.is_sent_or_withdrawn.swap(true, Ordering::Relaxed) {
             continue;
         }
         if cancelled.is_cancelled() {
@@ -109,10 +114,10 @@ async fn serve(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken, mut queu
         let started = Instant::now();
         let mut shell = match open.take() {
             Some(shell) => shell,
-            None => match Open::start(&ssh, &sudo) {
+            None => match OpenShell::start(&ssh, &sudo) {
                 Ok(shell) => shell,
                 Err(error) => {
-                    let _ = job.reply.send(Err(ShellError::Lost {
+                    let _ = job.reply.send(Err(ShellError::ConnectionLost {
                         sent: false,
                         detail: error.to_string(),
                     }));
@@ -121,22 +126,22 @@ async fn serve(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken, mut queu
             },
         };
         let (mut result, size) = loop {
-            let (frame, text) = (Frame::new(rand_nonce()), job.script.render(init));
-            let packed = if packs { frame.pack(&text) } else { None };
+            let (frame, text) = (Frame::new(random_nonce()), job.script.render(init));
+            let packed = if packs { frame.encode_compressed(&text) } else { None };
             let is_packed = packed.is_some();
-            let bytes = packed.unwrap_or_else(|| frame.encode(&text, Input::Nothing));
+            let bytes = packed.unwrap_or_else(|| frame.encode(&text, ScriptStdin::Empty));
             let mut answer = PartialOutput::for_frame(&frame);
-            let result = match timeout(job.script.allowed_time(), shell.converse(&mut answer, &bytes)).await {
-                Ok(result) => result.map_err(|ended| shell.explain(ended, &answer, &ssh)),
+            let result = match timeout(job.script.time_limit(), shell.exchange(&mut answer, &bytes)).await {
+                Ok(result) => result.map_err(|ended| shell.diagnose_failure(ended, &answer, &ssh)),
                 Err(_) => Err(ShellError::TimedOut {
-                    waited: job.script.allowed_time(),
+                    waited: job.script.time_limit(),
                 }),
             };
-            if is_packed && result.as_ref().is_ok_and(Frame::is_not_unpacked) {
+            if is_packed && result.as_ref().is_ok_and(Frame::gzip_was_missing) {
                 packs = false;
                 continue;
             }
-            if let Some(other) = result.as_ref().ok().and_then(|output| init.corrected_by(output)) {
+            if let Some(other) = result.as_ref().ok().and_then(|output| init.detect_mismatch(output)) {
                 init = other;
                 continue;
             }
@@ -159,69 +164,69 @@ async fn serve(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken, mut queu
 }
 
 /// 128 bits that a script can't know beforehand.
-pub(super) fn rand_nonce() -> u128 {
+pub(super) fn random_nonce() -> u128 {
     // The SSH connection has already needed random bytes. No script may run with a nonce that can be guessed.
     u128::from_be_bytes(random::bytes().expect("the system gives random bytes"))
 }
 
-pub(super) struct Open {
+pub(super) struct OpenShell {
     command: RemoteCommand,
     /// sudo's password, until it has been sent.
-    first_line: Option<String>,
+    unsent_password_line: Option<String>,
     has_completed_script: bool,
 }
 
 /// The part of a script's answer that has arrived.
 pub(super) struct PartialOutput {
-    mark: String,
-    stdout: Marked,
-    stderr: Marked,
+    report_prefix: String,
+    stdout: MarkedStream,
+    stderr: MarkedStream,
 }
 
 impl PartialOutput {
     pub(super) fn for_frame(frame: &Frame) -> Self {
         Self {
-            mark: frame.mark().to_owned(),
-            stdout: frame.stream(MOST_OUTPUT),
-            stderr: frame.stream(MOST_ERRORS),
+            report_prefix: frame.report_prefix().to_owned(),
+            stdout: frame.stream_parser(MAX_STDOUT_BYTES),
+            stderr: frame.stream_parser(MAX_STDERR_BYTES),
         }
     }
 }
 
 /// Why a conversation has ended without an answer.
-pub(super) enum Ended {
+pub(super) enum ExchangeError {
     /// The shell ended, or the connection did.
-    Lost {
+    ConnectionLost {
         sent: bool,
         error: Option<io::Error>,
     },
-    TooMuch(Excess),
+    OutputTooLarge(OutputLimitExceeded),
 }
 
-impl From<Excess> for Ended {
-    fn from(excess: Excess) -> Self {
-        Self::TooMuch(excess)
+impl From<OutputLimitExceeded> for ExchangeError {
+    fn from(excess: OutputLimitExceeded) -> Self {
+        Self::OutputTooLarge(excess)
     }
 }
 
-impl Open {
+impl OpenShell {
     pub(super) fn start(ssh: &Ssh, sudo: &Sudo) -> io::Result<Self> {
-        let command = ssh.execute(root_command(sudo))?;
+        let command = ssh.execute(root_shell_command(sudo))?;
         Ok(Self {
             command,
-            first_line: Some(password_line(sudo)),
+            unsent_password_line: Some(password_line(sudo)),
             has_completed_script: false,
         })
     }
 
     /// Whether the server starts no further command in this connection. It costs a round trip.
-    pub(super) async fn is_refused(&mut self) -> bool {
-        matches!((&mut self.command.started).await, Ok(Err(_)))
+    pub(super) async fn start_was_refused(&mut self) -> bool {
+        matches!((&mut self.command.start_result).await, Ok(Err(_)))
     }
 
     /// Sends a frame and reads until both streams have its end mark. Nothing is waited for in between: password and script travel together.
-    async fn converse(&mut self, answer: &mut PartialOutput, bytes: &[u8]) -> Result<Output, Ended> {
-        let first = self.first_line.take().unwrap_or_default();
+    async fn exchange(&mut self, answer: &mut PartialOutput, bytes: &[u8]) -> Result<Output, ExchangeError> {
+        let first = self.unsent_password_line.take().unwrap_or_default();
         let (mut from_shell, mut to_shell) = split(&mut self.command.stdio);
         let mut sent = false;
         let sending = async {
@@ -231,10 +236,10 @@ impl Open {
         tokio::pin!(sending);
         let mut stdout_open = true;
         let mut stderr_open = true;
-        let (mut out, mut err) = (vec![0; PIECE], vec![0; PIECE]);
-        let lost = |sent, error| Ended::Lost { sent, error };
+        let (mut out, mut err) = (vec![0; READ_BUFFER_BYTES], vec![0; READ_BUFFER_BYTES]);
+        let lost = |sent, error| ExchangeError::ConnectionLost { sent, error };
         loop {
-            if let Some(output) = Frame::output(&answer.mark, &answer.stdout, &answer.stderr) {
+            if let Some(output) = Frame::complete_output(&answer.report_prefix, &answer.stdout, &answer.stderr) {
                 return Ok(output);
             }
             if !stdout_open && !stderr_open {
@@ -245,19 +250,19 @@ impl Open {
                     Ok(()) => sent = true,
                     // The shell's last output may explain why it ended.
                     Err(_) => {
-                        let said = drain(&mut self.command.stderr, &mut answer.stderr, &mut err);
+                        let said = read_remaining_output(&mut self.command.stderr, &mut answer.stderr, &mut err);
                         let _ = timeout(Duration::from_secs(2), said).await;
                         return Err(lost(false, None));
                     }
                 },
                 result = from_shell.read(&mut out), if stdout_open => {
                     let count = result.map_err(|error| lost(sent, Some(error)))?;
-                    answer.stdout.take(&out[..count])?;
+                    answer.stdout.feed(&out[..count])?;
                     stdout_open = count > 0;
                 },
                 result = self.command.stderr.read(&mut err), if stderr_open => {
                     let count = result.map_err(|error| lost(sent, Some(error)))?;
-                    answer.stderr.take(&err[..count])?;
+                    answer.stderr.feed(&err[..count])?;
                     stderr_open = count > 0;
                 },
             }
@@ -265,68 +270,70 @@ impl Open {
     }
 
     /// Puts a name to the end of a shell: no root, no connection, or too much. After the last of these nothing that the server says is believed.
-    fn explain(&mut self, ended: Ended, answer: &PartialOutput, ssh: &Ssh) -> ShellError {
+    fn diagnose_failure(&mut self, ended: ExchangeError, answer: &PartialOutput, ssh: &Ssh) -> ShellError {
         let (sent, error) = match ended {
-            Ended::TooMuch(excess) => {
-                ssh.end(format!("the server sent {excess}"));
-                return ShellError::TooMuch(excess);
+            ExchangeError::OutputTooLarge(excess) => {
+                ssh.abort(format!("the server sent {excess}"));
+                return ShellError::OutputTooLarge(excess);
             }
-            Ended::Lost { sent, error } => (sent, error),
+            ExchangeError::ConnectionLost { sent, error } => (sent, error),
         };
-        if let Ok(Err(refused)) = self.command.started.try_recv() {
-            return ShellError::Lost {
+        if let Ok(Err(refused)) = self.command.start_result.try_recv() {
+            return ShellError::ConnectionLost {
                 sent: false,
                 detail: format!("no command could be started: {refused}"),
             };
         }
-        let ran = self.has_completed_script || answer.stdout.has_begun();
-        let said = text(answer.stderr.so_far());
-        match (ssh.status().reason(), error) {
-            (Some(reason), _) => ShellError::Lost {
+        let ran = self.has_completed_script || answer.stdout.has_start_mark();
+        let said = decode_lossy(answer.stderr.buffered_bytes());
+        match (ssh.status().close_reason(), error) {
+            (Some(reason), _) => ShellError::ConnectionLost {
                 sent,
                 detail: reason.to_owned(),
             },
-            (None, Some(error)) => ShellError::Lost {
+            (None, Some(error)) => ShellError::ConnectionLost {
                 sent,
                 detail: error.to_string(),
             },
-            (None, None) if ran => ShellError::Lost {
+            (None, None) if ran => ShellError::ConnectionLost {
                 sent,
                 detail: format!("the root shell exited. {}", last_lines(&said, 3)),
             },
             // A forced command writes its message to standard output.
-            (None, None) if said.trim().is_empty() => ShellError::Root(root_error(&text(answer.stdout.so_far()))),
-            (None, None) => ShellError::Root(root_error(&said)),
+            (None, None) if said.trim().is_empty() => {
+                ShellError::BecomeRoot(parse_become_root_error(&decode_lossy(answer.stdout.buffered_bytes())))
+            }
+            (None, None) => ShellError::BecomeRoot(parse_become_root_error(&said)),
         }
     }
 
     /// Sends the shell's last script, whose standard input is what the caller writes to the returned stream until it shuts it down.
-    pub(super) async fn feed(mut self, frame: &Frame, script: &str) -> io::Result<Self> {
-        let first = self.first_line.take().unwrap_or_default();
+    pub(super) async fn send_streaming_script(mut self, frame: &Frame, script: &str) -> io::Result<Self> {
+        let first = self.unsent_password_line.take().unwrap_or_default();
         self.command.stdio.write_all(first.as_bytes()).await?;
         self.command
             .stdio
-            .write_all(&frame.encode(script, Input::Follows))
+            .write_all(&frame.encode(script, ScriptStdin::RestOfChannel))
             .await?;
         Ok(self)
     }
 
-    /// The stream that leads to the script that [`Self::feed`] sent.
-    pub(super) fn input(&mut self) -> &mut Near {
+    /// The stream that leads to the script that [`Self::send_streaming_script`] sent.
+    pub(super) fn script_stdin(&mut self) -> &mut ChannelStream {
         &mut self.command.stdio
     }
 
-    /// The output of the script that [`Self::feed`] sent, once its input was shut down.
+    /// The output of the script that [`Self::send_streaming_script`] sent, once its input was shut down.
     pub(super) async fn finish(mut self, frame: &Frame, ssh: &Ssh) -> Result<Output, ShellError> {
         let mut answer = PartialOutput::for_frame(frame);
-        let result = self.converse(&mut answer, &[]).await;
-        result.map_err(|ended| self.explain(ended, &answer, ssh))
+        let result = self.exchange(&mut answer, &[]).await;
+        result.map_err(|ended| self.diagnose_failure(ended, &answer, ssh))
     }
 }
 
-async fn drain(stream: &mut Near, into: &mut Marked, piece: &mut [u8]) {
+async fn read_remaining_output(stream: &mut ChannelStream, into: &mut MarkedStream, piece: &mut [u8]) {
     while let Ok(count) = stream.read(piece).await {
-        if count == 0 || into.take(&piece[..count]).is_err() {
+        if count == 0 || into.feed(&piece[..count]).is_err() {
             break;
         }
     }

@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::clock::REPORT_CLOCK_SCRIPT;
-use super::files::{FUNCTIONS, FileSpec, put};
+use super::files::{FileSpec, WRITE_FILE_FUNCTIONS, render_file_writes};
 use super::fragment::Fragment;
-use super::init::Init;
+use super::init::InitFlavor;
 use super::reported_values;
 use super::shell::{is_variable_name, quote, without_comments};
 
@@ -25,12 +25,12 @@ pub struct Script {
     body: String,
     timeout: Duration,
     /// Whether the limit stays as it is if the caller has more time.
-    is_fixed: bool,
-    tells_time: bool,
+    has_fixed_timeout: bool,
+    reports_clock: bool,
     /// Files that are to be written together, as nothing else came in between.
-    files: Vec<FileSpec>,
+    pending_files: Vec<FileSpec>,
     /// The texts of the fragments with functions that it has.
-    defined: Vec<&'static str>,
+    included_functions: Vec<&'static str>,
 }
 
 impl Script {
@@ -40,10 +40,10 @@ impl Script {
             title: title.into(),
             body: String::new(),
             timeout: DEFAULT_TIMEOUT,
-            is_fixed: false,
-            tells_time: false,
-            files: Vec::new(),
-            defined: Vec::new(),
+            has_fixed_timeout: false,
+            reports_clock: false,
+            pending_files: Vec::new(),
+            included_functions: Vec::new(),
         }
     }
 
@@ -55,27 +55,27 @@ impl Script {
     /// Lets it take this long and no longer, waiting for its turn not counted. For a question that a slow server must not hold up.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        (self.timeout, self.is_fixed) = (timeout, true);
+        (self.timeout, self.has_fixed_timeout) = (timeout, true);
         self
     }
 
     /// Lets it take at least this long, unless [`Self::timeout`] has fixed its limit.
     #[must_use]
-    pub fn allow(mut self, time: Duration) -> Self {
-        if !self.is_fixed {
+    pub fn extend_timeout(mut self, time: Duration) -> Self {
+        if !self.has_fixed_timeout {
             self.timeout = self.timeout.max(time);
         }
         self
     }
 
     /// Has it answer `clock` before anything else.
-    pub(super) fn telling_time(mut self) -> Self {
-        self.tells_time = true;
+    pub(super) fn with_clock_report(mut self) -> Self {
+        self.reports_clock = true;
         self
     }
 
     /// How long it may take.
-    pub fn allowed_time(&self) -> Duration {
+    pub fn time_limit(&self) -> Duration {
         self.timeout
     }
 
@@ -87,26 +87,27 @@ impl Script {
         } else {
             format!("echo {} >&2; exit 64", quote(&format!("not a variable name: {name}")))
         };
-        self.push(&line);
+        self.append_text(&line);
         self
     }
 
     /// Appends shell text as it is: one line, or several.
     #[must_use]
     pub fn line(mut self, text: impl AsRef<str>) -> Self {
-        self.push(text.as_ref());
+        self.append_text(text.as_ref());
         self
     }
 
     /// Appends a fragment, after the functions that it needs.
     #[must_use]
     pub fn include(mut self, fragment: Fragment) -> Self {
-        if self.defined.contains(&fragment.text) {
+        if self.included_functions.contains(&fragment.text) {
             return self;
         }
-        self.defined.extend(fragment.only_defines.then_some(fragment.text));
+        self.included_functions
+            .extend(fragment.only_defines_functions.then_some(fragment.text));
         fragment
-            .needs
+            .dependencies
             .iter()
             .copied()
             .fold(self, Self::include)
@@ -119,46 +120,46 @@ impl Script {
     /// Files that follow each other are written together: first all of them beside their places, then each into its place, in order.
     #[must_use]
     pub fn write_file(mut self, file: &FileSpec) -> Self {
-        if self.files.iter().any(|other| other.path == file.path) {
-            self.put_files();
+        if self.pending_files.iter().any(|other| other.path == file.path) {
+            self.flush_pending_files();
         }
-        self.files.push(file.clone());
+        self.pending_files.push(file.clone());
         self
     }
 
     /// The whole text. It may hold secrets.
-    pub(super) fn render(&self, init: Init) -> String {
-        static COMMON: LazyLock<String> =
-            LazyLock::new(|| without_comments(&[reported_values::FUNCTIONS, FUNCTIONS].concat()));
-        static TIME: LazyLock<String> = LazyLock::new(|| without_comments(include_str!("time_is_up.sh")));
+    pub(super) fn render(&self, init: InitFlavor) -> String {
+        static COMMON_FUNCTIONS: LazyLock<String> =
+            LazyLock::new(|| without_comments(&[reported_values::REPORT_FUNCTIONS, WRITE_FILE_FUNCTIONS].concat()));
+        static TIMEOUT_FUNCTIONS: LazyLock<String> = LazyLock::new(|| without_comments(include_str!("time_is_up.sh")));
         let seconds = self.timeout.as_secs();
-        let clock = if self.tells_time { REPORT_CLOCK_SCRIPT } else { "" };
-        let (functions, own) = (init.functions(), self.own_text());
+        let clock = if self.reports_clock { REPORT_CLOCK_SCRIPT } else { "" };
+        let (functions, own) = (init.shell_functions(), self.render_body());
         format!(
             "set -eu\nstep_seconds={seconds}\n{}{}{clock}{functions}{own}",
-            *TIME, *COMMON
+            *TIMEOUT_FUNCTIONS, *COMMON_FUNCTIONS
         )
     }
 
     /// The text without the functions that every script has.
-    pub(crate) fn own_text(&self) -> String {
-        let last = if self.files.is_empty() {
+    pub(crate) fn render_body(&self) -> String {
+        let last = if self.pending_files.is_empty() {
             String::new()
         } else {
-            put(&self.files)
+            render_file_writes(&self.pending_files)
         };
         format!("{}{last}", self.body)
     }
 
-    fn put_files(&mut self) {
-        if !self.files.is_empty() {
-            self.body.push_str(&put(&self.files));
-            self.files.clear();
+    fn flush_pending_files(&mut self) {
+        if !self.pending_files.is_empty() {
+            self.body.push_str(&render_file_writes(&self.pending_files));
+            self.pending_files.clear();
         }
     }
 
-    fn push(&mut self, text: &str) {
-        self.put_files();
+    fn append_text(&mut self, text: &str) {
+        self.flush_pending_files();
         self.body.push_str(text);
         if !text.ends_with('\n') {
             self.body.push('\n');
@@ -175,7 +176,7 @@ impl fmt::Debug for Script {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::shells;
+    use crate::host::test_shells;
     use proptest::prelude::*;
     use std::process::Command;
 
@@ -183,7 +184,7 @@ mod tests {
         let output = Command::new(shell[0])
             .args(&shell[1..])
             .arg("-c")
-            .arg(script.render(Init::Systemd))
+            .arg(script.render(InitFlavor::Systemd))
             .output()
             .expect("the shell runs");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -194,7 +195,7 @@ mod tests {
         )
     }
 
-    fn owner() -> String {
+    fn current_user_and_group() -> String {
         format!(
             "{}:{}",
             rustix::process::getuid().as_raw(),
@@ -204,13 +205,13 @@ mod tests {
 
     #[test]
     fn files_are_written_once() {
-        for shell in shells() {
+        for shell in test_shells() {
             let folder = tempfile::tempdir().expect("a folder");
             let path = folder.path().join("it's a file").display().to_string();
             let file = FileSpec {
                 path: path.clone(),
                 mode: 0o640,
-                owner: owner(),
+                owner: current_user_and_group(),
                 contents: b"one\ntwo \0 three".to_vec().into(),
             };
             let script = Script::new("write").write_file(&file).line("echo changed=$changed");
@@ -239,13 +240,13 @@ mod tests {
     #[test]
     fn several_files_are_written_together() {
         use std::os::unix::fs::PermissionsExt as _;
-        for shell in shells() {
+        for shell in test_shells() {
             let folder = tempfile::tempdir().expect("a folder");
             let path = |name: &str| folder.path().join(name).display().to_string();
             let file = |name: &str, mode: u32, contents: &[u8]| FileSpec {
                 path: path(name),
                 mode,
-                owner: owner(),
+                owner: current_user_and_group(),
                 contents: contents.to_vec().into(),
             };
             let files = [
@@ -310,10 +311,10 @@ mod tests {
         let file = FileSpec {
             path: path.clone(),
             mode: 0o600,
-            owner: owner(),
+            owner: current_user_and_group(),
             contents: "it's\na key\n".into(),
         };
-        let text = Script::new("write").write_file(&file).render(Init::Systemd);
+        let text = Script::new("write").write_file(&file).render(InitFlavor::Systemd);
         let text = text.replace("case $(command -v printf) in", "case /usr/bin/printf in");
         let ran = Command::new("sh").arg("-c").arg(text).status().expect("the shell runs");
         assert!(ran.success());
@@ -325,7 +326,7 @@ mod tests {
         let file = FileSpec {
             path: "/nowhere/at/all".to_owned(),
             mode: 0o600,
-            owner: owner(),
+            owner: current_user_and_group(),
             contents: "".into(),
         };
         let (code, stdout, _) = run(&["sh"], &Script::new("write").write_file(&file).line("echo went on"));
@@ -337,13 +338,13 @@ mod tests {
 
     #[test]
     fn a_failed_write_names_its_path_and_cause() {
-        for shell in shells() {
+        for shell in test_shells() {
             let folder = tempfile::tempdir().expect("a folder");
             let path = |name: &str| folder.path().join(name).display().to_string();
             let file = |name: &str, contents: &[u8]| FileSpec {
                 path: path(name),
                 mode: 0o600,
-                owner: owner(),
+                owner: current_user_and_group(),
                 contents: contents.to_vec().into(),
             };
             // No file may be larger than this: another fault of the same kind as a full disk.
@@ -379,7 +380,7 @@ mod tests {
         let file = FileSpec {
             path: "/k".to_owned(),
             mode: 0o600,
-            owner: owner(),
+            owner: current_user_and_group(),
             contents: "hunter2".into(),
         };
         let shown = format!("{file:?} {:?}", Script::new("t").set("a", "hunter2"));
@@ -389,7 +390,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
         #[test]
-        fn variables_arrive(text in "[^\0]{0,40}") {
+        fn variables_keep_their_exact_values(text in "[^\0]{0,40}") {
             let script = Script::new("echo").set("value", &text).line(r#"printf %s "$value""#);
             prop_assert_eq!(run(&["sh"], &script).1, text);
         }

@@ -30,7 +30,7 @@ pub(super) fn without_comments(text: &str) -> String {
 
 /// The shells of this machine that scripts are tried with.
 #[cfg(test)]
-pub fn shells() -> impl Iterator<Item = &'static [&'static str]> {
+pub fn test_shells() -> impl Iterator<Item = &'static [&'static str]> {
     let shells: [&[&str]; 3] = [&["sh"], &["bash", "--posix"], &["busybox", "sh"]];
     let there = |shell: &&[&str]| etcd_lab::needs::program(shell[0]);
     shells.into_iter().filter(there)
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn variable_names() {
+    fn variable_names_are_validated() {
         assert!(is_variable_name("data_dir"));
         assert!(!is_variable_name("1st"));
         assert!(!is_variable_name("a b"));

@@ -18,8 +18,8 @@ pub struct Target {
     pub user: String,
     /// Ways to authenticate, tried in this order.
     pub credentials: Vec<Credential>,
-    pub host_keys: HostKeyPolicy,
-    pub key_origin: KeyOrigin,
+    pub host_key_policy: HostKeyPolicy,
+    pub host_key_origin: HostKeyOrigin,
     /// How this user becomes root. Ignored where the user is root, which the machine itself is asked.
     pub sudo: Sudo,
     /// The machine to jump over. It may have a bastion of its own.
@@ -27,42 +27,42 @@ pub struct Target {
     /// A line for this machine's shell whose program carries the connection, in place of TCP or a bastion.
     pub proxy_command: Option<String>,
     /// The name of its host key in known_hosts files. `None`: its host and port.
-    pub known_as: Option<String>,
+    pub host_key_alias: Option<String>,
     /// A keep-alive is sent this often (whole seconds, 2 at least; zero: never); a peer from which nothing came for three of them is dead.
-    pub keep_alive: Duration,
+    pub keep_alive_interval: Duration,
 }
 
 /// Where the user changes a machine's host key. Only messages depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct KeyOrigin {
+pub struct HostKeyOrigin {
     pub is_bastion_key: bool,
     /// Whether an earlier run has pinned the key, and not the configuration.
-    pub is_in_state: bool,
+    pub is_pinned_in_state: bool,
     /// Whether the user has named the known_hosts file, so that it should exist.
-    pub file_is_named: bool,
+    pub known_hosts_is_explicit: bool,
 }
 
 impl Target {
     /// Port 22, `sudo` without password, keep-alive each 15 s, no bastion and nothing to authenticate with.
-    pub fn new(host: impl Into<String>, user: impl Into<String>, host_keys: HostKeyPolicy) -> Self {
+    pub fn new(host: impl Into<String>, user: impl Into<String>, host_key_policy: HostKeyPolicy) -> Self {
         Self {
             host: host.into(),
             port: 22,
             user: user.into(),
             credentials: Vec::new(),
-            host_keys,
-            key_origin: KeyOrigin::default(),
-            sudo: Sudo::Yes { password: None },
+            host_key_policy,
+            host_key_origin: HostKeyOrigin::default(),
+            sudo: Sudo::Enabled { password: None },
             bastion: None,
             proxy_command: None,
-            known_as: None,
-            keep_alive: Duration::from_secs(15),
+            host_key_alias: None,
+            keep_alive_interval: Duration::from_secs(15),
         }
     }
 
     /// Host and port by which known_hosts files name its key.
-    pub fn known_place(&self) -> (&str, u16) {
-        match &self.known_as {
+    pub fn known_hosts_host_and_port(&self) -> (&str, u16) {
+        match &self.host_key_alias {
             // OpenSSH adds no port to an alias.
             Some(name) => (name, 22),
             None => (&self.host, self.port),
@@ -70,8 +70,8 @@ impl Target {
     }
 
     /// The same as one text, as it is in such a file.
-    pub fn known_name(&self) -> String {
-        let (host, port) = self.known_place();
+    pub fn known_hosts_name(&self) -> String {
+        let (host, port) = self.known_hosts_host_and_port();
         lookup_name(host, port)
     }
 
@@ -102,9 +102,9 @@ pub enum Credential {
         /// The agent's socket. `None`: the one that `SSH_AUTH_SOCK` names.
         socket: Option<PathBuf>,
         /// The keys and certificates that the user has named. They are offered before the agent's others.
-        first: Vec<Identity>,
+        preferred_keys: Vec<Identity>,
         /// The keys that may be offered, with their certificates. `None`: every key that the agent has.
-        only: Option<Vec<Identity>>,
+        allowed_keys: Option<Vec<Identity>>,
     },
     /// A private key in PEM or OpenSSH form (the text, not a path).
     PrivateKey {
@@ -117,7 +117,7 @@ pub enum Credential {
     /// A password; given to `keyboard-interactive` too.
     Password(Secret),
     /// A file that is configured and can't be read. Only the error of a failed login has this text.
-    Missing(String),
+    UnreadableFile(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -153,7 +153,7 @@ impl HostKeyPolicy {
     }
 
     /// Has only `key` be right, unless the one key that is right has been said.
-    pub fn pin_if_open(&mut self, key: &str) {
+    pub fn pin_if_unset(&mut self, key: &str) {
         let (Self::Strict { pinned, .. } | Self::AcceptNew { pinned, .. }) = self;
         pinned.get_or_insert_with(|| key.to_owned());
     }
@@ -168,9 +168,10 @@ impl Target {
     /// The same target with no pinned key, neither of its own nor of its bastion.
     #[must_use]
     pub fn without_pins(mut self) -> Self {
-        let (HostKeyPolicy::Strict { pinned, .. } | HostKeyPolicy::AcceptNew { pinned, .. }) = &mut self.host_keys;
+        let (HostKeyPolicy::Strict { pinned, .. } | HostKeyPolicy::AcceptNew { pinned, .. }) =
+            &mut self.host_key_policy;
         *pinned = None;
-        self.key_origin = KeyOrigin::default();
+        self.host_key_origin = HostKeyOrigin::default();
         self.bastion = self.bastion.map(|bastion| Box::new(bastion.without_pins()));
         self
     }
@@ -179,9 +180,9 @@ impl Target {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Sudo {
     /// Not at all: the user must be root already.
-    No,
+    Disabled,
     /// With `sudo`, unless the machine says that the user is root.
-    Yes {
+    Enabled {
         /// The user's password, where sudo asks for one. It travels over standard input.
         password: Option<Secret>,
     },

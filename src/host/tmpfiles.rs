@@ -5,20 +5,20 @@ use std::fmt;
 use super::{Fragment, Output};
 
 /// The shell function `tell_reset USER DATA PATH…`.
-pub const SCRIPT: Fragment = Fragment::functions(include_str!("tmpfiles.sh"), &[]);
+pub const REPORT_RULE_FUNCTION: Fragment = Fragment::functions(include_str!("tmpfiles.sh"), &[]);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reset {
-    line: u32,
-    folder: String,
-    file: String,
+pub struct LockoutRule {
+    line_number: u32,
+    affected_dir: String,
+    config_file: String,
 }
 
-impl Reset {
+impl LockoutRule {
     /// The paths go into a command for root, so an answer with a character that a shell interprets is dropped.
-    pub fn read(output: &Output) -> Option<Self> {
+    pub fn parse(output: &Output) -> Option<Self> {
         let mut words = output.value("reset-at-boot")?.splitn(3, ' ');
-        let line = words.next()?.parse().ok()?;
+        let line_number = words.next()?.parse().ok()?;
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@".contains(&byte);
         let mut path = || {
             words
@@ -27,31 +27,35 @@ impl Reset {
                 .map(str::to_owned)
         };
         Some(Self {
-            line,
-            folder: path()?,
-            file: path()?,
+            line_number,
+            affected_dir: path()?,
+            config_file: path()?,
         })
     }
 
     /// The end of the command, for a folder that the rule has closed already.
-    pub fn reopen(&self) -> String {
-        format!(" && chown root:root {0} && chmod o+x {0}", self.folder)
+    pub fn restore_access_command(&self) -> String {
+        format!(" && chown root:root {0} && chmod o+x {0}", self.affected_dir)
     }
 }
 
 /// As the rest of a sentence, and a paragraph with the command.
-impl fmt::Display for Reset {
+impl fmt::Display for LockoutRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { line, folder, file } = self;
-        let own = format!("/etc/tmpfiles.d/{}", file.rsplit('/').next().unwrap_or_default());
-        let copy = match own == *file {
+        let Self {
+            line_number,
+            affected_dir,
+            config_file,
+        } = self;
+        let own = format!("/etc/tmpfiles.d/{}", config_file.rsplit('/').next().unwrap_or_default());
+        let copy = match own == *config_file {
             true => String::new(),
-            false => format!("mkdir -p /etc/tmpfiles.d && cp {file} {own} && "),
+            false => format!("mkdir -p /etc/tmpfiles.d && cp {config_file} {own} && "),
         };
         write!(
             f,
-            "line {line} of {file} resets {folder} at each boot, so the member may not start after a reboot. A `chown` alone does not last. If no other \
-             program needs that rule, disable the rule by running this on the server as root:\n\n  {copy}sed -i '{line}s/^/#/' {own}"
+            "line {line_number} of {config_file} resets {affected_dir} at each boot, so the member may not start after a reboot. A `chown` alone does not last. If no other \
+             program needs that rule, disable the rule by running this on the server as root:\n\n  {copy}sed -i '{line_number}s/^/#/' {own}"
         )
     }
 }
@@ -64,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_rule_that_counts_and_harms_is_found() {
+    fn only_an_effective_and_harmful_rule_is_found() {
         let flatcar = "# etcd\nd /var/lib/etcd 0700 etcd etcd - -\n";
         for (shipped, own_name, own, found) in [
             (flatcar, "other", "", "2 /var/lib/etcd"),
@@ -93,9 +97,12 @@ mod tests {
                 fs::create_dir_all(&folder).unwrap();
                 fs::write(folder.join(format!("{name}.conf")), text).unwrap();
             }
-            let script = SCRIPT.text().replace("in /etc", "in etc").replace(".conf /", ".conf ")
+            let script = REPORT_RULE_FUNCTION
+                .text()
+                .replace("in /etc", "in etc")
+                .replace(".conf /", ".conf ")
                 + "tell() { echo \"${2% *}\"; }; tell_reset etcd-main /var/lib/etcd/main /etc/etcd";
-            for shell in crate::host::shells() {
+            for shell in crate::host::test_shells() {
                 let mut command = Command::new(shell[0]);
                 let output = command
                     .args(&shell[1..])

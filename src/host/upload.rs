@@ -9,23 +9,23 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use super::errors::UploadError;
 use super::framing::Frame;
 use super::hosts::Host;
-use super::root_shell::{Open, rand_nonce};
+use super::root_shell::{OpenShell, random_nonce};
 use super::script::Script;
 use super::shell::quote;
-use super::{DISK, packing, reported_values};
+use super::{DISK_SYNC_FUNCTIONS, compression, reported_values};
 use crate::host::ssh::Ssh;
 
 /// Bytes that are read and sent at once.
-const PIECE: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 /// How long the machine may take to accept one piece. A caller with more time waits longer.
-const STALL: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A local file and where it goes.
 #[derive(Clone, Debug)]
 pub struct Upload {
-    pub from: PathBuf,
+    pub local_path: PathBuf,
     /// Absolute path on the machine. Its directory must exist.
-    pub to: String,
+    pub remote_path: String,
     /// Permission bits, `0o755` for example.
     pub mode: u32,
     /// The expected SHA-256 of the file on the server, in lower-case hex.
@@ -56,27 +56,27 @@ impl Host {
         if has_it {
             return Ok(UploadOutcome::AlreadyPresent);
         }
-        let local = |source| UploadError::Local {
-            path: upload.from.display().to_string(),
+        let local = |source| UploadError::LocalFile {
+            path: upload.local_path.display().to_string(),
             source,
         };
-        let file = tokio::fs::File::open(&upload.from).await.map_err(local)?;
-        self.send(file, upload, unpacks).await
+        let file = tokio::fs::File::open(&upload.local_path).await.map_err(local)?;
+        self.stream_upload(file, upload, unpacks).await
     }
 
-    async fn send(
+    async fn stream_upload(
         &self,
         mut reader: impl AsyncRead + Unpin,
         upload: &Upload,
         packs: bool,
     ) -> Result<UploadOutcome, UploadError> {
-        let local = |source| UploadError::Local {
-            path: upload.from.display().to_string(),
+        let local = |source| UploadError::LocalFile {
+            path: upload.local_path.display().to_string(),
             source,
         };
-        let broken = |detail: String| UploadError::Broken {
+        let broken = |detail: String| UploadError::Interrupted {
             server: self.target().to_string(),
-            path: upload.to.clone(),
+            path: upload.remote_path.clone(),
             detail,
         };
         let started = std::time::Instant::now();
@@ -84,24 +84,28 @@ impl Host {
             .ssh_and_sudo()
             .await
             .map_err(|error| UploadError::Run(error.into()))?;
-        let frame = Frame::new(rand_nonce());
-        let start = |ssh: &Ssh| Open::start(ssh, &sudo).map_err(|error| broken(error.to_string()));
+        let frame = Frame::new(random_nonce());
+        let start = |ssh: &Ssh| OpenShell::start(ssh, &sudo).map_err(|error| broken(error.to_string()));
         let mut shell = start(&ssh)?;
-        if shell.is_refused().await {
+        if shell.start_was_refused().await {
             ssh = self
-                .further_ssh()
+                .open_extra_connection()
                 .await
                 .map_err(|error| UploadError::Run(error.into()))?;
             shell = start(&ssh)?;
         }
-        let stall = STALL.max(self.remaining());
+        let stall = STALL_TIMEOUT.max(self.remaining_time());
         let stalled = || broken(format!("the server accepted no data for {} s", stall.as_secs()));
         let script = receiving_script(upload, packs);
-        let shell = tokio::time::timeout(stall, shell.feed(&frame, &script)).await;
-        let mut shell = shell
-            .map_err(|_| stalled())?
-            .map_err(|error| broken(ssh.status().reason().map_or_else(|| error.to_string(), str::to_owned)))?;
-        let mut piece = vec![0; PIECE];
+        let shell = tokio::time::timeout(stall, shell.send_streaming_script(&frame, &script)).await;
+        let mut shell = shell.map_err(|_| stalled())?.map_err(|error| {
+            broken(
+                ssh.status()
+                    .close_reason()
+                    .map_or_else(|| error.to_string(), str::to_owned),
+            )
+        })?;
+        let mut piece = vec![0; CHUNK_BYTES];
         let (mut bytes, mut waited) = (0, Duration::ZERO);
         let mut digest = Sha256::new();
         loop {
@@ -111,11 +115,14 @@ impl Host {
             };
             digest.update(&piece[..count]);
             // The empty piece at the end is packed too, since gzip refuses an empty input.
-            let packed = packs.then(|| packing::pack(&piece[..count], packing::level(bytes, waited)));
+            let packed =
+                packs.then(|| compression::gzip_chunk(&piece[..count], compression::choose_level(bytes, waited)));
             let (packed, offered) = (packed.transpose().map_err(local)?, std::time::Instant::now());
             let taking = tokio::time::timeout(
                 stall,
-                shell.input().write_all(packed.as_deref().unwrap_or(&piece[..count])),
+                shell
+                    .script_stdin()
+                    .write_all(packed.as_deref().unwrap_or(&piece[..count])),
             );
             let sent = tokio::select! {
                 sent = taking => sent.map_err(|_| stalled())?,
@@ -129,22 +136,22 @@ impl Host {
             bytes += count as u64;
         }
         // Only a whole file carries its checksum, so a cut one is never taken for it.
-        let _ = shell.input().shutdown().await;
+        let _ = shell.script_stdin().shutdown().await;
         let sent = format!("{:x}", digest.finalize());
         let output = tokio::time::timeout(
-            self.remaining().max(Duration::from_secs(300)),
+            self.remaining_time().max(Duration::from_secs(300)),
             shell.finish(&frame, &ssh),
         )
         .await
         .map_err(|_| broken("no answer after the whole file was sent".to_owned()))?
-        .map_err(|error| UploadError::Run(self.explain("receiving a file", error)))?;
+        .map_err(|error| UploadError::Run(self.to_run_error("receiving a file", error)))?;
         let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        tracing::debug!(server = %self.target(), path = upload.to, bytes, millis, exit_code = output.exit_code, "upload");
+        tracing::debug!(server = %self.target(), path = upload.remote_path, bytes, millis, exit_code = output.exit_code, "upload");
         match output.exit_code {
             0 => Ok(UploadOutcome::Sent { bytes }),
-            3 => Err(UploadError::Checksum {
+            3 => Err(UploadError::ChecksumMismatch {
                 server: self.target().to_string(),
-                path: upload.to.clone(),
+                path: upload.remote_path.clone(),
                 expected: upload.sha256.clone(),
                 actual: output.value("sha256").unwrap_or(&sent).to_owned(),
             }),
@@ -154,7 +161,7 @@ impl Host {
 
     /// Whether the machine has the file, and whether it has gzip.
     async fn probe_upload_destination(&self, upload: &Upload) -> Result<(bool, bool), UploadError> {
-        let script = Script::new("looking for a file").set("path", &upload.to).line(format!(
+        let script = Script::new("looking for a file").set("path", &upload.remote_path).line(format!(
             r#"if [ -f "$path" ] && [ "$(stat -c %a "$path")" = {:o} ]; then sum=$(sha256sum <"$path"); tell sha256 "${{sum%% *}}"; fi"#,
             upload.mode
         ));
@@ -171,7 +178,7 @@ impl Host {
 fn receiving_script(upload: &Upload, is_packed: bool) -> String {
     format!(
         r#"set -eu
-{answers}{DISK}path={path}
+{answers}{DISK_SYNC_FUNCTIONS}path={path}
 expected={expected}
 temporary=$(mktemp "$path.XXXXXX")
 trap 'rm -f "$temporary"' EXIT
@@ -183,9 +190,9 @@ tell sha256 "$sum"
 chmod {mode:o} "$temporary"
 replace_file "$temporary" "$path"
 trap - EXIT"#,
-        answers = reported_values::FUNCTIONS,
+        answers = reported_values::REPORT_FUNCTIONS,
         read = if is_packed { "gzip -dc" } else { "cat" },
-        path = quote(&upload.to),
+        path = quote(&upload.remote_path),
         expected = quote(&upload.sha256.to_ascii_lowercase()),
         mode = upload.mode,
     )

@@ -1,14 +1,14 @@
 //! Keys, certificates and paths as people save and paste them. PURE.
 //!
-//! Every reader of such a text calls [`tidy`] first, and asks [`flaw`] why a text can't be read.
+//! Every reader of such a text calls [`normalize_whitespace`] first, and asks [`diagnose_key_text`] why a text can't be read.
 
 mod secrets;
 
-pub use secrets::{is_no_path, redact};
+pub use secrets::{redact, resembles_file_contents};
 
 /// Why a text that is meant to hold a key or a certificate does not. No message repeats the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Flaw {
+pub enum KeyTextError {
     /// Windows PowerShell writes files so.
     #[error("it is saved as UTF-16. Save it as UTF-8")]
     Utf16,
@@ -17,10 +17,10 @@ pub enum Flaw {
     EscapedLineBreaks,
     /// It has passed through a form with one line.
     #[error("it has lost its line breaks. Give it with the line breaks that its file has")]
-    OneLine,
+    MissingLineBreaks,
     /// The name of its file is given in its place.
     #[error("it is the path of a file, but the file's contents are needed. Write file(\"…\") around the path")]
-    Path,
+    PathInsteadOfContents,
     /// It is blank.
     #[error("it is empty")]
     Empty,
@@ -33,7 +33,7 @@ fn is_padding(character: char) -> bool {
 
 /// The text with Unix line ends, and without byte order marks, indentation and blanks at the ends of lines. A clean text keeps every byte.
 #[must_use]
-pub fn tidy(text: &str) -> String {
+pub fn normalize_whitespace(text: &str) -> String {
     let text = text.replace("\r\n", "\n");
     let lines: Vec<&str> = text
         .split(['\n', '\r'])
@@ -45,21 +45,21 @@ pub fn tidy(text: &str) -> String {
 /// The tidied text of a file.
 ///
 /// # Errors
-/// [`Flaw::Utf16`].
-pub fn decode(bytes: &[u8]) -> Result<String, Flaw> {
+/// [`KeyTextError::Utf16`].
+pub fn decode(bytes: &[u8]) -> Result<String, KeyTextError> {
     match bytes {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, _, 0, ..] | [0, _, 0, _, ..] => Err(Flaw::Utf16),
-        bytes => Ok(tidy(&String::from_utf8_lossy(bytes))),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, _, 0, ..] | [0, _, 0, _, ..] => Err(KeyTextError::Utf16),
+        bytes => Ok(normalize_whitespace(&String::from_utf8_lossy(bytes))),
     }
 }
 
 /// The mistake in a text that should be the contents of a key's or a certificate's file, if it is a usual one.
 #[must_use]
-pub fn flaw(text: &str) -> Option<Flaw> {
-    let text = tidy(text);
+pub fn diagnose_key_text(text: &str) -> Option<KeyTextError> {
+    let text = normalize_whitespace(text);
     let text = text.trim();
     if text.contains('\0') {
-        return Some(Flaw::Utf16);
+        return Some(KeyTextError::Utf16);
     }
     if text.contains('\n') {
         return None;
@@ -68,17 +68,19 @@ pub fn flaw(text: &str) -> Option<Flaw> {
     let is_path = text.starts_with(['/', '~', '.']) || text.get(1..2) == Some(":");
     let is_file_name = !text.contains(' ') && text.contains(['.', '_']);
     match text {
-        "" => Some(Flaw::Empty),
-        _ if text.contains("\\n") && (has_block || text.contains(secrets::AGE)) => Some(Flaw::EscapedLineBreaks),
-        _ if has_block => Some(Flaw::OneLine),
-        _ if is_path || is_file_name => Some(Flaw::Path),
+        "" => Some(KeyTextError::Empty),
+        _ if text.contains("\\n") && (has_block || text.contains(secrets::AGE_KEY_PREFIX)) => {
+            Some(KeyTextError::EscapedLineBreaks)
+        }
+        _ if has_block => Some(KeyTextError::MissingLineBreaks),
+        _ if is_path || is_file_name => Some(KeyTextError::PathInsteadOfContents),
         _ => None,
     }
 }
 
 /// A block of PEM as an editor or a heredoc leaves it, each with its name.
 #[cfg(test)]
-pub fn as_people_save(clean: &str) -> Vec<(&'static str, String)> {
+pub fn whitespace_variants(clean: &str) -> Vec<(&'static str, String)> {
     let each_line = |form: &dyn Fn(&str) -> String| clean.lines().map(form).collect::<String>();
     vec![
         ("CRLF", each_line(&|line| format!("{line}\r\n"))),
@@ -98,37 +100,52 @@ pub fn as_people_save(clean: &str) -> Vec<(&'static str, String)> {
 mod tests {
     use super::*;
 
-    const BLOCK: &str = "-----BEGIN THING-----\nAAAA\n\nBBBB\n-----END THING-----\n";
+    const SAMPLE_PEM_BLOCK: &str = "-----BEGIN THING-----\nAAAA\n\nBBBB\n-----END THING-----\n";
 
     #[test]
     fn every_way_to_save_a_text_gives_the_clean_one() {
-        assert_eq!(tidy(BLOCK), BLOCK);
-        assert_eq!(tidy(BLOCK.trim_end()), BLOCK.trim_end());
-        for (way, text) in as_people_save(BLOCK) {
-            assert_eq!(decode(text.as_bytes()).as_deref(), Ok(BLOCK), "{way}");
-            assert_eq!(flaw(&text), None, "{way}");
+        assert_eq!(normalize_whitespace(SAMPLE_PEM_BLOCK), SAMPLE_PEM_BLOCK);
+        assert_eq!(
+            normalize_whitespace(SAMPLE_PEM_BLOCK.trim_end()),
+            SAMPLE_PEM_BLOCK.trim_end()
+        );
+        for (way, text) in whitespace_variants(SAMPLE_PEM_BLOCK) {
+            assert_eq!(decode(text.as_bytes()).as_deref(), Ok(SAMPLE_PEM_BLOCK), "{way}");
+            assert_eq!(diagnose_key_text(&text), None, "{way}");
         }
     }
 
     #[test]
     fn a_mistake_is_named() {
         for (text, wanted) in [
-            (BLOCK.replace('\n', "\\n"), Some(Flaw::EscapedLineBreaks)),
-            (BLOCK.replace('\n', " "), Some(Flaw::OneLine)),
-            ("~/.ssh/id_ed25519".to_owned(), Some(Flaw::Path)),
-            (r"C:\Users\John Doe\new key".to_owned(), Some(Flaw::Path)),
-            ("pki/ca.crt\n".to_owned(), Some(Flaw::Path)),
-            (" \r\n".to_owned(), Some(Flaw::Empty)),
+            (
+                SAMPLE_PEM_BLOCK.replace('\n', "\\n"),
+                Some(KeyTextError::EscapedLineBreaks),
+            ),
+            (
+                SAMPLE_PEM_BLOCK.replace('\n', " "),
+                Some(KeyTextError::MissingLineBreaks),
+            ),
+            (
+                "~/.ssh/id_ed25519".to_owned(),
+                Some(KeyTextError::PathInsteadOfContents),
+            ),
+            (
+                r"C:\Users\John Doe\new key".to_owned(),
+                Some(KeyTextError::PathInsteadOfContents),
+            ),
+            ("pki/ca.crt\n".to_owned(), Some(KeyTextError::PathInsteadOfContents)),
+            (" \r\n".to_owned(), Some(KeyTextError::Empty)),
             ("ssh-ed25519 AAAA me@example.com".to_owned(), None),
             ("AGE-SECRET-KEY-1ABC".to_owned(), None),
         ] {
-            assert_eq!(flaw(&text), wanted, "{text}");
+            assert_eq!(diagnose_key_text(&text), wanted, "{text}");
         }
         for mark in ["", "\u{feff}"] {
-            let units: Vec<u16> = format!("{mark}{BLOCK}").encode_utf16().collect();
+            let units: Vec<u16> = format!("{mark}{SAMPLE_PEM_BLOCK}").encode_utf16().collect();
             for order in [u16::to_le_bytes, u16::to_be_bytes] {
                 let bytes: Vec<u8> = units.iter().copied().flat_map(order).collect();
-                assert_eq!(decode(&bytes), Err(Flaw::Utf16));
+                assert_eq!(decode(&bytes), Err(KeyTextError::Utf16));
             }
         }
     }

@@ -1,54 +1,59 @@
 //! Private keys that were written where a path or a name belongs.
 
-pub(super) const AGE: &str = "AGE-SECRET-KEY-";
-const PEM: &str = "PRIVATE KEY-----";
-const PUTTY: &str = "PuTTY-User-Key-File";
+pub(super) const AGE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
+const PEM_PRIVATE_KEY_MARKER: &str = "PRIVATE KEY-----";
+const PUTTY_KEY_PREFIX: &str = "PuTTY-User-Key-File";
 /// How keys on one line begin: those of age, a block of PEM in base64, and the body of an OpenSSH key.
-const WORDS: [&str; 4] = [
+const SINGLE_LINE_KEY_PREFIXES: [&str; 4] = [
     "AGE-SECRET-KEY-1",
     "AGE-SECRET-KEY-PQ-",
     "LS0tLS1CRUdJTi",
     "b3BlbnNzaC1rZXkt",
 ];
-const LEFT_OUT: &str = "(a private key, not shown)";
+const REDACTED_PLACEHOLDER: &str = "(a private key, not shown)";
 /// In bytes: `NAME_MAX` of the usual file systems, in characters of up to four bytes.
-const LONGEST_NAME: usize = 1020;
+const MAX_FILE_NAME_BYTES: usize = 1020;
 
 /// Whether a text has the contents of a file, and can't be its path. Such a text may be a secret.
 #[must_use]
-pub fn is_no_path(text: &str) -> bool {
+pub fn resembles_file_contents(text: &str) -> bool {
     text.trim().contains(['\n', '\r'])
-        || ["-----BEGIN", PUTTY]
+        || ["-----BEGIN", PUTTY_KEY_PREFIX]
             .iter()
-            .chain(&WORDS)
+            .chain(&SINGLE_LINE_KEY_PREFIXES)
             .any(|mark| text.contains(mark))
-        || text.split(['/', '\\']).any(|name| name.len() > LONGEST_NAME)
+        || text.split(['/', '\\']).any(|name| name.len() > MAX_FILE_NAME_BYTES)
 }
 
 /// The text without the private keys in it. A key whose end can't be found takes the rest of the text with it.
 #[must_use]
 pub fn redact(text: &str) -> String {
     let (mut shown, mut rest) = (String::new(), text);
-    while let Some((start, end)) = first_key(rest) {
+    while let Some((start, end)) = find_first_private_key(rest) {
         shown.push_str(&rest[..start]);
-        shown.push_str(LEFT_OUT);
+        shown.push_str(REDACTED_PLACEHOLDER);
         rest = &rest[end..];
     }
     shown + rest
 }
 
-fn first_key(text: &str) -> Option<(usize, usize)> {
-    let block = text.find(PEM).map(|at| {
-        let body = at + PEM.len();
-        let end = text[body..].find(PEM).map_or(text.len(), |end| body + end + PEM.len());
+fn find_first_private_key(text: &str) -> Option<(usize, usize)> {
+    let block = text.find(PEM_PRIVATE_KEY_MARKER).map(|at| {
+        let body = at + PEM_PRIVATE_KEY_MARKER.len();
+        let end = text[body..]
+            .find(PEM_PRIVATE_KEY_MARKER)
+            .map_or(text.len(), |end| body + end + PEM_PRIVATE_KEY_MARKER.len());
         (text[..at].rfind("-----BEGIN").unwrap_or(at), end)
     });
-    let putty = text.find(PUTTY).map(|at| (at, text.len()));
-    let words = WORDS.iter().filter_map(|word| text.find(word)).map(|at| {
-        let is_part = |character: char| character.is_ascii_alphanumeric() || "+/=-\\\r\n".contains(character);
-        let length = text[at..].find(|character| !is_part(character));
-        (at, length.map_or(text.len(), |length| at + length))
-    });
+    let putty = text.find(PUTTY_KEY_PREFIX).map(|at| (at, text.len()));
+    let words = SINGLE_LINE_KEY_PREFIXES
+        .iter()
+        .filter_map(|word| text.find(word))
+        .map(|at| {
+            let is_part = |character: char| character.is_ascii_alphanumeric() || "+/=-\\\r\n".contains(character);
+            let length = text[at..].find(|character| !is_part(character));
+            (at, length.map_or(text.len(), |length| at + length))
+        });
     words.chain(block).chain(putty).min()
 }
 
@@ -67,7 +72,7 @@ mod tests {
             "AGE-SECRET-KEY-1SECRET",
             "LS0tLS1CRUdJTiBSECRET/SECRET==",
         ] {
-            assert!(is_no_path(key), "{key}");
+            assert!(resembles_file_contents(key), "{key}");
             let shown = redact(&format!("the file {key:?} or {key} can't be read"));
             assert!(!shown.contains("SECRET"), "{shown}");
             assert!(
@@ -75,12 +80,12 @@ mod tests {
                 "{shown}"
             );
         }
-        assert_eq!(redact(&block[..60]), LEFT_OUT);
+        assert_eq!(redact(&block[..60]), REDACTED_PLACEHOLDER);
         for plain in [
             "/home/John Doe/.ssh/id\n",
             "lines that begin with AGE-SECRET-KEY-, as usual",
         ] {
-            assert!(!is_no_path(plain) && redact(plain) == plain, "{plain}");
+            assert!(!resembles_file_contents(plain) && redact(plain) == plain, "{plain}");
         }
     }
 }

@@ -12,9 +12,9 @@ use super::path::Path;
 use super::schema::{Attribute, Schema, Type};
 use super::value::Value;
 
-pub use action::{Action, Progress};
-pub use ephemeral::{Ephemeral, Opened, Renewed};
-pub use list::{Findings, List, ListRequest, ListResult};
+pub use action::{Action, ProgressReporter};
+pub use ephemeral::{EphemeralResource, OpenResponse, RenewResponse};
+pub use list::{ListRequest, ListResource, ListResult, ListResultSender};
 
 #[derive(Clone, Debug, Default)]
 pub struct Context {
@@ -144,14 +144,14 @@ pub trait Resource: Send + Sync {
 
     /// The attributes of the resource's identity (Terraform 1.12 and later); empty if it has none. Required ones are in every identity; optional ones
     /// may be null, and may be for the import only.
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         Vec::new()
     }
 
     /// The identity of a state. By default the attributes of the same names.
     fn identity_from_state(&self, state: &Value) -> Value {
         Value::Map(
-            self.identity()
+            self.identity_attributes()
                 .iter()
                 .map(|one| (one.name.to_owned(), state.entry(one.name).clone()))
                 .collect(),
@@ -167,7 +167,7 @@ pub trait Resource: Send + Sync {
     async fn read(&self, context: &Context, request: ReadRequest) -> ReadResponse;
 
     /// Whether it can only be planned later. Asked for where Terraform can wait; elsewhere `plan` is asked at once.
-    fn defers(&self, request: &PlanRequest) -> Option<Deferral> {
+    fn deferral(&self, request: &PlanRequest) -> Option<Deferral> {
         let _ = request;
         None
     }
@@ -212,14 +212,14 @@ pub trait Resource: Send + Sync {
     ///
     /// # Errors
     /// If it can't be brought over, with what to do.
-    fn upgrade(&self, version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
+    fn upgrade_state(&self, version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
         let _ = version;
         Ok(state)
     }
 }
 
 /// The result of reading a data source.
-pub struct DataResponse {
+pub struct DataSourceResponse {
     /// The configuration with everything that was computed. Nothing in it may be unknown.
     pub state: Value,
     pub diagnostics: Diagnostics,
@@ -240,7 +240,7 @@ pub trait DataSource: Send + Sync {
     }
 
     /// Looks. The configuration is wholly known, with defaults where it had null.
-    async fn read(&self, context: &Context, config: Value) -> DataResponse;
+    async fn read(&self, context: &Context, config: Value) -> DataSourceResponse;
 }
 
 pub struct Parameter {
@@ -249,14 +249,14 @@ pub struct Parameter {
     /// Its description, in Markdown.
     pub description: &'static str,
     /// Whether it takes values with unknown parts. Otherwise Terraform does not call the function before all of it is known.
-    pub may_be_unknown: bool,
+    pub allows_unknown: bool,
 }
 
 #[derive(Debug)]
 pub struct FunctionError {
     pub message: String,
     /// The argument that it is about, counted from 0.
-    pub argument: Option<i64>,
+    pub argument_index: Option<i64>,
 }
 
 /// A function of the provider (Terraform 1.8 and later).
@@ -271,7 +271,7 @@ pub trait Function: Send + Sync {
     fn optional_parameter(&self) -> Option<Parameter> {
         None
     }
-    fn returns(&self) -> Type;
+    fn return_type(&self) -> Type;
     /// Computes. Arguments are known, unless a parameter may be unknown.
     ///
     /// # Errors
@@ -293,16 +293,16 @@ pub trait Provider: Send + Sync {
 
     /// Whether what it was configured with is not enough to look at anything yet. Where Terraform can wait, data are read and imports made later
     /// then; elsewhere, and for everything else, the blocks are asked at once.
-    fn defers(&self) -> Option<Deferral> {
+    fn deferral(&self) -> Option<Deferral> {
         None
     }
 
     /// A plan begins, after changes that this process has carried out. Terraform does not say so, and has one process do several runs where a
     /// test (`terraform test`) has the provider's configuration.
-    fn new_run(&self) {}
+    fn on_new_run(&self) {}
 
     /// This process refreshes resources. One that only plans how to destroy them does not.
-    fn refreshes(&self) {}
+    fn on_refresh(&self) {}
 
     /// The findings of a resource's plan that Terraform is to get. `deletes`: it is the plan of a delete.
     fn filter_plan_diagnostics(&self, findings: Diagnostics, _deletes: bool) -> Diagnostics {
@@ -319,11 +319,11 @@ pub trait Provider: Send + Sync {
         &[]
     }
 
-    fn ephemerals(&self) -> &[Box<dyn Ephemeral>] {
+    fn ephemeral_resources(&self) -> &[Box<dyn EphemeralResource>] {
         &[]
     }
 
-    fn lists(&self) -> &[Box<dyn List>] {
+    fn list_resources(&self) -> &[Box<dyn ListResource>] {
         &[]
     }
 }

@@ -22,21 +22,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::schema::{Attribute, Kind, Type};
+use super::schema::{Attribute, AttributeKind, Type};
 use super::value::Value;
 
 /// A Rust type that an attribute may have.
-pub trait Declared {
+pub trait DeclaredType {
     /// The `T` of its `Field<T>`.
     type Holds;
-    fn kind() -> Kind;
+    fn kind() -> AttributeKind;
 }
 
 macro_rules! declared {
     ($($rust:ty $(where $of:ident)? => $holds:ty, $kind:expr;)*) => {$(
-        impl$(<$of: Declared>)? Declared for $rust {
+        impl$(<$of: DeclaredType>)? DeclaredType for $rust {
             type Holds = $holds;
-            fn kind() -> Kind {
+            fn kind() -> AttributeKind {
                 $kind
             }
         }
@@ -44,26 +44,30 @@ macro_rules! declared {
 }
 
 declared! {
-    String => String, Kind::Plain(Type::String);
-    bool => bool, Kind::Plain(Type::Bool);
-    f64 => f64, Kind::Plain(Type::Number);
-    i64 => i64, Kind::Plain(Type::Number);
-    u16 => i64, Kind::Plain(Type::Number);
-    u32 => i64, Kind::Plain(Type::Number);
-    u64 => i64, Kind::Plain(Type::Number);
-    usize => i64, Kind::Plain(Type::Number);
+    String => String, AttributeKind::Plain(Type::String);
+    bool => bool, AttributeKind::Plain(Type::Bool);
+    f64 => f64, AttributeKind::Plain(Type::Number);
+    i64 => i64, AttributeKind::Plain(Type::Number);
+    u16 => i64, AttributeKind::Plain(Type::Number);
+    u32 => i64, AttributeKind::Plain(Type::Number);
+    u64 => i64, AttributeKind::Plain(Type::Number);
+    usize => i64, AttributeKind::Plain(Type::Number);
     Option<T> where T => T::Holds, T::kind();
-    Vec<T> where T => Vec<Value>, collection(T::kind(), Type::List, Kind::List);
-    BTreeSet<T> where T => Vec<Value>, collection(T::kind(), Type::Set, Kind::Set);
-    BTreeMap<String, T> where T => BTreeMap<String, Value>, collection(T::kind(), Type::Map, Kind::Map);
+    Vec<T> where T => Vec<Value>, collection_kind(T::kind(), Type::List, AttributeKind::ListNested);
+    BTreeSet<T> where T => Vec<Value>, collection_kind(T::kind(), Type::Set, AttributeKind::SetNested);
+    BTreeMap<String, T> where T => BTreeMap<String, Value>, collection_kind(T::kind(), Type::Map, AttributeKind::MapNested);
     // An object inside itself would have an endless schema. It gets its attributes from `Attribute::nested`.
-    Box<T> where T => Value, Kind::Single(Vec::new());
+    Box<T> where T => Value, AttributeKind::SingleNested(Vec::new());
 }
 
-fn collection(element: Kind, plain: fn(Box<Type>) -> Type, nested: fn(Vec<Attribute>) -> Kind) -> Kind {
+fn collection_kind(
+    element: AttributeKind,
+    plain: fn(Box<Type>) -> Type,
+    nested: fn(Vec<Attribute>) -> AttributeKind,
+) -> AttributeKind {
     match element {
-        Kind::Plain(element) => Kind::Plain(plain(Box::new(element))),
-        Kind::Single(attributes) => nested(attributes),
+        AttributeKind::Plain(element) => AttributeKind::Plain(plain(Box::new(element))),
+        AttributeKind::SingleNested(attributes) => nested(attributes),
         _ => unreachable!("Terraform has no collections of collections of nested objects"),
     }
 }
@@ -89,23 +93,23 @@ macro_rules! attributes {
         $(#[doc = $doc:literal])* $_decoded:vis $name:ident: $type:ty $([$($flag:ident $(($argument:expr))?),+])?,
     )+) => {
         const _: () = {
-            use $crate::plugin::{declare::Declared, field::Field, schema};
+            use $crate::plugin::{declare::DeclaredType, field::Field, schema};
 
             impl $model {
                 const FIELDS: Field<Self> = Field::root(|| schema::Attribute::new("", Self::kind()));
             }
 
-            impl Declared for $model {
+            impl DeclaredType for $model {
                 type Holds = Self;
-                fn kind() -> schema::Kind {
-                    schema::Kind::Single(vec![$(Self::FIELDS.$name().attribute()),+])
+                fn kind() -> schema::AttributeKind {
+                    schema::AttributeKind::SingleNested(vec![$(Self::FIELDS.$name().attribute()),+])
                 }
             }
 
             #[allow(missing_docs, clippy::wrong_self_convention, reason = "names and texts are those of the schema")]
             impl Field<$model> {$(
                 $(#[doc = $doc])*
-                $vis const fn $name(self) -> Field<<$type as Declared>::Holds> {
+                $vis const fn $name(self) -> Field<<$type as DeclaredType>::Holds> {
                     self.child(stringify!($name), || {
                         schema::Attribute::new(stringify!($name), <$type>::kind())
                             .describe(concat!($($doc),*).trim_start())
@@ -145,7 +149,7 @@ pub(crate) use {attributes, object};
 mod tests {
     use super::*;
     use crate::plugin::diagnostics::Diagnostic;
-    use crate::plugin::schema::check;
+    use crate::plugin::schema::run_validators;
     use crate::plugin::value::from_value;
 
     attributes! {
@@ -172,8 +176,8 @@ mod tests {
                 .required()
                 .describe("Its \"street\", by name."),
             Attribute::object("door", door()),
-            Attribute::new("spare", Kind::List(door())),
-            Attribute::new("rooms", Kind::Map(door())),
+            Attribute::new("spare", AttributeKind::ListNested(door())),
+            Attribute::new("rooms", AttributeKind::MapNested(door())),
         ];
         assert_eq!(format!("{:?}", HOUSE.attributes()), format!("{by_hand:?}"));
     }
@@ -212,7 +216,7 @@ mod tests {
             spare: vec![door(Value::Null), door(Value::Unknown), Value::Unknown, door(1.into())],
             rooms: Value::object([("hall", door(1.into()))]),
         });
-        let found = check(&HOUSE.attributes(), &house).into_iter();
+        let found = run_validators(&HOUSE.attributes(), &house).into_iter();
         let paths: Vec<String> = found.map(|one| one.path.unwrap().to_string()).collect();
         assert_eq!(paths, ["door.width", "spare[3].width", "rooms[\"hall\"].width"]);
     }

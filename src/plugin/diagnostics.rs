@@ -13,9 +13,9 @@ pub enum Severity {
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum ProtocolCode {
     #[strum(serialize = "private-state-missing")]
-    NotRemembered,
+    RememberedValueMissing,
     #[strum(serialize = "messages-left-out")]
-    MessagesLeftOut,
+    TooManyDiagnostics,
     TextWithheld,
 }
 
@@ -60,7 +60,7 @@ impl Diagnostic {
 
     /// A code that it has already is the more exact one, and stays.
     #[must_use]
-    pub fn coded(mut self, code: Option<&'static str>) -> Self {
+    pub fn with_default_code(mut self, code: Option<&'static str>) -> Self {
         self.code = self.code.or(code);
         self
     }
@@ -90,10 +90,10 @@ impl Diagnostics {
         self.0.extend(other.0);
     }
 
-    /// See [`Diagnostic::coded`].
+    /// See [`Diagnostic::with_default_code`].
     #[must_use]
-    pub fn coded(self, code: &'static str) -> Self {
-        self.into_iter().map(|one| one.coded(Some(code))).collect()
+    pub fn with_default_code(self, code: &'static str) -> Self {
+        self.into_iter().map(|one| one.with_default_code(Some(code))).collect()
     }
 
     pub fn has_errors(&self) -> bool {

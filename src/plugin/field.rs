@@ -7,45 +7,45 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use super::path::Path;
-use super::schema::{Attribute, Kind};
+use super::schema::{Attribute, AttributeKind};
 use super::value::Value;
 
 /// The most names in a field. A test checks that no schema needs more.
-pub const DEEPEST: usize = 4;
+pub const MAX_DEPTH: usize = 4;
 
 /// A declared attribute of type `T`, such as `MEMBER.cluster().name()`. `Field<Value>` may have any type.
 pub struct Field<T = Value> {
-    names: [&'static str; DEEPEST],
+    path_names: [&'static str; MAX_DEPTH],
     depth: usize,
     declaration: fn() -> Attribute,
-    holds: PhantomData<fn() -> T>,
+    value_type: PhantomData<fn() -> T>,
 }
 
 impl<T> Field<T> {
     /// An object itself. Only declarations call it.
     pub(crate) const fn root(declaration: fn() -> Attribute) -> Self {
         Self {
-            names: [""; DEEPEST],
+            path_names: [""; MAX_DEPTH],
             depth: 0,
             declaration,
-            holds: PhantomData,
+            value_type: PhantomData,
         }
     }
 
     /// An attribute of this object. Only declarations call it.
     pub(crate) const fn child<U>(mut self, name: &'static str, declaration: fn() -> Attribute) -> Field<U> {
-        self.names[self.depth] = name;
+        self.path_names[self.depth] = name;
         Field {
-            names: self.names,
+            path_names: self.path_names,
             depth: self.depth + 1,
             ..Field::root(declaration)
         }
     }
 
     /// Drops the type, for a list of fields with different types.
-    pub const fn any(self) -> Field {
+    pub const fn untyped(self) -> Field {
         Field {
-            names: self.names,
+            path_names: self.path_names,
             depth: self.depth,
             ..Field::root(self.declaration)
         }
@@ -53,7 +53,7 @@ impl<T> Field<T> {
 
     /// The attribute's own name, without those of the objects around it.
     pub const fn as_str(self) -> &'static str {
-        self.names[self.depth.saturating_sub(1)]
+        self.path_names[self.depth.saturating_sub(1)]
     }
 
     /// Its path, if the declared object is the block. Otherwise use [`Path::join`].
@@ -66,21 +66,24 @@ impl<T> Field<T> {
     }
 
     /// Its schema in a block that takes the value from another block: optional, with the same name and type.
-    pub fn as_input(self) -> Attribute {
+    pub fn as_optional_input(self) -> Attribute {
         let declared = self.attribute();
         Attribute::new(declared.name, declared.kind).describe(declared.description)
     }
 
     /// The same with another description.
-    pub fn input(self, description: &'static str) -> Attribute {
-        self.as_input().describe(description)
+    pub fn as_described_input(self, description: &'static str) -> Attribute {
+        self.as_optional_input().describe(description)
     }
 
     /// The schemas of the attributes in it.
     pub fn attributes(self) -> Vec<Attribute> {
         match self.attribute().kind {
-            Kind::Plain(_) => Vec::new(),
-            Kind::Single(all) | Kind::List(all) | Kind::Set(all) | Kind::Map(all) => all,
+            AttributeKind::Plain(_) => Vec::new(),
+            AttributeKind::SingleNested(all)
+            | AttributeKind::ListNested(all)
+            | AttributeKind::SetNested(all)
+            | AttributeKind::MapNested(all) => all,
         }
     }
 
@@ -97,7 +100,7 @@ pub type MapField = Field<BTreeMap<String, Value>>;
 
 impl MapField {
     /// The path of one element.
-    pub fn entry(self, key: &str) -> Path {
+    pub fn entry_path(self, key: &str) -> Path {
         self.to_path().key(key)
     }
 }
@@ -113,7 +116,7 @@ impl<T> Clone for Field<T> {
 
 impl<T, U> PartialEq<Field<U>> for Field<T> {
     fn eq(&self, other: &Field<U>) -> bool {
-        self.names == other.names
+        self.path_names == other.path_names
     }
 }
 
@@ -140,7 +143,7 @@ impl Path {
     #[must_use]
     pub fn join<T>(&self, field: Field<T>) -> Self {
         field
-            .names()
+            .path_names()
             .iter()
             .fold(self.clone(), |path, name| path.attribute(name))
     }
@@ -148,49 +151,49 @@ impl Path {
 
 /// Selects an attribute of a value. Outside of unit tests only a [`Field`] does.
 #[diagnostic::on_unimplemented(note = "use a declared field, or `entry` for the key of a map")]
-pub trait Key {
+pub trait AttributeSelector {
     type Holds;
     /// The names that lead to it, outermost first.
-    fn names(&self) -> &[&str];
+    fn path_names(&self) -> &[&str];
 }
 
-impl<T> Key for Field<T> {
+impl<T> AttributeSelector for Field<T> {
     type Holds = T;
-    fn names(&self) -> &[&str] {
-        &self.names[..self.depth]
+    fn path_names(&self) -> &[&str] {
+        &self.path_names[..self.depth]
     }
 }
 
-impl<K: Key> Key for &K {
+impl<K: AttributeSelector> AttributeSelector for &K {
     type Holds = K::Holds;
-    fn names(&self) -> &[&str] {
-        K::names(self)
+    fn path_names(&self) -> &[&str] {
+        K::path_names(self)
     }
 }
 
 /// Tests spell names as users do. So they fail if a declaration renames an attribute.
 #[cfg(test)]
-impl Key for &str {
+impl AttributeSelector for &str {
     type Holds = Value;
-    fn names(&self) -> &[&str] {
+    fn path_names(&self) -> &[&str] {
         std::slice::from_ref(self)
     }
 }
 
 impl Value {
     /// The attribute: known, null or unknown. It is null if an object around it is null or unknown.
-    pub fn get(&self, field: impl Key) -> &Value {
-        self.at(field.names())
+    pub fn get(&self, field: impl AttributeSelector) -> &Value {
+        self.at_path(field.path_names())
     }
 
     /// The attribute's content. `None` if it is null or unknown. A list or map may still have unknown elements.
-    pub fn known<T: Read>(&self, field: impl Key<Holds = T>) -> Option<T::Known<'_>> {
+    pub fn known<T: ReadableFieldType>(&self, field: impl AttributeSelector<Holds = T>) -> Option<T::Known<'_>> {
         T::read(self.get(field))
     }
 
     /// Sets the attribute. Does nothing if an object around it is null or unknown.
-    pub fn set<K: Key>(&mut self, field: K, value: impl Fits<K::Holds>) {
-        let Some((name, around)) = field.names().split_last() else {
+    pub fn set<K: AttributeSelector>(&mut self, field: K, value: impl AssignableTo<K::Holds>) {
+        let Some((name, around)) = field.path_names().split_last() else {
             return;
         };
         let object = around.iter().try_fold(self, |object, name| match object {
@@ -212,7 +215,7 @@ impl Value {
 }
 
 /// A type of field that [`Value::known`] reads.
-pub trait Read {
+pub trait ReadableFieldType {
     /// The content, borrowed from the value.
     type Known<'a>;
     /// `None` if the value is null, unknown or of another type.
@@ -221,7 +224,7 @@ pub trait Read {
 
 macro_rules! reads {
     ($($holds:ty => $known:ty, $read:ident;)*) => {$(
-        impl Read for $holds {
+        impl ReadableFieldType for $holds {
             type Known<'a> = $known;
             fn read(value: &Value) -> Option<Self::Known<'_>> {
                 value.$read()
@@ -239,16 +242,16 @@ reads! {
 }
 
 /// A type that [`Value::set`] writes to a `Field<T>`. A [`Value`] fits every field, since each may be null or unknown.
-pub trait Fits<T>: Into<Value> {}
+pub trait AssignableTo<T>: Into<Value> {}
 
-impl<T> Fits<T> for Value {}
-impl<T, V: Fits<T>> Fits<T> for Option<V> {}
+impl<T> AssignableTo<T> for Value {}
+impl<T, V: AssignableTo<T>> AssignableTo<T> for Option<V> {}
 
 macro_rules! fits {
     ($($given:ty => $holds:ty),*) => {$(
-        impl Fits<$holds> for $given {}
+        impl AssignableTo<$holds> for $given {}
         #[cfg(test)]
-        impl Fits<Value> for $given {}
+        impl AssignableTo<Value> for $given {}
     )*};
 }
 

@@ -19,7 +19,7 @@ const COOKIE: &str = "d602bf8f470bc67ca7faa0386276bbdd4330efaf76d1a219cb4d6991ca
 /// Terraform's settings for the process, read from the environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Handshake {
-    pub listen: Listen,
+    pub listen: ListenConfig,
     /// The client certificate (PEM) that alone may connect; `None` means a plain connection.
     pub client_certificate: Option<String>,
     /// Whether the client understands a seventh field in the answer.
@@ -29,7 +29,7 @@ pub struct Handshake {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Listen {
+pub enum ListenConfig {
     /// A socket file in `directory` (default: the temporary directory), writable for `group` if one is given.
     Unix {
         /// The folder that the socket is made in.
@@ -58,10 +58,10 @@ pub enum HandshakeError {
     BadPort { variable: &'static str, value: String },
 }
 
-impl Listen {
+impl ListenConfig {
     /// The default place to listen.
     #[must_use]
-    pub fn here() -> Self {
+    pub fn platform_default() -> Self {
         if cfg!(unix) {
             Self::Unix {
                 directory: None,
@@ -81,7 +81,7 @@ impl Handshake {
     /// # Errors
     /// [`HandshakeError::NoCookie`] when Terraform did not start this process, [`HandshakeError::BadPort`] for a
     /// port limit that is no number.
-    pub fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, HandshakeError> {
+    pub fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Self, HandshakeError> {
         if variable(COOKIE_NAME).as_deref() != Some(COOKIE) {
             return Err(HandshakeError::NoCookie);
         }
@@ -93,12 +93,12 @@ impl Handshake {
                 .map_err(|_| HandshakeError::BadPort { variable: name, value }),
         };
         let listen = if cfg!(unix) && given("PLUGIN_LISTEN_NETWORK").as_deref() != Some("tcp") {
-            Listen::Unix {
+            ListenConfig::Unix {
                 directory: given("PLUGIN_UNIX_SOCKET_DIR").map(PathBuf::from),
                 group: given("PLUGIN_UNIX_SOCKET_GROUP"),
             }
         } else {
-            Listen::Tcp {
+            ListenConfig::Tcp {
                 ports: port("PLUGIN_MIN_PORT", 0)?..=port("PLUGIN_MAX_PORT", u16::MAX)?,
             }
         };
@@ -143,7 +143,7 @@ impl Address {
     ///
     /// `source` is the provider's source address as in `required_providers`.
     #[must_use]
-    pub fn reattach(&self, source: &str, pid: u32) -> String {
+    pub fn reattach_config(&self, source: &str, pid: u32) -> String {
         serde_json::json!({ source: {
             "Protocol": "grpc",
             "ProtocolVersion": PROTOCOL_VERSION,
@@ -159,9 +159,9 @@ impl Address {
 mod tests {
     use super::*;
 
-    fn read(variables: &[(&str, &str)]) -> Result<Handshake, HandshakeError> {
+    fn handshake_with_variables(variables: &[(&str, &str)]) -> Result<Handshake, HandshakeError> {
         let all = [&[(COOKIE_NAME, COOKIE)], variables].concat();
-        Handshake::read(|name| {
+        Handshake::from_environment(|name| {
             all.iter()
                 .rev()
                 .find(|(key, _)| *key == name)
@@ -171,13 +171,16 @@ mod tests {
 
     #[test]
     fn without_the_cookie_there_is_no_handshake() {
-        assert_eq!(Handshake::read(|_| None), Err(HandshakeError::NoCookie));
-        assert_eq!(read(&[(COOKIE_NAME, "another")]), Err(HandshakeError::NoCookie));
+        assert_eq!(Handshake::from_environment(|_| None), Err(HandshakeError::NoCookie));
+        assert_eq!(
+            handshake_with_variables(&[(COOKIE_NAME, "another")]),
+            Err(HandshakeError::NoCookie)
+        );
     }
 
     #[test]
     fn terraforms_variables_are_understood() {
-        let handshake = read(&[
+        let handshake = handshake_with_variables(&[
             ("PLUGIN_MIN_PORT", "10000"),
             ("PLUGIN_MAX_PORT", "25000"),
             ("PLUGIN_PROTOCOL_VERSIONS", "5,6"),
@@ -187,26 +190,31 @@ mod tests {
         .unwrap();
         assert_eq!(
             handshake.listen,
-            Listen::Unix {
+            ListenConfig::Unix {
                 directory: Some("/run/x".into()),
                 group: None
             }
         );
         assert_eq!(handshake.client_certificate.as_deref(), Some("pem"));
         assert!(handshake.offers_our_protocol);
-        assert!(!read(&[("PLUGIN_PROTOCOL_VERSIONS", "5")]).unwrap().offers_our_protocol);
+        assert!(
+            !handshake_with_variables(&[("PLUGIN_PROTOCOL_VERSIONS", "5")])
+                .unwrap()
+                .offers_our_protocol
+        );
     }
 
     #[test]
     fn tcp_stays_within_the_ports_that_are_allowed() {
-        let handshake = read(&[
+        let handshake = handshake_with_variables(&[
             ("PLUGIN_LISTEN_NETWORK", "tcp"),
             ("PLUGIN_MIN_PORT", "10000"),
             ("PLUGIN_MAX_PORT", "25000"),
         ])
         .unwrap();
-        assert_eq!(handshake.listen, Listen::Tcp { ports: 10000..=25000 });
-        let error = read(&[("PLUGIN_LISTEN_NETWORK", "tcp"), ("PLUGIN_MIN_PORT", "many")]).unwrap_err();
+        assert_eq!(handshake.listen, ListenConfig::Tcp { ports: 10000..=25000 });
+        let error =
+            handshake_with_variables(&[("PLUGIN_LISTEN_NETWORK", "tcp"), ("PLUGIN_MIN_PORT", "many")]).unwrap_err();
         assert_eq!(
             error.to_string(),
             "PLUGIN_MIN_PORT must be a port number, but is \"many\""
@@ -219,13 +227,13 @@ mod tests {
             network: "unix",
             address: "/tmp/plugin1".into(),
         };
-        let plain = read(&[]).unwrap();
+        let plain = handshake_with_variables(&[]).unwrap();
         assert_eq!(plain.response_line(&address, None), "1|6|unix|/tmp/plugin1|grpc|");
         assert_eq!(
             plain.response_line(&address, Some(&[1, 2, 3, 4])),
             "1|6|unix|/tmp/plugin1|grpc|AQIDBA"
         );
-        let asking = read(&[("PLUGIN_MULTIPLEX_GRPC", "true")]).unwrap();
+        let asking = handshake_with_variables(&[("PLUGIN_MULTIPLEX_GRPC", "true")]).unwrap();
         assert_eq!(
             asking.response_line(&address, None),
             "1|6|unix|/tmp/plugin1|grpc||false"
@@ -238,7 +246,7 @@ mod tests {
             network: "unix",
             address: "/tmp/plugin1".into(),
         };
-        let value: serde_json::Value = serde_json::from_str(&address.reattach("example/thing", 7)).unwrap();
+        let value: serde_json::Value = serde_json::from_str(&address.reattach_config("example/thing", 7)).unwrap();
         assert_eq!(value["example/thing"]["Addr"]["String"], "/tmp/plugin1");
         assert_eq!(value["example/thing"]["Pid"], 7);
     }

@@ -18,10 +18,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
-use super::handshake::{Address, Listen};
+use super::handshake::{Address, ListenConfig};
 
 /// How long a client may take for its side of the TLS handshake.
-const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
@@ -88,15 +88,15 @@ impl Listener {
     ///
     /// # Errors
     /// When no socket can be made where `listen` says.
-    pub async fn bind(listen: &Listen) -> Result<Self, ListenError> {
+    pub async fn bind(listen: &ListenConfig) -> Result<Self, ListenError> {
         match listen {
             #[cfg(unix)]
-            Listen::Unix { directory, group } => {
+            ListenConfig::Unix { directory, group } => {
                 bind_unix(&directory.clone().unwrap_or_else(std::env::temp_dir), group.as_deref())
             }
             #[cfg(not(unix))]
-            Listen::Unix { .. } => bind_tcp(&(0..=0)).await,
-            Listen::Tcp { ports } => bind_tcp(ports).await,
+            ListenConfig::Unix { .. } => bind_tcp(&(0..=0)).await,
+            ListenConfig::Tcp { ports } => bind_tcp(ports).await,
         }
     }
 
@@ -119,7 +119,7 @@ impl Listener {
                 };
                 match accepted {
                     Ok(plain) => {
-                        tokio::spawn(introduce(plain, acceptor.clone(), sender.clone()));
+                        tokio::spawn(secure_and_send_connection(plain, acceptor.clone(), sender.clone()));
                     }
                     Err(error) => {
                         tracing::warn!(%error, "accepting a connection");
@@ -132,7 +132,7 @@ impl Listener {
         ReceiverStream::new(receiver)
     }
 
-    async fn accept(&self) -> io::Result<Duplex> {
+    async fn accept(&self) -> io::Result<BoxedStream> {
         match &self.socket {
             #[cfg(unix)]
             Socket::Unix { listener, .. } => Ok(Box::new(listener.accept().await?.0)),
@@ -145,13 +145,17 @@ impl Listener {
     }
 }
 
-async fn introduce(plain: Duplex, acceptor: Option<TlsAcceptor>, sender: mpsc::Sender<io::Result<Connection>>) {
+async fn secure_and_send_connection(
+    plain: BoxedStream,
+    acceptor: Option<TlsAcceptor>,
+    sender: mpsc::Sender<io::Result<Connection>>,
+) {
     let connection = match acceptor {
         None => Ok(plain),
-        Some(acceptor) => match tokio::time::timeout(TLS_HANDSHAKE, acceptor.accept(plain)).await {
-            Ok(Ok(stream)) => Ok(Box::new(stream) as Duplex),
+        Some(acceptor) => match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(plain)).await {
+            Ok(Ok(stream)) => Ok(Box::new(stream) as BoxedStream),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("no TLS handshake within {} s", TLS_HANDSHAKE.as_secs())),
+            Err(_) => Err(format!("no TLS handshake within {} s", TLS_HANDSHAKE_TIMEOUT.as_secs())),
         },
     };
     match connection {
@@ -165,7 +169,7 @@ async fn introduce(plain: Duplex, acceptor: Option<TlsAcceptor>, sender: mpsc::S
 fn bind_unix(directory: &Path, group: Option<&str>) -> Result<Listener, ListenError> {
     use std::os::unix::fs::PermissionsExt as _;
 
-    let nanoseconds = crate::ambient::clock::since_1970().subsec_nanos();
+    let nanoseconds = crate::ambient::clock::since_unix_epoch().subsec_nanos();
     let path = directory.join(format!("plugin{}-{nanoseconds}", std::process::id()));
     let unix = |source| ListenError::Unix {
         path: path.clone(),
@@ -238,9 +242,9 @@ async fn bind_tcp(ports: &RangeInclusive<u16>) -> Result<Listener, ListenError> 
 /// A connection of either kind.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-type Duplex = Box<dyn Stream>;
+type BoxedStream = Box<dyn Stream>;
 
-pub struct Connection(Duplex);
+pub struct Connection(BoxedStream);
 
 impl Connected for Connection {
     type ConnectInfo = ();
@@ -280,7 +284,7 @@ mod tests {
     async fn a_unix_socket_is_private_and_goes_away() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
-        let listen = Listen::Unix {
+        let listen = ListenConfig::Unix {
             directory: Some(directory.path().into()),
             group: None,
         };
@@ -293,7 +297,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_error_names_a_missing_directory() {
-        let listen = Listen::Unix {
+        let listen = ListenConfig::Unix {
             directory: Some("/nowhere".into()),
             group: None,
         };
@@ -305,7 +309,7 @@ mod tests {
     async fn an_unknown_group_is_named() {
         let directory = tempfile::tempdir().unwrap();
         let group = Some("no-such-group".to_owned());
-        let error = Listener::bind(&Listen::Unix {
+        let error = Listener::bind(&ListenConfig::Unix {
             directory: Some(directory.path().into()),
             group,
         })
@@ -315,9 +319,11 @@ mod tests {
 
     #[tokio::test]
     async fn tcp_takes_the_first_free_port() {
-        let first = Listener::bind(&Listen::Tcp { ports: 0..=0 }).await.unwrap();
+        let first = Listener::bind(&ListenConfig::Tcp { ports: 0..=0 }).await.unwrap();
         let taken: u16 = first.address().address.rsplit(':').next().unwrap().parse().unwrap();
-        let error = Listener::bind(&Listen::Tcp { ports: taken..=taken }).await.unwrap_err();
+        let error = Listener::bind(&ListenConfig::Tcp { ports: taken..=taken })
+            .await
+            .unwrap_err();
         assert!(matches!(error, ListenError::Tcp { .. }));
     }
 }

@@ -22,13 +22,13 @@ use crate::ambient::clock;
 use crate::input::redact;
 
 /// Terraform reads lines of up to 64 KiB; one field may take this many bytes, and all of them twice as many.
-const LONGEST_FIELD: usize = 24 * 1024;
+const MAX_FIELD_BYTES: usize = 24 * 1024;
 
 /// Writes log lines to standard error from now on, as far as the environment asks for them.
 ///
 /// `short_name` is the provider's, as in `TF_LOG_PROVIDER_<SHORT NAME>`. Without any variable nothing is written.
 pub fn start(short_name: &str, variable: impl Fn(&str) -> Option<String>) {
-    let level = level(short_name, variable);
+    let level = level_from_environment(short_name, variable);
     if level != LevelFilter::OFF {
         // Fails only if the process has a subscriber already, which is then the one to keep.
         let _ = tracing_subscriber::registry()
@@ -38,7 +38,7 @@ pub fn start(short_name: &str, variable: impl Fn(&str) -> Option<String>) {
 }
 
 /// The level that the environment asks for: the provider's own variable, all providers', or Terraform's.
-fn level(short_name: &str, variable: impl Fn(&str) -> Option<String>) -> LevelFilter {
+fn level_from_environment(short_name: &str, variable: impl Fn(&str) -> Option<String>) -> LevelFilter {
     let own = format!("TF_LOG_PROVIDER_{}", short_name.to_uppercase());
     [own.as_str(), "TF_LOG_PROVIDER", "TF_LOG"]
         .into_iter()
@@ -72,7 +72,7 @@ impl<W> HclogLayer<W> {
 }
 
 /// The prefix of our own modules' names.
-fn own_crate() -> &'static str {
+fn crate_name() -> &'static str {
     env!("CARGO_CRATE_NAME")
 }
 
@@ -82,7 +82,7 @@ where
     W: Write + 'static,
 {
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        *metadata.level() <= self.level && metadata.target().starts_with(own_crate())
+        *metadata.level() <= self.level && metadata.target().starts_with(crate_name())
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
@@ -125,7 +125,7 @@ where
 
 fn render(mut fields: Map<String, Value>, level: Level, target: &str) -> String {
     let message = fields.remove("message").unwrap_or_else(|| "".into());
-    let mut room = 2 * LONGEST_FIELD;
+    let mut room = 2 * MAX_FIELD_BYTES;
     fields.retain(|_, value| {
         let length = value.as_str().map_or(32, str::len);
         let fits = length <= room;
@@ -140,7 +140,7 @@ fn render(mut fields: Map<String, Value>, level: Level, target: &str) -> String 
     fields.insert("@level".into(), level.as_str().to_lowercase().into());
     fields.insert("@message".into(), message);
     fields.insert("@timestamp".into(), now.into());
-    let module = target.strip_prefix(own_crate()).unwrap_or(target);
+    let module = target.strip_prefix(crate_name()).unwrap_or(target);
     let module = format!("provider{}", module.replace("::", "."));
     fields.insert("@module".into(), module.into());
     let mut line = Value::Object(fields).to_string();
@@ -153,14 +153,14 @@ fn render(mut fields: Map<String, Value>, level: Level, target: &str) -> String 
 struct Fields(Map<String, Value>);
 
 impl Fields {
-    fn text(&mut self, field: &Field, text: String) {
+    fn insert_sanitized(&mut self, field: &Field, text: String) {
         // Terraform writes messages as they are, and fields of several lines with a mark before each.
         let mut text = match field.name() {
-            "message" => text::clean(&redact(&text)).replace(['\n', '\t'], " "),
-            _ => text::clean(&redact(&text)),
+            "message" => text::replace_unprintable(&redact(&text)).replace(['\n', '\t'], " "),
+            _ => text::replace_unprintable(&redact(&text)),
         };
-        if text.len() > LONGEST_FIELD {
-            let end = (0..=LONGEST_FIELD)
+        if text.len() > MAX_FIELD_BYTES {
+            let end = (0..=MAX_FIELD_BYTES)
                 .rev()
                 .find(|at| text.is_char_boundary(*at))
                 .unwrap_or(0);
@@ -173,11 +173,11 @@ impl Fields {
 
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        self.text(field, format!("{value:?}"));
+        self.insert_sanitized(field, format!("{value:?}"));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.text(field, value.to_owned());
+        self.insert_sanitized(field, value.to_owned());
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
@@ -193,7 +193,7 @@ impl Visit for Fields {
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        self.text(field, value.to_string());
+        self.insert_sanitized(field, value.to_string());
     }
 }
 
@@ -205,9 +205,9 @@ mod tests {
 
     /// A writer that remembers.
     #[derive(Clone, Default)]
-    struct Memory(Arc<Mutex<Vec<u8>>>);
+    struct MemoryWriter(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Memory {
+    impl Write for MemoryWriter {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0.lock().unwrap().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -218,8 +218,8 @@ mod tests {
         }
     }
 
-    fn logged(level: LevelFilter, act: impl FnOnce()) -> Vec<Value> {
-        let memory = Memory::default();
+    fn capture_log_lines(level: LevelFilter, act: impl FnOnce()) -> Vec<Value> {
+        let memory = MemoryWriter::default();
         let subscriber = tracing_subscriber::registry().with(HclogLayer::new(level, memory.clone()));
         tracing::subscriber::with_default(subscriber, act);
         let bytes = memory.0.lock().unwrap().clone();
@@ -231,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    fn a_line_carries_what_its_spans_know() {
-        let lines = logged(LevelFilter::DEBUG, || {
+    fn a_line_includes_the_fields_of_its_spans() {
+        let lines = capture_log_lines(LevelFilter::DEBUG, || {
             let _rpc = tracing::info_span!("rpc", tf_rpc = "ReadResource", tf_req_id = 7).entered();
             tracing::info!(server = "a1", "connected");
             tracing::trace!("too fine");
@@ -248,16 +248,16 @@ mod tests {
     }
 
     #[test]
-    fn other_crates_are_not_heard() {
-        let lines = logged(LevelFilter::TRACE, || {
+    fn events_of_other_crates_are_not_logged() {
+        let lines = capture_log_lines(LevelFilter::TRACE, || {
             tracing::error!(target: "h2::codec", "a frame");
         });
         assert_eq!(lines, Vec::<Value>::new());
     }
 
     #[test]
-    fn a_line_is_text() {
-        let lines = logged(LevelFilter::TRACE, || {
+    fn log_lines_are_sanitized() {
+        let lines = capture_log_lines(LevelFilter::TRACE, || {
             let said = "a\u{1b}[2K\r\nb\u{202e}c";
             tracing::info!(said, "it said {said}");
         });
@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn a_long_line_is_cut() {
         let long = "ä".repeat(100_000);
-        let lines = logged(LevelFilter::TRACE, || {
+        let lines = capture_log_lines(LevelFilter::TRACE, || {
             tracing::info!(
                 one = long.as_str(),
                 two = long.as_str(),
@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn the_most_specific_variable_decides() {
         let of = |variables: &[(&str, &str)]| {
-            level("thing", |name| {
+            level_from_environment("thing", |name| {
                 let found = variables.iter().find(|(key, _)| *key == name);
                 found.map(|(_, value)| (*value).to_owned())
             })

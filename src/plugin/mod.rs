@@ -1,17 +1,17 @@
 //! Terraform's plugin protocol. Knows nothing of etcd.
 //!
 //! Blocks see [`declare`], [`field`], [`value`], [`schema`], [`path`], [`diagnostics`] and the traits of [`block`]; everything else is the
-//! way from those to Terraform: [`serve`] (the process), [`handshake`], [`listener`], [`tls`] and [`companions`]
+//! way from those to Terraform: [`serve`] (the process), [`handshake`], [`listener`], [`tls`] and [`go_plugin_services`]
 //! (what go-plugin expects), [`service`] (the RPCs), [`plan`] and [`remembered`] (what the framework owes to every
 //! block), [`codec`] and [`wire`] (values, schemas and diagnostics as messages), [`text`] (what of a text may reach a terminal),
 //! [`verbatim`] (the user's data, which is never altered), [`log`].
 
 pub mod block;
 pub mod codec;
-pub mod companions;
 pub mod declare;
 pub mod diagnostics;
 pub mod field;
+pub mod go_plugin_services;
 pub mod handshake;
 pub mod listener;
 pub mod log;

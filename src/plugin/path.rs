@@ -25,23 +25,23 @@ impl Path {
 
     #[must_use]
     pub fn attribute(&self, name: &str) -> Self {
-        self.then(Step::Attribute(name.to_owned()))
+        self.with_step(Step::Attribute(name.to_owned()))
     }
 
     /// This path, into one element of a map.
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
-        self.then(Step::Key(key.to_owned()))
+        self.with_step(Step::Key(key.to_owned()))
     }
 
     /// This path, into one element of a list.
     #[must_use]
     pub fn index(&self, index: i64) -> Self {
-        self.then(Step::Index(index))
+        self.with_step(Step::Index(index))
     }
 
     #[must_use]
-    pub fn then(&self, step: Step) -> Self {
+    pub fn with_step(&self, step: Step) -> Self {
         let mut steps = self.0.clone();
         steps.push(step);
         Self(steps)
@@ -50,7 +50,7 @@ impl Path {
     /// As far as every Terraform finds its place in the configuration: an attribute of the block, and perhaps an element of it. Of a longer path OpenTofu
     /// and Terraform 1.11 take the last name alone, and show an attribute of the block that happens to have it, or none.
     #[must_use]
-    pub fn shown(&self) -> Self {
+    pub fn truncated_for_terraform(&self) -> Self {
         let element = matches!(self.0.get(1), Some(Step::Key(_) | Step::Index(_)));
         Self(self.0.iter().take(1 + usize::from(element)).cloned().collect())
     }
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn every_terraform_finds_the_shown_path() {
-        let shown = |path: Path| path.shown().to_string();
+        let shown = |path: Path| path.truncated_for_terraform().to_string();
         assert_eq!(
             shown(Path::from_attribute("servers").key("b").attribute("name")),
             "servers[\"b\"]"

@@ -3,7 +3,7 @@
 use super::codec::attributes_type;
 use super::diagnostics::{Diagnostic, Diagnostics};
 use super::path::Path;
-use super::schema::{Attribute, Kind, Presence, Schema, Type};
+use super::schema::{Attribute, AttributeKind, Presence, Schema, Type};
 use super::value::Value;
 
 /// The plan as far as the schema tells.
@@ -11,14 +11,14 @@ use super::value::Value;
 /// `proposed` is Terraform's merge of configuration and prior state. Defaults replace nulls of the configuration. If the result differs from `prior`,
 /// computed attributes become unknown, unless they keep their state. Without a difference the plan *is* the prior state.
 #[must_use]
-pub fn propose(schema: &Schema, prior: &Value, proposed: Value, config: &Value) -> Value {
+pub fn plan_from_schema(schema: &Schema, prior: &Value, proposed: Value, config: &Value) -> Value {
     let mut planned = proposed;
     fill_defaults(&schema.attributes, &mut planned, config);
-    null_write_only(&schema.attributes, &mut planned);
-    if same(&attributes_type(&schema.attributes), prior, &planned) {
+    set_write_only_to_null(&schema.attributes, &mut planned);
+    if values_equal(&attributes_type(&schema.attributes), prior, &planned) {
         return prior.clone();
     }
-    mark_unknown(&schema.attributes, &mut planned, config, prior);
+    mark_computed_unknown(&schema.attributes, &mut planned, config, prior);
     planned
 }
 
@@ -53,14 +53,14 @@ pub(super) fn fill_defaults(attributes: &[Attribute], planned: &mut Value, confi
     }
 }
 
-fn mark_unknown(attributes: &[Attribute], planned: &mut Value, config: &Value, prior: &Value) {
+fn mark_computed_unknown(attributes: &[Attribute], planned: &mut Value, config: &Value, prior: &Value) {
     let Value::Map(object) = planned else { return };
     for one in attributes {
         let slot = object.entry(one.name.to_owned()).or_default();
         let (given, before) = (config.entry(one.name), prior.entry(one.name));
         let computed = matches!(one.presence, Presence::Computed | Presence::OptionalComputed);
         if given.is_null() && computed && one.default.is_none() {
-            *slot = if one.use_state && !before.is_null() {
+            *slot = if one.use_state_for_unknown && !before.is_null() {
                 before.clone()
             } else {
                 Value::Unknown
@@ -71,27 +71,35 @@ fn mark_unknown(attributes: &[Attribute], planned: &mut Value, config: &Value, p
             } else {
                 given
             };
-            for_each_nested(&one.kind, slot, given, before, &mut mark_unknown);
+            for_each_nested(&one.kind, slot, given, before, &mut mark_computed_unknown);
         }
     }
 }
 
 /// A callback for one nested object: its attributes, its plan, its configuration, its prior state.
-type OnNested<'a> = dyn FnMut(&[Attribute], &mut Value, &Value, &Value) + 'a;
+type NestedObjectCallback<'a> = dyn FnMut(&[Attribute], &mut Value, &Value, &Value) + 'a;
 
 /// Calls `act` with each nested object of `planned` and those that belong to it in `config` and `prior`. Objects
 /// that the configuration doesn't have are passed over.
-fn for_each_nested(kind: &Kind, planned: &mut Value, config: &Value, prior: &Value, act: &mut OnNested<'_>) {
+fn for_each_nested(
+    kind: &AttributeKind,
+    planned: &mut Value,
+    config: &Value,
+    prior: &Value,
+    act: &mut NestedObjectCallback<'_>,
+) {
     match (kind, planned) {
-        (Kind::Single(attributes), planned) if !config.is_null() => act(attributes, planned, config, prior),
-        (Kind::Map(attributes), Value::Map(entries)) => {
+        (AttributeKind::SingleNested(attributes), planned) if !config.is_null() => {
+            act(attributes, planned, config, prior)
+        }
+        (AttributeKind::MapNested(attributes), Value::Map(entries)) => {
             for (key, planned) in entries {
                 if !config.entry(key).is_null() {
                     act(attributes, planned, config.entry(key), prior.entry(key));
                 }
             }
         }
-        (Kind::List(attributes), Value::List(items)) => {
+        (AttributeKind::ListNested(attributes), Value::List(items)) => {
             for (at, planned) in items.iter_mut().enumerate() {
                 if let Some(config) = config.as_list().and_then(|items| items.get(at)) {
                     let before = prior.as_list().and_then(|items| items.get(at)).unwrap_or(&Value::Null);
@@ -99,16 +107,16 @@ fn for_each_nested(kind: &Kind, planned: &mut Value, config: &Value, prior: &Val
                 }
             }
         }
-        (Kind::Set(attributes), Value::List(items)) => {
+        (AttributeKind::SetNested(attributes), Value::List(items)) => {
             // Elements of a set have no names: they belong together where they agree in what was configured.
             for planned in items {
                 if let Some(config) = config
                     .as_list()
-                    .and_then(|all| all.iter().find(|one| agrees(one, planned)))
+                    .and_then(|all| all.iter().find(|one| matches_config(one, planned)))
                 {
                     let before = prior
                         .as_list()
-                        .and_then(|all| all.iter().find(|one| agrees(config, one)));
+                        .and_then(|all| all.iter().find(|one| matches_config(config, one)));
                     act(attributes, planned, config, before.unwrap_or(&Value::Null));
                 }
             }
@@ -118,12 +126,18 @@ fn for_each_nested(kind: &Kind, planned: &mut Value, config: &Value, prior: &Val
 }
 
 /// Whether `value` is what `config` asks for, wherever that asks for something.
-fn agrees(config: &Value, value: &Value) -> bool {
+fn matches_config(config: &Value, value: &Value) -> bool {
     match (config, value) {
         (Value::Null, _) => true,
-        (Value::Map(entries), Value::Map(_)) => entries.iter().all(|(name, config)| agrees(config, value.entry(name))),
+        (Value::Map(entries), Value::Map(_)) => entries
+            .iter()
+            .all(|(name, config)| matches_config(config, value.entry(name))),
         (Value::List(configs), Value::List(values)) => {
-            configs.len() == values.len() && configs.iter().zip(values).all(|(config, value)| agrees(config, value))
+            configs.len() == values.len()
+                && configs
+                    .iter()
+                    .zip(values)
+                    .all(|(config, value)| matches_config(config, value))
         }
         _ => config == value,
     }
@@ -131,24 +145,24 @@ fn agrees(config: &Value, value: &Value) -> bool {
 
 /// Whether two values of a type are the same; the order in sets doesn't count.
 #[must_use]
-pub fn same(r#type: &Type, one: &Value, other: &Value) -> bool {
+pub fn values_equal(r#type: &Type, one: &Value, other: &Value) -> bool {
     match (r#type, one, other) {
         (Type::List(of), Value::List(ones), Value::List(others)) => {
-            ones.len() == others.len() && ones.iter().zip(others).all(|(one, other)| same(of, one, other))
+            ones.len() == others.len() && ones.iter().zip(others).all(|(one, other)| values_equal(of, one, other))
         }
         (Type::Tuple(of), Value::List(ones), Value::List(others)) => {
             ones.len() == others.len()
                 && of
                     .iter()
                     .zip(ones.iter().zip(others))
-                    .all(|(of, (one, other))| same(of, one, other))
+                    .all(|(of, (one, other))| values_equal(of, one, other))
         }
         (Type::Set(of), Value::List(ones), Value::List(others)) => {
             let mut left: Vec<&Value> = others.iter().collect();
             ones.len() == others.len()
                 && ones
                     .iter()
-                    .all(|one| match left.iter().position(|other| same(of, one, other)) {
+                    .all(|one| match left.iter().position(|other| values_equal(of, one, other)) {
                         Some(at) => {
                             left.swap_remove(at);
                             true
@@ -160,18 +174,18 @@ pub fn same(r#type: &Type, one: &Value, other: &Value) -> bool {
             ones.len() == others.len()
                 && ones
                     .iter()
-                    .all(|(key, one)| others.get(key).is_some_and(|other| same(of, one, other)))
+                    .all(|(key, one)| others.get(key).is_some_and(|other| values_equal(of, one, other)))
         }
-        (Type::Object(of), Value::Map(_), Value::Map(_)) => {
-            of.iter().all(|(name, of)| same(of, one.entry(name), other.entry(name)))
-        }
+        (Type::Object(of), Value::Map(_), Value::Map(_)) => of
+            .iter()
+            .all(|(name, of)| values_equal(of, one.entry(name), other.entry(name))),
         _ => one == other,
     }
 }
 
 /// The attributes whose change from `prior` to `planned` makes a new resource, by the schema's marks.
 #[must_use]
-pub fn replacements(schema: &Schema, prior: &Value, planned: &Value) -> Vec<Path> {
+pub fn paths_requiring_replace(schema: &Schema, prior: &Value, planned: &Value) -> Vec<Path> {
     let mut found = Vec::new();
     if !prior.is_null() && !planned.is_null() {
         collect_replacements(&schema.attributes, prior, planned, &Path::root(), &mut found);
@@ -183,7 +197,7 @@ fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value
     for one in attributes {
         let (before, after) = (prior.entry(one.name), planned.entry(one.name));
         let here = path.attribute(one.name);
-        let changed = || !same(&attributes_type(std::slice::from_ref(one)), prior, planned);
+        let changed = || !values_equal(&attributes_type(std::slice::from_ref(one)), prior, planned);
         if one.requires_replace {
             if changed() {
                 found.push(here);
@@ -191,9 +205,9 @@ fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value
             continue;
         }
         match &one.kind {
-            Kind::Plain(_) => {}
-            Kind::Single(attributes) => collect_replacements(attributes, before, after, &here, found),
-            Kind::Map(attributes) => {
+            AttributeKind::Plain(_) => {}
+            AttributeKind::SingleNested(attributes) => collect_replacements(attributes, before, after, &here, found),
+            AttributeKind::MapNested(attributes) => {
                 let keys = |value: &Value| {
                     value
                         .as_map()
@@ -214,7 +228,7 @@ fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value
                     );
                 }
             }
-            Kind::List(attributes) => {
+            AttributeKind::ListNested(attributes) => {
                 let items = |value: &Value| value.as_list().map(<[Value]>::to_vec).unwrap_or_default();
                 let (mut before, mut after) = (items(before), items(after));
                 let length = before.len().max(after.len());
@@ -224,7 +238,7 @@ fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value
                     collect_replacements(attributes, before, after, &here.index(at), found);
                 }
             }
-            Kind::Set(attributes) => {
+            AttributeKind::SetNested(attributes) => {
                 if any_attribute(attributes, &|one| one.requires_replace) && changed() {
                     found.push(here);
                 }
@@ -237,24 +251,25 @@ fn any_attribute(attributes: &[Attribute], test: &dyn Fn(&Attribute) -> bool) ->
     attributes.iter().any(|one| {
         test(one)
             || match &one.kind {
-                Kind::Plain(_) => false,
-                Kind::Single(nested) | Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested) => {
-                    any_attribute(nested, test)
-                }
+                AttributeKind::Plain(_) => false,
+                AttributeKind::SingleNested(nested)
+                | AttributeKind::ListNested(nested)
+                | AttributeKind::SetNested(nested)
+                | AttributeKind::MapNested(nested) => any_attribute(nested, test),
             }
     })
 }
 
 /// Takes write-only values out, at any depth.
-pub fn null_write_only(attributes: &[Attribute], value: &mut Value) {
-    null_where(attributes, value, &|one, _| one.write_only);
+pub fn set_write_only_to_null(attributes: &[Attribute], value: &mut Value) {
+    set_null_where(attributes, value, &|one, _| one.write_only);
 }
 
 /// A configuration that a state could come from: nothing that is computed only, nothing that a default says.
 #[must_use]
 pub fn config_from_state(schema: &Schema, state: &Value) -> Value {
     let mut config = state.clone();
-    null_where(&schema.attributes, &mut config, &|one, value| {
+    set_null_where(&schema.attributes, &mut config, &|one, value| {
         one.write_only
             || one.presence == Presence::Computed
             || one.deprecation.is_some()
@@ -264,7 +279,7 @@ pub fn config_from_state(schema: &Schema, state: &Value) -> Value {
 }
 
 /// Makes null, at any depth, what `which` says of an attribute and its value.
-fn null_where(attributes: &[Attribute], value: &mut Value, which: &dyn Fn(&Attribute, &Value) -> bool) {
+fn set_null_where(attributes: &[Attribute], value: &mut Value, which: &dyn Fn(&Attribute, &Value) -> bool) {
     let Value::Map(object) = value else { return };
     for one in attributes {
         let Some(slot) = object.get_mut(one.name) else { continue };
@@ -273,12 +288,14 @@ fn null_where(attributes: &[Attribute], value: &mut Value, which: &dyn Fn(&Attri
             continue;
         }
         match (&one.kind, slot) {
-            (Kind::Single(nested), slot) => null_where(nested, slot, which),
-            (Kind::Map(nested), Value::Map(entries)) => {
-                entries.values_mut().for_each(|entry| null_where(nested, entry, which));
+            (AttributeKind::SingleNested(nested), slot) => set_null_where(nested, slot, which),
+            (AttributeKind::MapNested(nested), Value::Map(entries)) => {
+                entries
+                    .values_mut()
+                    .for_each(|entry| set_null_where(nested, entry, which));
             }
-            (Kind::List(nested) | Kind::Set(nested), Value::List(items)) => {
-                items.iter_mut().for_each(|item| null_where(nested, item, which));
+            (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
+                items.iter_mut().for_each(|item| set_null_where(nested, item, which));
             }
             _ => {}
         }
@@ -289,11 +306,11 @@ fn null_where(attributes: &[Attribute], value: &mut Value, which: &dyn Fn(&Attri
 #[must_use]
 pub fn refuse_write_only(schema: &Schema, config: &Value) -> Diagnostics {
     let mut found = Diagnostics::new();
-    collect_write_only(&schema.attributes, config, &Path::root(), &mut found);
+    collect_write_only_errors(&schema.attributes, config, &Path::root(), &mut found);
     found
 }
 
-fn collect_write_only(attributes: &[Attribute], config: &Value, path: &Path, found: &mut Diagnostics) {
+fn collect_write_only_errors(attributes: &[Attribute], config: &Value, path: &Path, found: &mut Diagnostics) {
     for one in attributes {
         let (given, here) = (config.entry(one.name), path.attribute(one.name));
         if one.write_only && !given.is_null() {
@@ -305,17 +322,17 @@ fn collect_write_only(attributes: &[Attribute], config: &Value, path: &Path, fou
             continue;
         }
         match (&one.kind, given) {
-            (Kind::Single(nested), given) => collect_write_only(nested, given, &here, found),
-            (Kind::Map(nested), Value::Map(entries)) => {
+            (AttributeKind::SingleNested(nested), given) => collect_write_only_errors(nested, given, &here, found),
+            (AttributeKind::MapNested(nested), Value::Map(entries)) => {
                 entries
                     .iter()
-                    .for_each(|(key, entry)| collect_write_only(nested, entry, &here.key(key), found));
+                    .for_each(|(key, entry)| collect_write_only_errors(nested, entry, &here.key(key), found));
             }
-            (Kind::List(nested) | Kind::Set(nested), Value::List(items)) => {
+            (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
                 items
                     .iter()
                     .zip(0..)
-                    .for_each(|(item, at)| collect_write_only(nested, item, &here.index(at), found));
+                    .for_each(|(item, at)| collect_write_only_errors(nested, item, &here.index(at), found));
             }
             _ => {}
         }
@@ -323,7 +340,7 @@ fn collect_write_only(attributes: &[Attribute], config: &Value, path: &Path, fou
 }
 
 /// Makes what is unknown null, and tells where it was. State has no unknowns.
-pub fn null_unknowns(value: &mut Value, path: &Path) -> Vec<Path> {
+pub fn set_unknowns_to_null(value: &mut Value, path: &Path) -> Vec<Path> {
     match value {
         Value::Unknown => {
             *value = Value::Null;
@@ -333,13 +350,13 @@ pub fn null_unknowns(value: &mut Value, path: &Path) -> Vec<Path> {
             // Whether a map or an object can't be seen here, and reads the same to the user.
             entries
                 .iter_mut()
-                .flat_map(|(name, value)| null_unknowns(value, &path.attribute(name)))
+                .flat_map(|(name, value)| set_unknowns_to_null(value, &path.attribute(name)))
                 .collect()
         }
         Value::List(items) => items
             .iter_mut()
             .zip(0..)
-            .flat_map(|(item, at)| null_unknowns(item, &path.index(at)))
+            .flat_map(|(item, at)| set_unknowns_to_null(item, &path.index(at)))
             .collect(),
         _ => Vec::new(),
     }

@@ -24,12 +24,12 @@ pub enum Type {
 
 /// The type of an attribute: plain or nested.
 #[derive(Clone, Debug)]
-pub enum Kind {
+pub enum AttributeKind {
     Plain(Type),
-    Single(Vec<Attribute>),
-    List(Vec<Attribute>),
-    Set(Vec<Attribute>),
-    Map(Vec<Attribute>),
+    SingleNested(Vec<Attribute>),
+    ListNested(Vec<Attribute>),
+    SetNested(Vec<Attribute>),
+    MapNested(Vec<Attribute>),
 }
 
 /// Whether the user or the provider sets an attribute.
@@ -44,25 +44,25 @@ pub enum Presence {
 
 /// The computed attributes next to one that is remembered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Remembered {
+pub struct RememberedSpec {
     /// The attribute in the value whose text begins the revision.
-    pub title: &'static str,
+    pub title_attribute: &'static str,
     /// The text that represents the value in plans.
-    pub revision: &'static str,
+    pub revision_attribute: &'static str,
     /// The attribute that holds an older provider's value until it moves to private state.
-    pub carried: &'static str,
+    pub carry_over_attribute: &'static str,
     /// The attribute in the value that is remembered with it, but is no reason for a change.
-    pub incidental: &'static str,
+    pub change_ignored_attribute: &'static str,
 }
 
 /// Checks a value that is neither null nor unknown. The diagnostic gets the attribute's path.
-pub type Check = fn(&Value) -> Option<Diagnostic>;
+pub type Validator = fn(&Value) -> Option<Diagnostic>;
 
 /// One attribute of a block or nested object.
 #[derive(Clone, Debug)]
 pub struct Attribute {
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: AttributeKind,
     /// Whether the user or the provider sets it.
     pub presence: Presence,
     /// Its description, in Markdown.
@@ -71,23 +71,23 @@ pub struct Attribute {
     /// Never in plan or state (Terraform 1.11 and later).
     pub write_only: bool,
     /// It is write-only, and what a block needs of it between runs is kept in private state ([`super::remembered`]).
-    pub remembered: Option<Remembered>,
+    pub remembered: Option<RememberedSpec>,
     /// Why not to use it any more.
     pub deprecation: Option<&'static str>,
     /// The value to use if the configuration has null.
     pub default: Option<Value>,
     pub requires_replace: bool,
     /// A computed value stays as it is when others change.
-    pub use_state: bool,
+    pub use_state_for_unknown: bool,
     /// Its computed value is the user's data, or is made of it. So it is not cleaned for a terminal ([`super::verbatim`]).
     pub verbatim: bool,
     /// Checks its value in a configuration.
-    pub check: Option<Check>,
+    pub validator: Option<Validator>,
 }
 
 impl Attribute {
     /// An optional attribute.
-    pub fn new(name: &'static str, kind: Kind) -> Self {
+    pub fn new(name: &'static str, kind: AttributeKind) -> Self {
         Self {
             name,
             kind,
@@ -99,14 +99,14 @@ impl Attribute {
             deprecation: None,
             default: None,
             requires_replace: false,
-            use_state: false,
+            use_state_for_unknown: false,
             verbatim: false,
-            check: None,
+            validator: None,
         }
     }
 
     pub fn plain(name: &'static str, r#type: Type) -> Self {
-        Self::new(name, Kind::Plain(r#type))
+        Self::new(name, AttributeKind::Plain(r#type))
     }
 
     pub fn string(name: &'static str) -> Self {
@@ -130,7 +130,7 @@ impl Attribute {
     }
 
     pub fn object(name: &'static str, attributes: Vec<Attribute>) -> Self {
-        Self::new(name, Kind::Single(attributes))
+        Self::new(name, AttributeKind::SingleNested(attributes))
     }
 
     /// The same, but the configuration must set it.
@@ -142,7 +142,7 @@ impl Attribute {
 
     /// The same, but set by the provider where the configuration does not.
     #[must_use]
-    pub fn or_computed(mut self) -> Self {
+    pub fn optional_computed(mut self) -> Self {
         self.presence = Presence::OptionalComputed;
         self
     }
@@ -177,7 +177,7 @@ impl Attribute {
     /// The same, write-only and remembered in private state. The schema needs the two texts next to it, both computed. For a whole object at
     /// the top of a block alone.
     #[must_use]
-    pub fn remembered(mut self, next_to_it: Remembered) -> Self {
+    pub fn remembered_in_private_state(mut self, next_to_it: RememberedSpec) -> Self {
         self.remembered = Some(next_to_it);
         self
     }
@@ -199,8 +199,8 @@ impl Attribute {
 
     /// The same, but its computed value stays when other attributes change.
     #[must_use]
-    pub fn use_state(mut self) -> Self {
-        self.use_state = true;
+    pub fn use_state_for_unknown(mut self) -> Self {
+        self.use_state_for_unknown = true;
         self
     }
 
@@ -213,28 +213,28 @@ impl Attribute {
 
     /// The same, with a check of its value.
     #[must_use]
-    pub fn check(mut self, check: Check) -> Self {
-        self.check = Some(check);
+    pub fn check(mut self, check: Validator) -> Self {
+        self.validator = Some(check);
         self
     }
 
     /// The same, as an object with exactly these attributes.
     #[must_use]
     pub fn nested(mut self, attributes: Vec<Attribute>) -> Self {
-        self.kind = Kind::Single(attributes);
+        self.kind = AttributeKind::SingleNested(attributes);
         self
     }
 
     /// The same, with another type than its Rust type gives.
     #[must_use]
     pub fn with_type(mut self, r#type: Type) -> Self {
-        self.kind = Kind::Plain(r#type);
+        self.kind = AttributeKind::Plain(r#type);
         self
     }
 
     /// Another attribute under this one's name.
     #[must_use]
-    pub fn like(self, other: Self) -> Self {
+    pub fn with_schema_of(self, other: Self) -> Self {
         Self {
             name: self.name,
             ..other
@@ -252,13 +252,13 @@ pub struct Schema {
 }
 
 /// Runs the checks of these attributes, and of those in them, on a configuration.
-pub fn check(attributes: &[Attribute], config: &Value) -> Diagnostics {
+pub fn run_validators(attributes: &[Attribute], config: &Value) -> Diagnostics {
     let mut found = Diagnostics::new();
-    check_object(attributes, config, &Path::root(), &mut found);
+    validate_object(attributes, config, &Path::root(), &mut found);
     found
 }
 
-fn check_object(attributes: &[Attribute], object: &Value, at: &Path, found: &mut Diagnostics) {
+fn validate_object(attributes: &[Attribute], object: &Value, at: &Path, found: &mut Diagnostics) {
     for attribute in attributes {
         let value = object.entry(attribute.name);
         if value.is_null() || value.is_unknown() {
@@ -266,20 +266,20 @@ fn check_object(attributes: &[Attribute], object: &Value, at: &Path, found: &mut
         }
         let at = at.attribute(attribute.name);
         match (&attribute.kind, value) {
-            (Kind::Single(nested), _) => check_object(nested, value, &at, found),
-            (Kind::List(nested) | Kind::Set(nested), Value::List(items)) => {
+            (AttributeKind::SingleNested(nested), _) => validate_object(nested, value, &at, found),
+            (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
                 for (index, item) in (0..).zip(items) {
-                    check_object(nested, item, &at.index(index), found);
+                    validate_object(nested, item, &at.index(index), found);
                 }
             }
-            (Kind::Map(nested), Value::Map(entries)) => {
+            (AttributeKind::MapNested(nested), Value::Map(entries)) => {
                 for (key, entry) in entries {
-                    check_object(nested, entry, &at.key(key), found);
+                    validate_object(nested, entry, &at.key(key), found);
                 }
             }
             _ => {}
         }
-        if let Some(diagnostic) = attribute.check.and_then(|check| check(value)) {
+        if let Some(diagnostic) = attribute.validator.and_then(|check| check(value)) {
             found.push(diagnostic.at(at));
         }
     }

@@ -10,20 +10,20 @@ use clap::Parser;
 use tokio_util::sync::CancellationToken;
 
 use super::block::Provider;
-use super::handshake::{Handshake, Listen};
+use super::handshake::{Handshake, ListenConfig};
 use super::listener::Listener;
 use super::service::Service;
 use super::tls::ServerTls;
 use super::{log, server};
 
 #[derive(Debug, Clone, Copy)]
-pub struct About {
+pub struct ProviderInfo {
     /// Source address as in `required_providers`: `namespace/name`.
     pub source: &'static str,
     pub version: &'static str,
 }
 
-impl About {
+impl ProviderInfo {
     /// The last part of the source address.
     fn short_name(&self) -> &'static str {
         self.source.rsplit('/').next().unwrap_or(self.source)
@@ -46,7 +46,7 @@ struct Arguments {
 }
 
 /// Runs the provider process to its end.
-pub fn serve(about: About, provider: impl Provider + 'static) -> ExitCode {
+pub fn serve(about: ProviderInfo, provider: impl Provider + 'static) -> ExitCode {
     let arguments = Arguments::parse();
     match run(about, &arguments, provider) {
         Ok(()) => ExitCode::SUCCESS,
@@ -58,7 +58,7 @@ pub fn serve(about: About, provider: impl Provider + 'static) -> ExitCode {
     }
 }
 
-fn run(about: About, arguments: &Arguments, provider: impl Provider + 'static) -> anyhow::Result<()> {
+fn run(about: ProviderInfo, arguments: &Arguments, provider: impl Provider + 'static) -> anyhow::Result<()> {
     if arguments.version {
         return print_line(&format!("terraform-provider-{} {}", about.short_name(), about.version));
     }
@@ -66,7 +66,7 @@ fn run(about: About, arguments: &Arguments, provider: impl Provider + 'static) -
     let mode = if arguments.debug {
         None
     } else {
-        Some(Handshake::read(environment)?)
+        Some(Handshake::from_environment(environment)?)
     };
     log::start(about.short_name(), environment);
     // A panic becomes a diagnostic where it is caught; on standard error it would only garble the log.
@@ -82,8 +82,8 @@ fn run(about: About, arguments: &Arguments, provider: impl Provider + 'static) -
     let service = Service::new(Arc::new(provider));
     let result = runtime.block_on(async {
         match &mode {
-            Some(handshake) => for_terraform(handshake, service, ending).await,
-            None => for_a_debugger(about, service, ending).await,
+            Some(handshake) => serve_terraform(handshake, service, ending).await,
+            None => serve_in_debug_mode(about, service, ending).await,
         }
     });
     // A blocking call to a dead machine must not keep the process.
@@ -91,12 +91,12 @@ fn run(about: About, arguments: &Arguments, provider: impl Provider + 'static) -
     result
 }
 
-async fn for_terraform(handshake: &Handshake, service: Service, ending: CancellationToken) -> anyhow::Result<()> {
+async fn serve_terraform(handshake: &Handshake, service: Service, ending: CancellationToken) -> anyhow::Result<()> {
     if !handshake.offers_our_protocol {
         tracing::warn!("this Terraform doesn't offer plugin protocol 6, the only one spoken here");
     }
     // Asked before Terraform hears of this process, so it can't be gone yet.
-    let parent = parent();
+    let parent = parent_pid();
     let listener = Listener::bind(&handshake.listen).await?;
     let tls = handshake
         .client_certificate
@@ -106,14 +106,14 @@ async fn for_terraform(handshake: &Handshake, service: Service, ending: Cancella
     let answer = handshake.response_line(listener.address(), tls.as_ref().map(|tls| tls.certificate.as_slice()));
     print_line(&answer)?;
     tokio::spawn(ignore_interrupts());
-    tokio::spawn(end_with(parent, ending.clone()));
+    tokio::spawn(shut_down_when_parent_exits(parent, ending.clone()));
     let connections = listener.connections(tls.map(|tls| tls.config));
-    serve_until(service, connections, ending).await
+    serve_until_shutdown(service, connections, ending).await
 }
 
-async fn for_a_debugger(about: About, service: Service, ending: CancellationToken) -> anyhow::Result<()> {
-    let listener = Listener::bind(&Listen::here()).await?;
-    let reattach = listener.address().reattach(about.source, std::process::id());
+async fn serve_in_debug_mode(about: ProviderInfo, service: Service, ending: CancellationToken) -> anyhow::Result<()> {
+    let listener = Listener::bind(&ListenConfig::platform_default()).await?;
+    let reattach = listener.address().reattach_config(about.source, std::process::id());
     print_line(&format!(
         "The provider runs until Ctrl-C. Where you run Terraform, set:\n\n  export TF_REATTACH_PROVIDERS='{reattach}'\n"
     ))?;
@@ -123,10 +123,10 @@ async fn for_a_debugger(about: About, service: Service, ending: CancellationToke
             interrupted.cancel();
         }
     });
-    serve_until(service, listener.connections(None), ending).await
+    serve_until_shutdown(service, listener.connections(None), ending).await
 }
 
-async fn serve_until(
+async fn serve_until_shutdown(
     service: Service,
     connections: impl tokio_stream::Stream<Item = io::Result<super::listener::Connection>>,
     ending: CancellationToken,
@@ -150,8 +150,8 @@ async fn ignore_interrupts() {
 }
 
 /// A Terraform that was killed says no farewell; without it this process would stay for ever.
-async fn end_with(began_under: Option<u32>, ending: CancellationToken) {
-    while parent() == began_under {
+async fn shut_down_when_parent_exits(began_under: Option<u32>, ending: CancellationToken) {
+    while parent_pid() == began_under {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     tracing::warn!("Terraform is gone");
@@ -159,7 +159,7 @@ async fn end_with(began_under: Option<u32>, ending: CancellationToken) {
 }
 
 /// The process that started this one, where the system tells when it is gone.
-fn parent() -> Option<u32> {
+fn parent_pid() -> Option<u32> {
     #[cfg(unix)]
     return Some(std::os::unix::process::parent_id());
     #[cfg(not(unix))]

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
-use super::companions::Companions;
+use super::go_plugin_services::GoPluginServices;
 use super::proto::go_plugin::grpc_broker_server::GrpcBrokerServer;
 use super::proto::go_plugin::grpc_controller_server::GrpcControllerServer;
 use super::proto::go_plugin::grpc_stdio_server::GrpcStdioServer;
@@ -17,10 +17,10 @@ use super::proto::health::health_server::HealthServer;
 use super::proto::tfplugin6::provider_server::{Provider, ProviderServer};
 
 /// The largest message either way, in bytes: as much as Terraform itself allows.
-pub const LARGEST_MESSAGE: usize = 256 << 20;
+pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
 
 /// How long requests that still run are waited for at the end. Terraform kills after 2 s.
-const DRAIN: Duration = Duration::from_millis(1500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Serves `provider` and go-plugin's own services until `ending` is cancelled, by the caller or by Terraform's
 /// Shutdown.
@@ -36,10 +36,10 @@ where
     P: Provider,
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    let companions = Companions::new(ending.clone());
+    let companions = GoPluginServices::new(ending.clone());
     let provider = ProviderServer::new(provider)
-        .max_decoding_message_size(LARGEST_MESSAGE)
-        .max_encoding_message_size(LARGEST_MESSAGE);
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let serving = Server::builder()
         .add_service(provider)
         .add_service(GrpcControllerServer::new(companions.clone()))
@@ -49,7 +49,7 @@ where
         .serve_with_incoming_shutdown(connections, ending.clone().cancelled_owned());
     let too_late = async {
         ending.cancelled().await;
-        tokio::time::sleep(DRAIN).await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     tokio::select! {
         result = serving => result,

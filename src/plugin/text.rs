@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
 
-use super::schema::{Attribute, Kind, Presence};
+use super::schema::{Attribute, AttributeKind, Presence};
 use super::value::Value;
 use crate::input::redact;
 
 /// The most characters of a single line: a summary, or an action's progress.
-const LONGEST_LINE: usize = 1000;
+const MAX_LINE_CHARS: usize = 1000;
 /// The most bytes of a detail. A table of all pairs of seven servers has 6 kB.
-const LONGEST_DETAIL: usize = 32 * 1024;
+const MAX_DETAIL_BYTES: usize = 32 * 1024;
 /// Replaces characters that are not printable.
-const NO_TEXT: char = '\u{fffd}';
+const REPLACEMENT_CHARACTER: char = '\u{fffd}';
 /// The prefixes of Terraform's own output lines.
-const TERRAFORMS_OWN: [&str; 14] = [
+const TERRAFORM_OUTPUT_PREFIXES: [&str; 14] = [
     "Error:",
     "Warning:",
     "Success!",
@@ -38,15 +38,15 @@ const TERRAFORMS_OWN: [&str; 14] = [
 
 /// One line: line breaks and tabs are spaces, and what is too long is cut, and says so.
 #[must_use]
-pub fn line(text: &str) -> String {
+pub fn sanitize_line(text: &str) -> String {
     let text = redact(text);
     let mut characters = text.chars();
     let mut line: String = characters
         .by_ref()
-        .take(LONGEST_LINE)
+        .take(MAX_LINE_CHARS)
         .map(|character| match character {
             '\n' | '\t' => ' ',
-            other => printable(other),
+            other => to_printable(other),
         })
         .collect();
     let left = characters.count();
@@ -58,9 +58,9 @@ pub fn line(text: &str) -> String {
 
 /// Cleans several lines. Indents those that look like Terraform's own, and truncates long text with a note.
 #[must_use]
-pub fn lines(text: &str) -> String {
+pub fn sanitize_multiline(text: &str) -> String {
     let text = redact(text);
-    let end = (0..=LONGEST_DETAIL.min(text.len()))
+    let end = (0..=MAX_DETAIL_BYTES.min(text.len()))
         .rev()
         .find(|at| text.is_char_boundary(*at));
     let (retained, left) = text.split_at(end.unwrap_or(0));
@@ -69,8 +69,8 @@ pub fn lines(text: &str) -> String {
         if at > 0 {
             lines.push('\n');
         }
-        let line = clean(line.strip_suffix('\r').unwrap_or(line));
-        if TERRAFORMS_OWN.iter().any(|own| line.starts_with(own)) {
+        let line = replace_unprintable(line.strip_suffix('\r').unwrap_or(line));
+        if TERRAFORM_OUTPUT_PREFIXES.iter().any(|own| line.starts_with(own)) {
             lines.push_str("  ");
         }
         lines.push_str(&line);
@@ -83,23 +83,23 @@ pub fn lines(text: &str) -> String {
 
 /// The same text, of characters that are shown alone. Line breaks and tabs stay.
 #[must_use]
-pub fn clean(text: &str) -> String {
-    text.chars().map(printable).collect()
+pub fn replace_unprintable(text: &str) -> String {
+    text.chars().map(to_printable).collect()
 }
 
 /// The character, if a terminal shows it and nothing else. Controls, escapes, what turns the direction of writing, and what has no width
 /// or no shape are not.
-fn printable(character: char) -> char {
+fn to_printable(character: char) -> char {
     match character {
         ' '..='~' | '\n' | '\t' => character,
         other if other.is_whitespace() && !other.is_control() => ' ',
-        other if has_a_shape(other) => other,
-        _ => NO_TEXT,
+        other if is_visible_character(other) => other,
+        _ => REPLACEMENT_CHARACTER,
     }
 }
 
 /// As the standard library knows it for `Debug`: no control, format, surrogate, private or unassigned character, and no separator.
-fn has_a_shape(character: char) -> bool {
+fn is_visible_character(character: char) -> bool {
     // It is asked about behind a letter, where a combining mark has its place.
     let mut pair = [b'a', 0, 0, 0, 0];
     let length = 1 + character.encode_utf8(&mut pair[1..]).len();
@@ -109,21 +109,21 @@ fn has_a_shape(character: char) -> bool {
 
 /// An `id`, which Terraform writes behind what it does, as it is. Cleaning it again changes nothing, so that plan and state agree.
 #[must_use]
-pub fn id(text: &str) -> String {
-    let cleaned = line(text);
-    match cleaned.char_indices().nth(LONGEST_LINE) {
-        Some(_) => cleaned.chars().take(LONGEST_LINE - 1).chain(['…']).collect(),
+pub fn sanitize_id(text: &str) -> String {
+    let cleaned = sanitize_line(text);
+    match cleaned.char_indices().nth(MAX_LINE_CHARS) {
+        Some(_) => cleaned.chars().take(MAX_LINE_CHARS - 1).chain(['…']).collect(),
         None => cleaned,
     }
 }
 
 /// Cleans the computed values of a state, except for those that are `verbatim`. Terraform escapes the state that it shows, except for texts of
 /// several lines.
-pub fn clean_computed(attributes: &[Attribute], state: &mut Value) {
-    clean_object(attributes, state, false);
+pub fn sanitize_computed(attributes: &[Attribute], state: &mut Value) {
+    sanitize_object(attributes, state, false);
 }
 
-fn clean_object(attributes: &[Attribute], state: &mut Value, in_computed: bool) {
+fn sanitize_object(attributes: &[Attribute], state: &mut Value, in_computed: bool) {
     let Value::Map(object) = state else { return };
     for one in attributes.iter().filter(|one| !one.verbatim) {
         let Some(value) = object.get_mut(one.name) else {
@@ -131,67 +131,71 @@ fn clean_object(attributes: &[Attribute], state: &mut Value, in_computed: bool) 
         };
         let is_computed = in_computed || one.presence == Presence::Computed;
         match (&one.kind, value) {
-            (_, Value::String(text)) if is_computed && one.name == "id" => *text = id(text),
-            (Kind::Plain(_), value) if is_computed => clean_all(value),
-            (Kind::Single(nested), value) => clean_object(nested, value, is_computed),
-            (Kind::List(nested) | Kind::Set(nested), Value::List(items)) => {
+            (_, Value::String(text)) if is_computed && one.name == "id" => *text = sanitize_id(text),
+            (AttributeKind::Plain(_), value) if is_computed => sanitize_all_strings(value),
+            (AttributeKind::SingleNested(nested), value) => sanitize_object(nested, value, is_computed),
+            (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
                 items
                     .iter_mut()
-                    .for_each(|item| clean_object(nested, item, is_computed));
+                    .for_each(|item| sanitize_object(nested, item, is_computed));
             }
-            (Kind::Map(nested), Value::Map(entries)) => {
+            (AttributeKind::MapNested(nested), Value::Map(entries)) => {
                 if is_computed {
-                    clean_names(entries);
+                    sanitize_map_keys(entries);
                 }
                 entries
                     .values_mut()
-                    .for_each(|entry| clean_object(nested, entry, is_computed));
+                    .for_each(|entry| sanitize_object(nested, entry, is_computed));
             }
             _ => {}
         }
     }
 }
 
-fn clean_all(value: &mut Value) {
+fn sanitize_all_strings(value: &mut Value) {
     match value {
-        Value::String(text) => *text = clean_shown(text),
-        Value::List(items) => items.iter_mut().for_each(clean_all),
+        Value::String(text) => *text = sanitize_state_string(text),
+        Value::List(items) => items.iter_mut().for_each(sanitize_all_strings),
         Value::Map(entries) => {
-            clean_names(entries);
-            entries.values_mut().for_each(clean_all);
+            sanitize_map_keys(entries);
+            entries.values_mut().for_each(sanitize_all_strings);
         }
         _ => {}
     }
 }
 
-fn clean_names(entries: &mut BTreeMap<String, Value>) {
+fn sanitize_map_keys(entries: &mut BTreeMap<String, Value>) {
     let cleaned = std::mem::take(entries).into_iter();
-    *entries = cleaned.map(|(name, value)| (clean(&name), value)).collect();
+    *entries = cleaned
+        .map(|(name, value)| (replace_unprintable(&name), value))
+        .collect();
 }
 
 /// Terraform shows a text that is JSON as what it means, and the texts in it as they are. So escapes in it count too.
-pub(super) fn clean_shown(text: &str) -> String {
+pub(super) fn sanitize_state_string(text: &str) -> String {
     // A file from a server may have Windows' line ends, and is read again from the state.
-    let cleaned = clean(&text.replace("\r\n", "\n"));
+    let cleaned = replace_unprintable(&text.replace("\r\n", "\n"));
     if !cleaned.starts_with(['[', '{']) || !cleaned.contains('\\') {
         return cleaned;
     }
     match serde_json::from_str::<Json>(&cleaned) {
-        Ok(json) if is_text(&json) => cleaned,
-        _ => cleaned.replace('\\', &NO_TEXT.to_string()),
+        Ok(json) if json_is_printable(&json) => cleaned,
+        _ => cleaned.replace('\\', &REPLACEMENT_CHARACTER.to_string()),
     }
 }
 
 /// Whether all texts of it are single lines that a terminal shows and does not obey.
-fn is_text(json: &Json) -> bool {
+fn json_is_printable(json: &Json) -> bool {
     let is_line = |text: &str| {
         text.chars()
-            .all(|character| character != '\n' && printable(character) == character)
+            .all(|character| character != '\n' && to_printable(character) == character)
     };
     match json {
         Json::String(text) => is_line(text),
-        Json::Array(items) => items.iter().all(is_text),
-        Json::Object(entries) => entries.iter().all(|(name, value)| is_line(name) && is_text(value)),
+        Json::Array(items) => items.iter().all(json_is_printable),
+        Json::Object(entries) => entries
+            .iter()
+            .all(|(name, value)| is_line(name) && json_is_printable(value)),
         _ => true,
     }
 }
@@ -203,7 +207,7 @@ mod tests {
     use proptest::prelude::*;
 
     /// Whether a terminal acts on the character. Uses Unicode's ranges, independently of the code under test.
-    fn acts(character: char) -> bool {
+    fn controls_terminal(character: char) -> bool {
         let ranges = [
             '\u{0}'..='\u{1f}',
             '\u{7f}'..='\u{9f}',
@@ -224,40 +228,48 @@ mod tests {
     #[test]
     fn control_sequences_are_removed() {
         assert_eq!(
-            line("\u{1b}[2K\rApply complete!\u{9b}1m\u{8}\u{7f}\n"),
+            sanitize_line("\u{1b}[2K\rApply complete!\u{9b}1m\u{8}\u{7f}\n"),
             "�[2K�Apply complete!�1m�� "
         );
-        assert_eq!(clean("a\u{202e}b\u{2066}c\u{200b}d\u{feff}e\u{ad}f"), "a�b�c�d�e�f");
-        assert_eq!(clean("a\u{a0}b\u{3000}c\u{2028}d\u{85}e"), "a b c d�e");
+        assert_eq!(
+            replace_unprintable("a\u{202e}b\u{2066}c\u{200b}d\u{feff}e\u{ad}f"),
+            "a�b�c�d�e�f"
+        );
+        assert_eq!(replace_unprintable("a\u{a0}b\u{3000}c\u{2028}d\u{85}e"), "a b c d�e");
         let retained = "Zürich, Łódź, Ἀθῆναι, Москва, العربية, עברית, 東京, हिन्दी, e\u{301}, ±5 µs … “x” → ✓ 🙂";
-        assert_eq!(clean(retained), retained);
+        assert_eq!(replace_unprintable(retained), retained);
         for character in (0..=u32::from(char::MAX)).filter_map(char::from_u32) {
-            let printed = printable(character);
+            let printed = to_printable(character);
             assert!(
-                !acts(printed) || matches!(printed, '\n' | '\t'),
+                !controls_terminal(printed) || matches!(printed, '\n' | '\t'),
                 "{:x}",
                 u32::from(character)
             );
-            assert_eq!(printable(printed), printed, "{:x}: cleaned twice", u32::from(character));
+            assert_eq!(
+                to_printable(printed),
+                printed,
+                "{:x}: cleaned twice",
+                u32::from(character)
+            );
         }
     }
 
     #[test]
     fn no_line_is_taken_for_terraforms_own() {
         assert_eq!(
-            lines("it said:\r\nApply complete! Resources: 1 added\n╵\nError: none"),
+            sanitize_multiline("it said:\r\nApply complete! Resources: 1 added\n╵\nError: none"),
             "it said:\n  Apply complete! Resources: 1 added\n  ╵\n  Error: none"
         );
         assert_eq!(
-            lines("\u{1b}\nThis is fine.\n\n  as it is"),
+            sanitize_multiline("\u{1b}\nThis is fine.\n\n  as it is"),
             "�\nThis is fine.\n\n  as it is"
         );
     }
 
     #[test]
     fn truncated_text_ends_with_a_note() {
-        assert!(line(&"ä".repeat(1001)).ends_with("ä… (1 more characters)"));
-        assert!(lines(&"ä".repeat(20_000)).ends_with("ä…\n\n(7232 more bytes are left out.)"));
+        assert!(sanitize_line(&"ä".repeat(1001)).ends_with("ä… (1 more characters)"));
+        assert!(sanitize_multiline(&"ä".repeat(20_000)).ends_with("ä…\n\n(7232 more bytes are left out.)"));
     }
 
     #[test]
@@ -270,7 +282,7 @@ mod tests {
             Attribute::list("computed", Type::String).computed(),
             Attribute::new(
                 "nested",
-                Kind::Map(vec![Attribute::string("given"), Attribute::string("seen").computed()]),
+                AttributeKind::MapNested(vec![Attribute::string("given"), Attribute::string("seen").computed()]),
             ),
         ];
         let hostile = || Value::from("a\u{1b}b");
@@ -286,7 +298,7 @@ mod tests {
             ])
         };
         let mut cleaned = state("a\nb", hostile(), nested(hostile()));
-        clean_computed(&attributes, &mut cleaned);
+        sanitize_computed(&attributes, &mut cleaned);
         assert!(cleaned == state("a b", "a�b".into(), nested("a�b".into())));
     }
 
@@ -294,7 +306,7 @@ mod tests {
     fn a_text_that_is_shown_as_json_has_no_escapes_in_it() {
         let shown = |text: &str| {
             let mut state = Value::object([("seen", text.into())]);
-            clean_computed(&[Attribute::string("seen").computed()], &mut state);
+            sanitize_computed(&[Attribute::string("seen").computed()], &mut state);
             state.get("seen").as_str().unwrap_or_default().to_owned()
         };
         assert_eq!(
@@ -322,7 +334,10 @@ mod tests {
             Value::object([("all", vec![one].into())])
         };
         let mut cleaned = state("a\u{a0}b");
-        clean_computed(&[Attribute::new("all", Kind::List(parts)).computed()], &mut cleaned);
+        sanitize_computed(
+            &[Attribute::new("all", AttributeKind::ListNested(parts)).computed()],
+            &mut cleaned,
+        );
         assert!(cleaned == state("a b"));
     }
 
@@ -330,13 +345,13 @@ mod tests {
         #[test]
         fn any_input_gives_text_of_bounded_length(text in prop::collection::vec(any::<char>(), 0..2000)) {
             let text: String = text.into_iter().collect();
-            let (one, many) = (line(&text), lines(&text));
-            prop_assert!(!one.chars().any(acts) && !one.contains('\n'));
-            prop_assert!(!many.chars().any(|character| acts(character) && !matches!(character, '\n' | '\t')));
-            prop_assert!(one.chars().count() <= LONGEST_LINE + 40 && many.len() <= 3 * LONGEST_DETAIL);
-            prop_assert!(many.split('\n').all(|line| TERRAFORMS_OWN.iter().all(|own| !line.starts_with(own))));
-            prop_assert_eq!(clean(&clean(&text)), clean(&text));
-            prop_assert_eq!(id(&id(&text)), id(&text));
+            let (one, many) = (sanitize_line(&text), sanitize_multiline(&text));
+            prop_assert!(!one.chars().any(controls_terminal) && !one.contains('\n'));
+            prop_assert!(!many.chars().any(|character| controls_terminal(character) && !matches!(character, '\n' | '\t')));
+            prop_assert!(one.chars().count() <= MAX_LINE_CHARS + 40 && many.len() <= 3 * MAX_DETAIL_BYTES);
+            prop_assert!(many.split('\n').all(|line| TERRAFORM_OUTPUT_PREFIXES.iter().all(|own| !line.starts_with(own))));
+            prop_assert_eq!(replace_unprintable(&replace_unprintable(&text)), replace_unprintable(&text));
+            prop_assert_eq!(sanitize_id(&sanitize_id(&text)), sanitize_id(&text));
         }
     }
 }

@@ -43,13 +43,16 @@ impl ServerTls {
     /// # Errors
     /// When the PEM holds no certificate, or a certificate can't be made.
     pub fn new(client_certificate: &str) -> Result<Self, TlsError> {
-        let client =
+        let trusted_certificate =
             CertificateDer::from_pem_slice(client_certificate.as_bytes()).map_err(TlsError::ClientCertificate)?;
-        let (certificate, key) = self_signed()?;
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let mut config = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        let (certificate, key) = generate_self_signed()?;
+        let crypto_provider = Arc::new(aws_lc_rs::default_provider());
+        let mut config = ServerConfig::builder_with_provider(Arc::clone(&crypto_provider))
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
-            .with_client_cert_verifier(Arc::new(OnlyThisClient { client, provider }))
+            .with_client_cert_verifier(Arc::new(PinnedClientVerifier {
+                trusted_certificate,
+                crypto_provider,
+            }))
             .with_single_cert(vec![certificate.clone()], key)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self {
@@ -59,7 +62,7 @@ impl ServerTls {
     }
 }
 
-fn self_signed() -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), rcgen::Error> {
+fn generate_self_signed() -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), rcgen::Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new(vec![SERVER_NAME.to_owned()])?;
     params.distinguished_name.push(rcgen::DnType::CommonName, SERVER_NAME);
@@ -74,12 +77,12 @@ fn self_signed() -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), rc
 
 /// Accepts one certificate, whatever is in it, and only from who holds its key.
 #[derive(Debug)]
-struct OnlyThisClient {
-    client: CertificateDer<'static>,
-    provider: Arc<CryptoProvider>,
+struct PinnedClientVerifier {
+    trusted_certificate: CertificateDer<'static>,
+    crypto_provider: Arc<CryptoProvider>,
 }
 
-impl ClientCertVerifier for OnlyThisClient {
+impl ClientCertVerifier for PinnedClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -90,7 +93,7 @@ impl ClientCertVerifier for OnlyThisClient {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        if *end_entity == self.client {
+        if *end_entity == self.trusted_certificate {
             Ok(ClientCertVerified::assertion())
         } else {
             Err(rustls::Error::InvalidCertificate(
@@ -105,7 +108,12 @@ impl ClientCertVerifier for OnlyThisClient {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            cert,
+            dss,
+            &self.crypto_provider.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -114,11 +122,18 @@ impl ClientCertVerifier for OnlyThisClient {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            cert,
+            dss,
+            &self.crypto_provider.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.crypto_provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -134,7 +149,7 @@ mod tests {
 
     #[test]
     fn every_run_has_its_own_certificate() {
-        let (client, _) = self_signed().unwrap();
+        let (client, _) = generate_self_signed().unwrap();
         let pem = pem::encode(&pem::Pem::new("CERTIFICATE", client.to_vec()));
         let (one, two) = (ServerTls::new(&pem).unwrap(), ServerTls::new(&pem).unwrap());
         assert_ne!(one.certificate, two.certificate);

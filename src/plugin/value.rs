@@ -43,7 +43,7 @@ impl Value {
     }
 
     /// The value at the end of these names; null where the way ends before.
-    pub fn at(&self, names: &[&str]) -> &Value {
+    pub fn at_path(&self, names: &[&str]) -> &Value {
         names.iter().fold(self, |value, name| value.entry(name))
     }
 
@@ -206,18 +206,18 @@ impl<T: Into<Value>> From<Option<T>> for Value {
 }
 
 /// How unknown travels through serde: an object with this one key, which no Terraform name can be.
-const UNKNOWN: &str = "\u{0}unknown";
+const UNKNOWN_MARKER_KEY: &str = "\u{0}unknown";
 
 /// Why a value does not have the form of a structure.
 #[derive(Debug, thiserror::Error)]
 #[error("the value does not have the expected form: {0}")]
-pub struct FormError(#[from] serde_json::Error);
+pub struct ConversionError(#[from] serde_json::Error);
 
 /// Reads a structure from a value. It has no unknown parts.
 ///
 /// # Errors
 /// If the value does not have the structure's form.
-pub fn from_value<T: DeserializeOwned>(value: &Value) -> Result<T, FormError> {
+pub fn from_value<T: DeserializeOwned>(value: &Value) -> Result<T, ConversionError> {
     Ok(serde_json::from_value(to_json(value))?)
 }
 
@@ -225,7 +225,7 @@ pub fn from_value<T: DeserializeOwned>(value: &Value) -> Result<T, FormError> {
 ///
 /// # Errors
 /// If the structure has something that Terraform has no value for, such as a map whose keys are no strings.
-pub fn to_value<T: Serialize>(structure: &T) -> Result<Value, FormError> {
+pub fn to_value<T: Serialize>(structure: &T) -> Result<Value, ConversionError> {
     Ok(from_json(serde_json::to_value(structure)?))
 }
 
@@ -233,7 +233,7 @@ fn to_json(value: &Value) -> serde_json::Value {
     use serde_json::Value as Json;
     match value {
         Value::Null => Json::Null,
-        Value::Unknown => serde_json::json!({ UNKNOWN: true }),
+        Value::Unknown => serde_json::json!({ UNKNOWN_MARKER_KEY: true }),
         Value::Bool(truth) => Json::Bool(*truth),
         Value::Number(Number::Int(number)) => (*number).into(),
         Value::Number(Number::Float(number)) => (*number).into(),

@@ -6,13 +6,13 @@ use serde_json::Value as Json;
 
 use super::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
 use super::path::Path;
-use super::schema::{Attribute, Kind, Presence};
+use super::schema::{Attribute, AttributeKind, Presence};
 use super::text;
 use super::value::Value;
 
 /// Why bytes can't be given to Terraform as a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Flaw {
+pub enum UnsafeTextError {
     #[error("is not UTF-8")]
     NotUtf8,
     #[error("is not in Unicode's normal form C, to which Terraform would change it")]
@@ -24,15 +24,15 @@ pub enum Flaw {
 /// The bytes as a string that Terraform keeps as it is, and can show safely.
 ///
 /// # Errors
-/// [`Flaw`].
-pub fn as_text(bytes: &[u8]) -> Result<&str, Flaw> {
-    let text = std::str::from_utf8(bytes).map_err(|_| Flaw::NotUtf8)?;
+/// [`UnsafeTextError`].
+pub fn as_safe_text(bytes: &[u8]) -> Result<&str, UnsafeTextError> {
+    let text = std::str::from_utf8(bytes).map_err(|_| UnsafeTextError::NotUtf8)?;
     // Go's normalization also breaks up long runs of combining marks.
     if !unicode_normalization::is_nfc_stream_safe(text) {
-        return Err(Flaw::NotNormalized);
+        return Err(UnsafeTextError::NotNormalized);
     }
     match controls_terminal(text) {
-        true => Err(Flaw::ControlsTerminal),
+        true => Err(UnsafeTextError::ControlsTerminal),
         false => Ok(text),
     }
 }
@@ -60,19 +60,19 @@ fn controls_terminal(text: &str) -> bool {
         .count();
     let values = serde_json::Deserializer::from_str(text).into_iter::<Json>();
     values.take(count).any(|json| match json {
-        Ok(json) => has_control(&json),
+        Ok(json) => json_controls_terminal(&json),
         // Go reads more than this parser does, such as half a surrogate pair.
         Err(_) => ["\\u", "\\b", "\\f", "\\r"].iter().any(|escape| text.contains(escape)),
     })
 }
 
-fn has_control(json: &Json) -> bool {
+fn json_controls_terminal(json: &Json) -> bool {
     match json {
         Json::String(text) => controls_terminal(text),
-        Json::Array(items) => items.iter().any(has_control),
+        Json::Array(items) => items.iter().any(json_controls_terminal),
         Json::Object(entries) => entries
             .iter()
-            .any(|(name, value)| controls_terminal(name) || has_control(value)),
+            .any(|(name, value)| controls_terminal(name) || json_controls_terminal(value)),
         _ => false,
     }
 }
@@ -80,22 +80,22 @@ fn has_control(json: &Json) -> bool {
 /// Withholds the flawed texts that a refresh, an import or a list has found, with a warning for each. The texts in `given` are the user's own, and stay.
 ///
 /// An argument becomes null, since Terraform may write it into a configuration. A computed attribute is cleaned.
-pub fn withhold(attributes: &[Attribute], found: &mut Value, given: &Value) -> Diagnostics {
-    let mut withholding = Withholding {
-        given,
+pub fn withhold_unsafe_strings(attributes: &[Attribute], found: &mut Value, user_values: &Value) -> Diagnostics {
+    let mut withholding = UnsafeStringFilter {
+        user_values,
         warnings: Diagnostics::new(),
     };
-    withholding.object(attributes, found, &Path::root(), false);
+    withholding.filter_object(attributes, found, &Path::root(), false);
     withholding.warnings
 }
 
-struct Withholding<'a> {
-    given: &'a Value,
+struct UnsafeStringFilter<'a> {
+    user_values: &'a Value,
     warnings: Diagnostics,
 }
 
-impl Withholding<'_> {
-    fn object(&mut self, attributes: &[Attribute], object: &mut Value, path: &Path, in_computed: bool) {
+impl UnsafeStringFilter<'_> {
+    fn filter_object(&mut self, attributes: &[Attribute], object: &mut Value, path: &Path, in_computed: bool) {
         let Value::Map(entries) = object else { return };
         for one in attributes {
             let Some(value) = entries.get_mut(one.name) else {
@@ -106,17 +106,17 @@ impl Withholding<'_> {
                 in_computed || one.presence == Presence::Computed,
             );
             match (&one.kind, value) {
-                (Kind::Plain(_), value) => self.plain(value, &path, is_computed),
-                (Kind::Single(nested), value) => self.object(nested, value, &path, is_computed),
-                (Kind::List(nested) | Kind::Set(nested), Value::List(items)) => {
+                (AttributeKind::Plain(_), value) => self.filter_plain_value(value, &path, is_computed),
+                (AttributeKind::SingleNested(nested), value) => self.filter_object(nested, value, &path, is_computed),
+                (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
                     items
                         .iter_mut()
-                        .for_each(|item| self.object(nested, item, &path, is_computed));
+                        .for_each(|item| self.filter_object(nested, item, &path, is_computed));
                 }
-                (Kind::Map(nested), Value::Map(entries)) => {
-                    entries.retain(|name, _| self.passes(name, &path, is_computed));
+                (AttributeKind::MapNested(nested), Value::Map(entries)) => {
+                    entries.retain(|name, _| self.allow_or_warn(name, &path, is_computed));
                     for (name, entry) in entries {
-                        self.object(nested, entry, &path.key(name), is_computed);
+                        self.filter_object(nested, entry, &path.key(name), is_computed);
                     }
                 }
                 _ => {}
@@ -124,32 +124,36 @@ impl Withholding<'_> {
         }
     }
 
-    fn plain(&mut self, value: &mut Value, path: &Path, is_computed: bool) {
+    fn filter_plain_value(&mut self, value: &mut Value, path: &Path, is_computed: bool) {
         match value {
-            Value::String(found) if is_computed && self.flaw(found) == Some(Flaw::ControlsTerminal) => {
-                *found = text::clean_shown(found)
+            Value::String(found)
+                if is_computed && self.unsafe_reason(found) == Some(UnsafeTextError::ControlsTerminal) =>
+            {
+                *found = text::sanitize_state_string(found)
             }
-            Value::String(found) if !self.passes(found, path, is_computed) => *value = Value::Null,
-            Value::List(items) => items.iter_mut().for_each(|item| self.plain(item, path, is_computed)),
+            Value::String(found) if !self.allow_or_warn(found, path, is_computed) => *value = Value::Null,
+            Value::List(items) => items
+                .iter_mut()
+                .for_each(|item| self.filter_plain_value(item, path, is_computed)),
             Value::Map(entries) => {
-                entries.retain(|name, _| self.passes(name, path, is_computed));
+                entries.retain(|name, _| self.allow_or_warn(name, path, is_computed));
                 for (name, entry) in entries {
-                    self.plain(entry, &path.key(name), is_computed);
+                    self.filter_plain_value(entry, &path.key(name), is_computed);
                 }
             }
             _ => {}
         }
     }
 
-    fn flaw(&self, found: &str) -> Option<Flaw> {
-        let flaw = controls_terminal(found).then_some(Flaw::ControlsTerminal);
-        flaw.or_else(|| as_text(found.as_bytes()).err())
-            .filter(|_| !mentions(self.given, found))
+    fn unsafe_reason(&self, found: &str) -> Option<UnsafeTextError> {
+        let flaw = controls_terminal(found).then_some(UnsafeTextError::ControlsTerminal);
+        flaw.or_else(|| as_safe_text(found.as_bytes()).err())
+            .filter(|_| !contains_string(self.user_values, found))
     }
 
     /// Warns if the text does not pass. The warning does not quote it, since it may be a secret.
-    fn passes(&mut self, found: &str, path: &Path, is_computed: bool) -> bool {
-        let Some(flaw) = self.flaw(found).filter(|_| !is_computed) else {
+    fn allow_or_warn(&mut self, found: &str, path: &Path, is_computed: bool) -> bool {
+        let Some(flaw) = self.unsafe_reason(found).filter(|_| !is_computed) else {
             return true;
         };
         let detail = format!(
@@ -163,13 +167,13 @@ impl Withholding<'_> {
     }
 }
 
-fn mentions(value: &Value, text: &str) -> bool {
+fn contains_string(value: &Value, text: &str) -> bool {
     match value {
         Value::String(own) => own == text,
-        Value::List(items) => items.iter().any(|item| mentions(item, text)),
+        Value::List(items) => items.iter().any(|item| contains_string(item, text)),
         Value::Map(entries) => entries
             .iter()
-            .any(|(name, entry)| name == text || mentions(entry, text)),
+            .any(|(name, entry)| name == text || contains_string(entry, text)),
         _ => false,
     }
 }
@@ -192,15 +196,19 @@ mod tests {
             r"C:\bin\u001b",
             "",
         ] {
-            assert_eq!(as_text(text.as_bytes()), Ok(text));
+            assert_eq!(as_safe_text(text.as_bytes()), Ok(text));
         }
     }
 
     #[test]
     fn each_kind_of_unsafe_text_is_detected() {
-        assert_eq!(as_text(b"\xff"), Err(Flaw::NotUtf8));
+        assert_eq!(as_safe_text(b"\xff"), Err(UnsafeTextError::NotUtf8));
         for text in ["e\u{301}", "\u{212b}", &format!("q{}", "\u{301}".repeat(31))] {
-            assert_eq!(as_text(text.as_bytes()), Err(Flaw::NotNormalized), "{text:?}");
+            assert_eq!(
+                as_safe_text(text.as_bytes()),
+                Err(UnsafeTextError::NotNormalized),
+                "{text:?}"
+            );
         }
         for text in [
             "x\n\u{1b}[2K",
@@ -213,7 +221,11 @@ mod tests {
             r#"["\n\u001b[2K"] and more"#,
             r#"{"a":1} {"b":"\b"}"#,
         ] {
-            assert_eq!(as_text(text.as_bytes()), Err(Flaw::ControlsTerminal), "{text:?}");
+            assert_eq!(
+                as_safe_text(text.as_bytes()),
+                Err(UnsafeTextError::ControlsTerminal),
+                "{text:?}"
+            );
         }
     }
 
@@ -235,7 +247,7 @@ mod tests {
         };
         let config = [("json", json.into()), ("nfd", "e\u{301}".into()), (foreign, "1".into())];
         let mut found = state(vec![own.into(), foreign.into(), "a\r\n".into()], &config, foreign);
-        let warnings = withhold(&attributes, &mut found, &state(vec![own.into()], &[], ""));
+        let warnings = withhold_unsafe_strings(&attributes, &mut found, &state(vec![own.into()], &[], ""));
         let config = [("json", json.into()), ("nfd", Value::Null)];
         assert!(found == state(vec![own.into(), Value::Null, "a\r\n".into()], &config, "x\n\u{fffd}[2K"));
         let codes: Vec<_> = warnings.iter().map(|warning| warning.code).collect();

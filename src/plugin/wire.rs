@@ -9,16 +9,16 @@ use super::path::{Path, Step};
 use super::proto::tfplugin6 as pb;
 use super::proto::tfplugin6::attribute_path::step::Selector;
 use super::proto::tfplugin6::schema::object::NestingMode;
-use super::schema::{Attribute, Kind, Presence, Schema, Type};
+use super::schema::{Attribute, AttributeKind, Presence, Schema, Type};
 use super::text;
 
 #[must_use]
-pub fn schema(schema: &Schema) -> pb::Schema {
+pub fn encode_schema(schema: &Schema) -> pb::Schema {
     pb::Schema {
         version: schema.version,
         block: Some(pb::schema::Block {
             version: schema.version,
-            attributes: schema.attributes.iter().map(attribute).collect(),
+            attributes: schema.attributes.iter().map(encode_attribute).collect(),
             description: schema.description.to_owned(),
             description_kind: pb::StringKind::Markdown.into(),
             ..Default::default()
@@ -26,22 +26,22 @@ pub fn schema(schema: &Schema) -> pb::Schema {
     }
 }
 
-fn attribute(one: &Attribute) -> pb::schema::Attribute {
+fn encode_attribute(one: &Attribute) -> pb::schema::Attribute {
     let nested = |attributes: &[Attribute], nesting: NestingMode| {
         (
             Bytes::new(),
             Some(pb::schema::Object {
-                attributes: attributes.iter().map(attribute).collect(),
+                attributes: attributes.iter().map(encode_attribute).collect(),
                 nesting: nesting.into(),
             }),
         )
     };
     let (r#type, nested_type) = match &one.kind {
-        Kind::Plain(r#type) => (type_bytes(r#type), None),
-        Kind::Single(attributes) => nested(attributes, NestingMode::Single),
-        Kind::List(attributes) => nested(attributes, NestingMode::List),
-        Kind::Set(attributes) => nested(attributes, NestingMode::Set),
-        Kind::Map(attributes) => nested(attributes, NestingMode::Map),
+        AttributeKind::Plain(r#type) => (encode_type(r#type), None),
+        AttributeKind::SingleNested(attributes) => nested(attributes, NestingMode::Single),
+        AttributeKind::ListNested(attributes) => nested(attributes, NestingMode::List),
+        AttributeKind::SetNested(attributes) => nested(attributes, NestingMode::Set),
+        AttributeKind::MapNested(attributes) => nested(attributes, NestingMode::Map),
     };
     pb::schema::Attribute {
         name: one.name.to_owned(),
@@ -61,13 +61,13 @@ fn attribute(one: &Attribute) -> pb::schema::Attribute {
 
 /// The message of a resource's identity; `None` where it has none.
 #[must_use]
-pub fn identity_schema(attributes: &[Attribute]) -> Option<pb::ResourceIdentitySchema> {
+pub fn encode_identity_schema(attributes: &[Attribute]) -> Option<pb::ResourceIdentitySchema> {
     let one = |one: &Attribute| pb::resource_identity_schema::IdentityAttribute {
         name: one.name.to_owned(),
         r#type: match &one.kind {
-            Kind::Plain(r#type) => type_bytes(r#type),
+            AttributeKind::Plain(r#type) => encode_type(r#type),
             // Identities are of primitive types; Terraform refuses anything else by name.
-            _ => type_bytes(&Type::Dynamic),
+            _ => encode_type(&Type::Dynamic),
         },
         required_for_import: one.presence == Presence::Required,
         optional_for_import: one.presence != Presence::Required,
@@ -80,11 +80,11 @@ pub fn identity_schema(attributes: &[Attribute]) -> Option<pb::ResourceIdentityS
 }
 
 #[must_use]
-pub fn function(function: &dyn Function) -> pb::Function {
+pub fn encode_function(function: &dyn Function) -> pb::Function {
     let parameter = |one: &Parameter| pb::function::Parameter {
         name: one.name.to_owned(),
-        r#type: type_bytes(&one.r#type),
-        allow_unknown_values: one.may_be_unknown,
+        r#type: encode_type(&one.r#type),
+        allow_unknown_values: one.allows_unknown,
         description: one.description.to_owned(),
         description_kind: pb::StringKind::Markdown.into(),
         ..Default::default()
@@ -93,7 +93,7 @@ pub fn function(function: &dyn Function) -> pb::Function {
         parameters: function.parameters().iter().map(parameter).collect(),
         variadic_parameter: function.optional_parameter().as_ref().map(parameter),
         r#return: Some(pb::function::Return {
-            r#type: type_bytes(&function.returns()),
+            r#type: encode_type(&function.return_type()),
         }),
         summary: function.summary().to_owned(),
         description: function.description().to_owned(),
@@ -102,12 +102,12 @@ pub fn function(function: &dyn Function) -> pb::Function {
     }
 }
 
-fn type_bytes(r#type: &Type) -> Bytes {
+fn encode_type(r#type: &Type) -> Bytes {
     type_to_json(r#type).to_string().into()
 }
 
 #[must_use]
-pub fn path(path: &Path) -> pb::AttributePath {
+pub fn encode_path(path: &Path) -> pb::AttributePath {
     let step = |step: &Step| pb::attribute_path::Step {
         selector: Some(match step {
             Step::Attribute(name) => Selector::AttributeName(name.clone()),
@@ -121,15 +121,15 @@ pub fn path(path: &Path) -> pb::AttributePath {
 }
 
 /// The most diagnostics of one answer.
-const MOST: usize = 100;
+const MAX_DIAGNOSTICS: usize = 100;
 
 /// The messages of diagnostics, of text alone ([`super::text`]) and of bounded length.
 #[must_use]
-pub fn diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
+pub fn encode_diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
     let mut all: Vec<Diagnostic> = diagnostics.into_iter().collect();
-    if all.len() > MOST {
+    if all.len() > MAX_DIAGNOSTICS {
         // An error that is left out is one still: without any Terraform would go on.
-        let left: Vec<Diagnostic> = all.drain(MOST - 1..).collect();
+        let left: Vec<Diagnostic> = all.drain(MAX_DIAGNOSTICS - 1..).collect();
         let errors = left.iter().filter(|one| one.severity == Severity::Error).count();
         let summary = format!(
             "{} more messages are not shown, of which {errors} are errors",
@@ -140,21 +140,21 @@ pub fn diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
             "Correct the errors that are shown, and run Terraform again to see the remaining messages.",
         );
         let severity = if errors > 0 { Severity::Error } else { Severity::Warning };
-        let code = Some(ProtocolCode::MessagesLeftOut.into());
+        let code = Some(ProtocolCode::TooManyDiagnostics.into());
         all.push(Diagnostic { severity, code, ..more });
     }
-    all.into_iter().map(diagnostic).collect()
+    all.into_iter().map(encode_diagnostic).collect()
 }
 
 #[must_use]
-pub fn function_error(text: &str, argument: Option<i64>) -> pb::FunctionError {
+pub fn encode_function_error(text: &str, argument: Option<i64>) -> pb::FunctionError {
     pb::FunctionError {
-        text: text::lines(text),
+        text: text::sanitize_multiline(text),
         function_argument: argument,
     }
 }
 
-fn diagnostic(one: Diagnostic) -> pb::Diagnostic {
+fn encode_diagnostic(one: Diagnostic) -> pb::Diagnostic {
     let severity = match one.severity {
         Severity::Error => pb::diagnostic::Severity::Error,
         Severity::Warning => pb::diagnostic::Severity::Warning,
@@ -164,23 +164,23 @@ fn diagnostic(one: Diagnostic) -> pb::Diagnostic {
     tracing::info!(code, is_error, "diagnostic");
     let (mut detail, mut attribute) = (one.detail, None);
     if let Some(full_path) = &one.path {
-        let shown = full_path.shown();
+        let shown = full_path.truncated_for_terraform();
         if *full_path != shown && !full_path.is_named_in(&one.summary) && !full_path.is_named_in(&detail) {
             let gap = if detail.is_empty() { "" } else { "\n\n" };
             detail.push_str(&format!("{gap}This message is about the attribute {full_path}."));
         }
-        attribute = Some(path(&shown));
+        attribute = Some(encode_path(&shown));
     }
     pb::Diagnostic {
         severity: severity.into(),
-        summary: text::line(&one.summary),
-        detail: with_code(text::lines(&detail), one.code),
+        summary: text::sanitize_line(&one.summary),
+        detail: append_code(text::sanitize_multiline(&detail), one.code),
         attribute,
     }
 }
 
 /// The code is added to the bounded text, so that no truncation removes it.
-fn with_code(detail: String, code: Option<&str>) -> String {
+fn append_code(detail: String, code: Option<&str>) -> String {
     match (detail.trim_end(), code) {
         (_, None) => detail,
         ("", Some(code)) => format!("Code: {code}"),
@@ -193,13 +193,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn texts() -> impl Strategy<Value = String> {
+    fn arbitrary_strings() -> impl Strategy<Value = String> {
         prop::collection::vec(any::<char>(), 0..60).prop_map(|all| all.into_iter().collect())
     }
 
     #[test]
     fn a_message_ends_with_its_code() {
-        let detail = |one: Diagnostic| diagnostic(one).detail;
+        let detail = |one: Diagnostic| encode_diagnostic(one).detail;
         assert_eq!(detail(Diagnostic::error("Summary", "Text.\n")), "Text.\n");
         assert_eq!(
             detail(Diagnostic::warning("slow", "Summary", "Text.\n")),
@@ -212,7 +212,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_diagnostic_is_text(all in prop::collection::vec((any::<bool>(), texts(), texts(), texts()), 0..130)) {
+        fn every_diagnostic_is_sanitized(all in prop::collection::vec((any::<bool>(), arbitrary_strings(), arbitrary_strings(), arbitrary_strings()), 0..130)) {
             let given: Diagnostics = all.into_iter()
                 .map(|(error, summary, detail, key)| {
                     let one = if error { Diagnostic::error(summary, detail) } else { Diagnostic::warning("any", summary, detail) };
@@ -220,16 +220,16 @@ mod tests {
                 })
                 .collect();
             let failed = given.has_errors();
-            let messages = diagnostics(given);
-            prop_assert!(messages.len() <= MOST);
+            let messages = encode_diagnostics(given);
+            prop_assert!(messages.len() <= MAX_DIAGNOSTICS);
             let is_error = |one: &pb::Diagnostic| one.severity == i32::from(pb::diagnostic::Severity::Error);
             prop_assert_eq!(messages.iter().any(is_error), failed);
             for one in messages {
-                prop_assert!(one.summary == text::line(&one.summary) && !one.summary.contains('\n'));
-                prop_assert_eq!(&one.detail, &text::clean(&one.detail));
+                prop_assert!(one.summary == text::sanitize_line(&one.summary) && !one.summary.contains('\n'));
+                prop_assert_eq!(&one.detail, &text::replace_unprintable(&one.detail));
                 prop_assert!(!one.detail.chars().any(|character| character.is_control() && !matches!(character, '\n' | '\t')));
             }
-            let failure = function_error("a\u{1b}\nError: b", Some(1));
+            let failure = encode_function_error("a\u{1b}\nError: b", Some(1));
             prop_assert_eq!(failure.text, "a\u{fffd}\n  Error: b");
         }
     }

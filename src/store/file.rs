@@ -4,27 +4,27 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::place::Place;
+use super::destination::SnapshotDestination;
 use crate::host::platform::{create_private, create_private_folder, delete_left_over, is_written, sync_folder};
 
 /// A file that is being written. Dropped before it is kept it goes away.
-pub struct Draft {
+pub struct DraftFile {
     path: PathBuf,
     /// Locked while open, so that a run reuses a killed run's file, but never one in use.
     file: File,
     persisted: bool,
 }
 
-impl Draft {
+impl DraftFile {
     /// Begins a file in the folder of its place.
-    pub fn begin(place: &Place, cluster: &str) -> io::Result<Self> {
+    pub fn create_in_destination(place: &SnapshotDestination, cluster: &str) -> io::Result<Self> {
         let (folder, name) = match place {
-            Place::File(path) => {
+            SnapshotDestination::File(path) => {
                 let path = Path::new(path);
                 let name = path.file_name().ok_or(io::Error::from(ErrorKind::InvalidFilename))?;
                 (parent_dir(path), name.to_string_lossy().into_owned())
             }
-            Place::Folder(folder) => (folder.into(), cluster.to_owned()),
+            SnapshotDestination::Directory(folder) => (folder.into(), cluster.to_owned()),
         };
         create_private_folder(&folder)?;
         let path = folder.join(format!(".{name}.partial"));
@@ -75,7 +75,7 @@ impl Draft {
     }
 
     /// Puts it in place, as durably as the disk can.
-    pub fn keep(mut self, place: &Path) -> io::Result<()> {
+    pub fn persist(mut self, place: &Path) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.path, place)?;
         self.persisted = true;
@@ -83,7 +83,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for DraftFile {
     fn drop(&mut self) {
         if !self.persisted {
             fs::remove_file(&self.path).ok();
@@ -110,26 +110,29 @@ mod tests {
     fn a_draft_never_writes_to_a_planted_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("main.db");
-        let place = Place::File(path.display().to_string());
+        let place = SnapshotDestination::File(path.display().to_string());
         let partial = folder.path().join(".main.db.partial");
         let target = folder.path().join("target");
         fs::write(&target, "precious").unwrap();
         symlink(&target, &partial).unwrap();
-        let said = Draft::begin(&place, "main").map(drop).unwrap_err().to_string();
+        let said = DraftFile::create_in_destination(&place, "main")
+            .map(drop)
+            .unwrap_err()
+            .to_string();
         assert!(said.contains("was not created by this user"), "{said}");
         assert_eq!(fs::read(&target).unwrap(), b"precious");
         fs::remove_file(&partial).unwrap();
         fs::hard_link(&target, &partial).unwrap();
-        assert!(Draft::begin(&place, "main").is_err());
+        assert!(DraftFile::create_in_destination(&place, "main").is_err());
         assert_eq!(fs::read(&target).unwrap(), b"precious");
         fs::remove_file(&partial).unwrap();
         // One that is open elsewhere is another file than what is written.
         fs::write(&partial, "").unwrap();
         fs::set_permissions(&partial, fs::Permissions::from_mode(0o666)).unwrap();
         let mut open_elsewhere = File::open(&partial).unwrap();
-        let draft = Draft::begin(&place, "main").unwrap();
+        let draft = DraftFile::create_in_destination(&place, "main").unwrap();
         draft.writer().unwrap().write_all(b"secret").unwrap();
-        draft.keep(&path).unwrap();
+        draft.persist(&path).unwrap();
         let mut seen = String::new();
         open_elsewhere.read_to_string(&mut seen).unwrap();
         assert_eq!(seen, "");
@@ -138,7 +141,7 @@ mod tests {
         if etcd_lab::needs::root() {
             fs::write(&partial, "").unwrap();
             std::os::unix::fs::chown(&partial, Some(65534), Some(65534)).unwrap();
-            assert!(Draft::begin(&place, "main").is_err());
+            assert!(DraftFile::create_in_destination(&place, "main").is_err());
         }
     }
 
@@ -146,19 +149,22 @@ mod tests {
     fn a_file_appears_whole_or_not_at_all() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("new/main.db");
-        let place = Place::File(path.display().to_string());
-        drop(Draft::begin(&place, "main").unwrap());
+        let place = SnapshotDestination::File(path.display().to_string());
+        drop(DraftFile::create_in_destination(&place, "main").unwrap());
         assert_eq!(fs::read_dir(folder.path().join("new")).unwrap().count(), 0);
         // The leftover file of a killed run is reused.
         fs::write(folder.path().join("new/.main.db.partial"), "left over, and longer").unwrap();
-        let draft = Draft::begin(&place, "main").unwrap();
-        assert!(Draft::begin(&place, "main").is_err(), "another one writes it");
+        let draft = DraftFile::create_in_destination(&place, "main").unwrap();
+        assert!(
+            DraftFile::create_in_destination(&place, "main").is_err(),
+            "another one writes it"
+        );
         draft.writer().unwrap().write_all(b"whole").unwrap();
         assert!(!path.exists());
-        draft.keep(&path).unwrap();
+        draft.persist(&path).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"whole");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        drop(Draft::begin(&place, "main").unwrap());
+        drop(DraftFile::create_in_destination(&place, "main").unwrap());
         assert_eq!(
             fs::read(&path).unwrap(),
             b"whole",

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::bucket::Bucket;
 use self::disk::Disk;
-use super::file::Draft;
+use super::file::DraftFile;
 use crate::etcd::snapshot::encryption::{decrypt, is_encrypted};
 use crate::etcd::snapshot::{self, SnapshotError, SnapshotInfo};
 use crate::host::Secret;
@@ -22,16 +22,16 @@ pub struct Stores {
     /// `None` while the configuration is not known.
     s3: Option<Settings>,
     age_identity: Option<Secret>,
-    knows_identity: bool,
+    age_identity_is_known: bool,
     stop: CancellationToken,
 }
 
 /// A snapshot on this machine that is whole and not encrypted.
-pub struct Fetched {
+pub struct FetchedSnapshot {
     /// It may be a temporary file, which is deleted with this value.
     pub file: PathBuf,
     pub snapshot_info: SnapshotInfo,
-    _temporary: Option<Draft>,
+    _temporary_file: Option<DraftFile>,
 }
 
 impl Stores {
@@ -39,13 +39,13 @@ impl Stores {
     pub fn new(
         s3: Option<Settings>,
         age_identity: Option<Secret>,
-        knows_identity: bool,
+        age_identity_is_known: bool,
         stop: CancellationToken,
     ) -> Self {
         Self {
             s3,
             age_identity,
-            knows_identity,
+            age_identity_is_known,
             stop,
         }
     }
@@ -54,12 +54,12 @@ impl Stores {
     pub fn can_fetch(&self, file: &str) -> bool {
         let store = self.for_path(file);
         let may_be_encrypted = !store.is_local() || is_encrypted(file.as_ref());
-        store.is_configured() && (self.knows_identity || !may_be_encrypted)
+        store.is_configured() && (self.age_identity_is_known || !may_be_encrypted)
     }
 
     /// The store of a file or folder.
     pub fn for_path(&self, path: &str) -> Box<dyn Store> {
-        match Location::is_meant(path) {
+        match Location::is_url(path) {
             true => Box::new(Bucket {
                 settings: self.s3.clone(),
                 stop: self.stop.clone(),
@@ -72,27 +72,28 @@ impl Stores {
     ///
     /// # Errors
     /// If it can't be read, or is damaged.
-    pub async fn fetch(&self, file: &str) -> Result<Fetched, SnapshotError> {
+    pub async fn fetch(&self, file: &str) -> Result<FetchedSnapshot, SnapshotError> {
         let unreadable = |source| SnapshotError::Read {
             path: file.to_owned(),
             source,
         };
-        let mut temporary = self.for_path(file).fetch(file).await.map_err(unreadable)?;
-        let mut local = temporary.as_ref().map_or(file.as_ref(), Draft::path).to_owned();
+        let mut temporary = self.for_path(file).download_if_remote(file).await.map_err(unreadable)?;
+        let mut local = temporary.as_ref().map_or(file.as_ref(), DraftFile::path).to_owned();
         if is_encrypted(&local) {
             let identity = self.age_identity.clone();
-            let plain = Draft::converted_from(&local, move |from, into| decrypt(from, into, identity.as_ref())).await;
+            let plain =
+                DraftFile::converted_from(&local, move |from, into| decrypt(from, into, identity.as_ref())).await;
             let plain = plain.map_err(|error| unreadable(std::io::Error::other(error)))?;
             local = temporary.insert(plain).path().to_owned();
         }
         let path = local.clone();
         let facts = tokio::task::spawn_blocking(move || snapshot::read(&path)).await;
-        Ok(Fetched {
+        Ok(FetchedSnapshot {
             snapshot_info: facts
                 .map_err(|error| unreadable(error.into()))?
                 .map_err(|error| error.about(file))?,
             file: local,
-            _temporary: temporary,
+            _temporary_file: temporary,
         })
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use terraform_provider_etcd::plugin::block::Provider;
-use terraform_provider_etcd::plugin::field::DEEPEST;
-use terraform_provider_etcd::plugin::schema::{Attribute, Kind, Presence, Type};
+use terraform_provider_etcd::plugin::field::MAX_DEPTH;
+use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, Presence, Type};
 use terraform_provider_etcd::provider;
 
 use super::{read, root};
@@ -28,11 +28,11 @@ pub(super) fn type_label(r#type: &Type) -> String {
 
 fn label(attribute: &Attribute) -> String {
     let mut label = match &attribute.kind {
-        Kind::Plain(r#type) => type_label(r#type),
-        Kind::Single(_) => "Attributes".to_owned(),
-        Kind::List(_) => "Attributes List".to_owned(),
-        Kind::Set(_) => "Attributes Set".to_owned(),
-        Kind::Map(_) => "Attributes Map".to_owned(),
+        AttributeKind::Plain(r#type) => type_label(r#type),
+        AttributeKind::SingleNested(_) => "Attributes".to_owned(),
+        AttributeKind::ListNested(_) => "Attributes List".to_owned(),
+        AttributeKind::SetNested(_) => "Attributes Set".to_owned(),
+        AttributeKind::MapNested(_) => "Attributes Map".to_owned(),
     };
     if attribute.sensitive {
         label.push_str(", Sensitive");
@@ -64,8 +64,11 @@ fn home(page: &str, attribute: &Attribute) -> Option<(&'static str, &'static str
 
 fn nested(attribute: &Attribute) -> Option<&[Attribute]> {
     match &attribute.kind {
-        Kind::Plain(_) => None,
-        Kind::Single(nested) | Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested) => Some(nested),
+        AttributeKind::Plain(_) => None,
+        AttributeKind::SingleNested(nested)
+        | AttributeKind::ListNested(nested)
+        | AttributeKind::SetNested(nested)
+        | AttributeKind::MapNested(nested) => Some(nested),
     }
 }
 
@@ -201,15 +204,17 @@ fn regenerated(page: &str, text: &str, attributes: &[Attribute]) -> String {
 /// The most names in a field. The elements of a collection begin their own fields.
 fn depth(attributes: &[Attribute], around: usize) -> usize {
     let each = attributes.iter().map(|one| match &one.kind {
-        Kind::Plain(_) => 0,
-        Kind::Single(nested) => depth(nested, around + 1),
-        Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested) => depth(nested, 0),
+        AttributeKind::Plain(_) => 0,
+        AttributeKind::SingleNested(nested) => depth(nested, around + 1),
+        AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested) | AttributeKind::MapNested(nested) => {
+            depth(nested, 0)
+        }
     });
     each.fold(around + 1, usize::max)
 }
 
 fn assert_documented(page: &str, attributes: &[Attribute]) {
-    assert!(depth(attributes, 0) <= DEEPEST, "{page}: raise DEEPEST");
+    assert!(depth(attributes, 0) <= MAX_DEPTH, "{page}: raise DEEPEST");
     let mut listing = Listing::new();
     list_schema_attributes(page, "", attributes, &mut listing);
     let updated = regenerated(page, &read(page), attributes);
@@ -251,11 +256,11 @@ fn pages_list_exactly_what_the_schemas_have() {
         let page = format!("docs/actions/{}.md", short(one.name()));
         assert_documented(&page, &one.schema().attributes);
     }
-    for one in provider.ephemerals() {
+    for one in provider.ephemeral_resources() {
         let page = format!("docs/ephemeral-resources/{}.md", short(one.name()));
         assert_documented(&page, &one.schema().attributes);
     }
-    for one in provider.lists() {
+    for one in provider.list_resources() {
         let page = format!("docs/list-resources/{}.md", short(one.name()));
         assert_documented(&page, &one.schema().attributes);
     }

@@ -82,7 +82,7 @@ pub(crate) fn known_hosts(data: &[u8]) {
     let names = [lookup_name("a1.example.com", 22), lookup_name("fd00::1", 2222)];
     for line in text.lines() {
         if let Some(entry) = Entry::parse(line, "known_hosts:1".into()) {
-            let _ = names.iter().any(|name| entry.is_about(name));
+            let _ = names.iter().any(|name| entry.applies_to_host(name));
         }
     }
     let _ = (Identity::from_public_key(&text), Identity::from_private_key(&text));
@@ -115,15 +115,15 @@ pub(crate) fn framing(data: &[u8]) {
         return;
     };
     let frame = Frame::new(1);
-    let (mut stdout, mut stderr) = (frame.stream(1 << 16), frame.stream(1 << 16));
+    let (mut stdout, mut stderr) = (frame.stream_parser(1 << 16), frame.stream_parser(1 << 16));
     for piece in data.chunks(usize::from(*length).max(1)) {
-        if stdout.take(piece).is_err() || stderr.take(piece).is_err() {
+        if stdout.feed(piece).is_err() || stderr.feed(piece).is_err() {
             return;
         }
     }
-    if let Some(output) = Frame::output(frame.mark(), &stdout, &stderr) {
+    if let Some(output) = Frame::complete_output(frame.report_prefix(), &stdout, &stderr) {
         let _ = (
-            output.fault(),
+            output.parse_error(),
             output.value("a"),
             output.values("b").count(),
             output.last_lines(),

@@ -9,7 +9,7 @@ use terraform_provider_etcd::plugin::proto::tfplugin6::{
     validate_ephemeral_resource_config, validate_list_resource_config, validate_provider_config,
     validate_resource_config,
 };
-use terraform_provider_etcd::plugin::schema::{Attribute, Kind, Presence, Schema, Type};
+use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, Presence, Schema, Type};
 use terraform_provider_etcd::plugin::value::{Number, Value};
 use terraform_provider_etcd::provider::provider;
 
@@ -50,7 +50,7 @@ pub(crate) fn blocks() -> Vec<Block> {
     );
     all.extend(
         provider
-            .ephemerals()
+            .ephemeral_resources()
             .iter()
             .map(|one| block(What::Ephemeral, one.name(), one.schema())),
     );
@@ -62,7 +62,7 @@ pub(crate) fn blocks() -> Vec<Block> {
     );
     all.extend(
         provider
-            .lists()
+            .list_resources()
             .iter()
             .map(|one| block(What::List, one.name(), one.schema())),
     );
@@ -78,9 +78,9 @@ pub(crate) fn leaves(attributes: &[Attribute], of: &Type) -> Vec<Vec<&'static st
     let mut all = Vec::new();
     for one in attributes.iter().filter(|one| one.presence != Presence::Computed) {
         match &one.kind {
-            Kind::Plain(own) if own == of => all.push(vec![one.name]),
+            AttributeKind::Plain(own) if own == of => all.push(vec![one.name]),
             // Users don't write the attributes in `cluster` by hand.
-            Kind::Single(nested) if one.name != "cluster" => {
+            AttributeKind::SingleNested(nested) if one.name != "cluster" => {
                 all.extend(
                     leaves(nested, of)
                         .into_iter()
@@ -101,7 +101,7 @@ pub(crate) fn with(attributes: &[Attribute], way: &[&str], value: impl Into<Valu
 fn with_value(attributes: &[Attribute], way: &[&str], given: &Value) -> Value {
     let entries = attributes.iter().map(|one| {
         let value = match (&one.kind, way) {
-            (Kind::Single(nested), [name, rest @ ..]) if *name == one.name && !rest.is_empty() => {
+            (AttributeKind::SingleNested(nested), [name, rest @ ..]) if *name == one.name && !rest.is_empty() => {
                 with_value(nested, rest, given)
             }
             (_, [name]) if *name == one.name => given.clone(),

@@ -2,13 +2,13 @@
 
 use async_trait::async_trait;
 use terraform_provider_etcd::plugin::block::{
-    Action, ApplyRequest, ApplyResponse, Context, DataResponse, DataSource, Deferral, Ephemeral, Function,
-    FunctionError, ImportRequest, ImportResponse, List, Parameter, PlanRequest, PlanResponse, Provider, ReadRequest,
-    ReadResponse, Resource,
+    Action, ApplyRequest, ApplyResponse, Context, DataSource, DataSourceResponse, Deferral, EphemeralResource,
+    Function, FunctionError, ImportRequest, ImportResponse, ListResource, Parameter, PlanRequest, PlanResponse,
+    Provider, ReadRequest, ReadResponse, Resource,
 };
 use terraform_provider_etcd::plugin::diagnostics::{Diagnostic, Diagnostics};
 use terraform_provider_etcd::plugin::path::Path;
-use terraform_provider_etcd::plugin::schema::{Attribute, Kind, Schema, Type};
+use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, Schema, Type};
 use terraform_provider_etcd::plugin::value::Value;
 
 use crate::passing::{Pass, Shake, Shelf};
@@ -19,8 +19,8 @@ pub(crate) struct FakeProvider {
     data_sources: Vec<Box<dyn DataSource>>,
     functions: Vec<Box<dyn Function>>,
     actions: Vec<Box<dyn Action>>,
-    ephemerals: Vec<Box<dyn Ephemeral>>,
-    lists: Vec<Box<dyn List>>,
+    ephemerals: Vec<Box<dyn EphemeralResource>>,
+    lists: Vec<Box<dyn ListResource>>,
 }
 
 impl FakeProvider {
@@ -78,11 +78,11 @@ impl Provider for FakeProvider {
         &self.actions
     }
 
-    fn ephemerals(&self) -> &[Box<dyn Ephemeral>] {
+    fn ephemeral_resources(&self) -> &[Box<dyn EphemeralResource>] {
         &self.ephemerals
     }
 
-    fn lists(&self) -> &[Box<dyn List>] {
+    fn list_resources(&self) -> &[Box<dyn ListResource>] {
         &self.lists
     }
 }
@@ -111,31 +111,31 @@ pub(crate) fn schema() -> Schema {
                 vec![
                     Attribute::string("level").default("low"),
                     Attribute::string("token").write_only(),
-                    Attribute::string("stamp").computed().use_state(),
+                    Attribute::string("stamp").computed().use_state_for_unknown(),
                 ],
             ),
             Attribute::new(
                 "ports",
-                Kind::List(vec![
+                AttributeKind::ListNested(vec![
                     Attribute::number("number").required(),
                     Attribute::bool("open").default(true),
                 ]),
             ),
             Attribute::new(
                 "servers",
-                Kind::Map(vec![
+                AttributeKind::MapNested(vec![
                     Attribute::string("address").required().requires_replace(),
                     Attribute::number("serial").computed(),
                 ]),
             ),
             Attribute {
-                kind: Kind::Set(vec![
+                kind: AttributeKind::SetNested(vec![
                     Attribute::string("key").required(),
                     Attribute::string("value").default("none"),
                 ]),
                 ..Attribute::string("tags")
             },
-            Attribute::string("id").computed().use_state(),
+            Attribute::string("id").computed().use_state_for_unknown(),
             Attribute::number("revision").computed(),
         ],
     }
@@ -151,12 +151,12 @@ impl Resource for FakeResource {
         schema()
     }
 
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         vec![Attribute::string("name").required()]
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        match config.at(&["settings", "level"]).as_str() {
+        match config.at_path(&["settings", "level"]).as_str() {
             Some("wrong") => {
                 let path = Path::from_attribute("settings").attribute("level");
                 Diagnostic::error("Wrong level", "There is no such level.")
@@ -176,7 +176,7 @@ impl Resource for FakeResource {
         }
     }
 
-    fn defers(&self, request: &PlanRequest) -> Option<Deferral> {
+    fn deferral(&self, request: &PlanRequest) -> Option<Deferral> {
         let later = request.config.entry("note").as_str() == Some("later");
         later.then_some(Deferral::PrerequisiteAbsent)
     }
@@ -293,7 +293,7 @@ impl Resource for FakeResource {
         }
     }
 
-    fn upgrade(&self, version: i64, mut state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
+    fn upgrade_state(&self, version: i64, mut state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
         if version == 0 {
             return Err(Diagnostic::error("Too old", "Make it anew."));
         }
@@ -364,7 +364,7 @@ impl DataSource for Count {
         }
     }
 
-    async fn read(&self, context: &Context, mut config: Value) -> DataResponse {
+    async fn read(&self, context: &Context, mut config: Value) -> DataSourceResponse {
         let mut diagnostics = Diagnostics::new();
         match config.entry("of").as_str() {
             Some("panic") => panic!("too many to count"),
@@ -374,7 +374,7 @@ impl DataSource for Count {
         }
         let unknown = config.entry("of").as_str() == Some("stars");
         config.set_entry("count", if unknown { Value::Unknown } else { 7.into() });
-        DataResponse {
+        DataSourceResponse {
             state: config,
             diagnostics,
         }
@@ -401,11 +401,11 @@ impl Function for Half {
             name: "number",
             r#type: Type::Number,
             description: "An even number.",
-            may_be_unknown: false,
+            allows_unknown: false,
         }]
     }
 
-    fn returns(&self) -> Type {
+    fn return_type(&self) -> Type {
         Type::Number
     }
 
@@ -415,7 +415,7 @@ impl Function for Half {
             Some(number) if number % 2 == 0 => Ok((number / 2).into()),
             _ => Err(FunctionError {
                 message: "it must be even".into(),
-                argument: Some(0),
+                argument_index: Some(0),
             }),
         }
     }

@@ -7,31 +7,36 @@ use terraform_provider_etcd::plugin::block::{
 };
 use terraform_provider_etcd::plugin::diagnostics::Diagnostics;
 use terraform_provider_etcd::plugin::path::Path;
-use terraform_provider_etcd::plugin::schema::{Attribute, Kind, Remembered, Schema};
+use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, RememberedSpec, Schema};
 use terraform_provider_etcd::plugin::value::Value;
 
 pub(crate) const TENANT: &str = "houses_tenant";
 
 pub(crate) fn schema() -> Schema {
-    let next = Remembered {
-        title: "name",
-        revision: "place_revision",
-        carried: "place_carried",
-        incidental: "weather",
+    let next = RememberedSpec {
+        title_attribute: "name",
+        revision_attribute: "place_revision",
+        carry_over_attribute: "place_carried",
+        change_ignored_attribute: "weather",
     };
     let place = vec![
         Attribute::string("name").required().requires_replace(),
-        Attribute::new("rooms", Kind::Map(vec![Attribute::number("size").default(1)])),
+        Attribute::new(
+            "rooms",
+            AttributeKind::MapNested(vec![Attribute::number("size").default(1)]),
+        ),
         Attribute::string("key").write_only().sensitive(),
     ];
     Schema {
         version: 0,
         description: "A tenant.",
         attributes: vec![
-            Attribute::object("place", place).required().remembered(next),
+            Attribute::object("place", place)
+                .required()
+                .remembered_in_private_state(next),
             Attribute::string("note"),
-            Attribute::string("seen").computed().use_state(),
-            Attribute::string("place_revision").computed().use_state(),
+            Attribute::string("seen").computed().use_state_for_unknown(),
+            Attribute::string("place_revision").computed().use_state_for_unknown(),
             Attribute::string("place_carried").computed().sensitive(),
         ],
     }
@@ -67,8 +72,11 @@ impl Provider for Houses {
 pub(crate) struct Tenant;
 
 fn name(block: &Value) -> String {
-    let name = block.at(&["place", "name"]).as_str().expect("a place");
-    let rooms = block.at(&["place", "rooms"]).as_map().map_or(0, |rooms| rooms.len());
+    let name = block.at_path(&["place", "name"]).as_str().expect("a place");
+    let rooms = block
+        .at_path(&["place", "rooms"])
+        .as_map()
+        .map_or(0, |rooms| rooms.len());
     format!("{name} with {rooms}")
 }
 
@@ -90,11 +98,11 @@ impl Resource for Tenant {
     fn schema(&self) -> Schema {
         schema()
     }
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         vec![Attribute::string("name").required()]
     }
     fn identity_from_state(&self, state: &Value) -> Value {
-        Value::object([("name", state.at(&["place", "name"]).clone())])
+        Value::object([("name", state.at_path(&["place", "name"]).clone())])
     }
     async fn read(&self, _: &Context, request: ReadRequest) -> ReadResponse {
         name(&request.state);
@@ -120,7 +128,7 @@ impl Resource for Tenant {
         }
     }
     async fn create(&self, _: &Context, request: ApplyRequest) -> ApplyResponse {
-        assert_eq!(request.config.at(&["place", "key"]), &"hush".into());
+        assert_eq!(request.config.at_path(&["place", "key"]), &"hush".into());
         done(request.planned, &request.private, b'c')
     }
     async fn update(&self, _: &Context, request: ApplyRequest) -> ApplyResponse {

@@ -222,8 +222,8 @@ async fn unknown_block_types_are_reported() {
 
 #[tokio::test]
 async fn messages_may_be_larger_than_usual() {
-    let mut client = client().await.max_decoding_message_size(server::LARGEST_MESSAGE);
-    client = client.max_encoding_message_size(server::LARGEST_MESSAGE);
+    let mut client = client().await.max_decoding_message_size(server::MAX_MESSAGE_BYTES);
+    client = client.max_encoding_message_size(server::MAX_MESSAGE_BYTES);
     let large = resource_value([("name", "one".into()), ("note", "x".repeat(8 << 20).into())]);
     let answer = create(&mut client, &large).await;
     assert_eq!(answer.diagnostics, []);

@@ -4,7 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use terraform_provider_etcd::plugin::block::{
-    Action, Context, Deferral, Ephemeral, Findings, List, ListRequest, ListResult, Opened, Progress, Renewed,
+    Action, Context, Deferral, EphemeralResource, ListRequest, ListResource, ListResult, ListResultSender,
+    OpenResponse, ProgressReporter, RenewResponse,
 };
 use terraform_provider_etcd::plugin::diagnostics::{Diagnostic, Diagnostics};
 use terraform_provider_etcd::plugin::path::Path;
@@ -46,7 +47,7 @@ impl Action for Shake {
         }
     }
 
-    fn defers(&self, config: &Value) -> Option<Deferral> {
+    fn deferral(&self, config: &Value) -> Option<Deferral> {
         config
             .entry("thing")
             .is_unknown()
@@ -62,7 +63,7 @@ impl Action for Shake {
         }
     }
 
-    async fn invoke(&self, context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+    async fn invoke(&self, context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics {
         let thing = config.entry("thing").as_str().unwrap_or_default().to_owned();
         for time in 1..=config.entry("times").as_i64().unwrap_or_default() {
             progress.report(format!("{thing} is shaken, {time}"));
@@ -100,7 +101,7 @@ pub(crate) fn pass_schema() -> Schema {
 }
 
 #[async_trait]
-impl Ephemeral for Pass {
+impl EphemeralResource for Pass {
     fn name(&self) -> &'static str {
         "things_pass"
     }
@@ -118,28 +119,28 @@ impl Ephemeral for Pass {
         }
     }
 
-    fn defers(&self, config: &Value) -> Option<Deferral> {
+    fn deferral(&self, config: &Value) -> Option<Deferral> {
         let later = config.entry("holder").as_str() == Some("later");
         later.then_some(Deferral::PrerequisiteAbsent)
     }
 
-    async fn open(&self, _: &Context, mut config: Value) -> Opened {
+    async fn open(&self, _: &Context, mut config: Value) -> OpenResponse {
         if config.entry("holder").as_str() == Some("stranger") {
             return Diagnostics::from(Diagnostic::error("Strangers get none", "Introduce yourself.")).into();
         }
         config.set_entry("code", "open-sesame");
-        Opened {
+        OpenResponse {
             result: config,
             private: b"pass-1".to_vec(),
             renew_at: Some(UNIX_EPOCH + Duration::from_millis(1_500)),
-            ..Opened::default()
+            ..OpenResponse::default()
         }
     }
 
-    async fn renew(&self, _: &Context, private: Vec<u8>) -> Renewed {
-        Renewed {
+    async fn renew(&self, _: &Context, private: Vec<u8>) -> RenewResponse {
+        RenewResponse {
             private: [private, b"+".to_vec()].concat(),
-            ..Renewed::default()
+            ..RenewResponse::default()
         }
     }
 
@@ -163,7 +164,7 @@ pub(crate) fn shelf_schema() -> Schema {
 }
 
 #[async_trait]
-impl List for Shelf {
+impl ListResource for Shelf {
     fn name(&self) -> &'static str {
         "things_thing"
     }
@@ -181,7 +182,7 @@ impl List for Shelf {
         }
     }
 
-    async fn list(&self, _: &Context, request: ListRequest, findings: &Findings) -> Diagnostics {
+    async fn list(&self, _: &Context, request: ListRequest, findings: &ListResultSender) -> Diagnostics {
         let shelf = request.config.entry("shelf").as_str().unwrap_or_default();
         let there = request.config.entry("things").as_i64().unwrap_or_default();
         for number in (1..=there).take(request.limit.unwrap_or(usize::MAX)) {
@@ -191,10 +192,10 @@ impl List for Shelf {
                 ("size", 5.into()),
                 ("id", "found".into()),
             ]);
-            findings.add(ListResult {
+            findings.send(ListResult {
                 identity: Value::object([("name", name.as_str().into())]),
                 display_name: format!("Thing {name}"),
-                resource: request.with_resource.then_some(resource),
+                resource_state: request.includes_resource_state.then_some(resource),
                 ..ListResult::default()
             });
         }

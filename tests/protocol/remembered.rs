@@ -202,7 +202,7 @@ async fn a_life_with_either_terraform() {
         assert_eq!(terraform.state.entry("seen"), &"main with 1".into());
         let revision = terraform.state.entry("place_revision").clone();
         assert!(revision.as_str().is_some_and(|text| text.starts_with("main, 1 room, ")));
-        assert_eq!(terraform.state.at(&["place", "key"]), &Value::Null);
+        assert_eq!(terraform.state.at_path(&["place", "key"]), &Value::Null);
 
         let mut terraform = terraform.again().await;
         terraform.nothing_to_do(&first).await;
@@ -383,7 +383,7 @@ async fn an_import_is_remembered_and_has_a_configuration() {
         .unwrap()
         .into_inner();
     let generated = value(answer.config.as_ref());
-    assert_eq!(generated.at(&["place", "name"]), &"main".into());
+    assert_eq!(generated.at_path(&["place", "name"]), &"main".into());
     assert!(generated.entry("place_revision").is_null());
 }
 

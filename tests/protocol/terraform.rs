@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::Arc;
 
-use terraform_provider_etcd::plugin::handshake::Listen;
+use terraform_provider_etcd::plugin::handshake::ListenConfig;
 use terraform_provider_etcd::plugin::listener::Listener;
 use terraform_provider_etcd::plugin::server;
 use terraform_provider_etcd::plugin::service::Service;
@@ -46,12 +46,12 @@ impl Workspace {
             return None;
         }
         let folder = tempfile::tempdir().unwrap();
-        let listen = Listen::Unix {
+        let listen = ListenConfig::Unix {
             directory: Some(folder.path().into()),
             group: None,
         };
         let listener = Listener::bind(&listen).await.unwrap();
-        let reattach = listener.address().reattach(source, std::process::id());
+        let reattach = listener.address().reattach_config(source, std::process::id());
         let ending = CancellationToken::new();
         tokio::spawn(server::run(service, listener.connections(None), ending.clone()));
         Some(Self {

@@ -31,7 +31,7 @@ fn data_schema() -> Schema {
 
 fn tunnel_schema() -> Schema {
     let provider = provider();
-    let tunnel = provider.ephemerals().iter().find(|one| one.name() == TUNNEL);
+    let tunnel = provider.ephemeral_resources().iter().find(|one| one.name() == TUNNEL);
     tunnel.unwrap().schema()
 }
 
@@ -168,7 +168,7 @@ async fn a_refresh_keeps_the_state_until_the_configuration_is_known() {
     let resources = provider();
     let cluster_block = resources.resources().iter().find(|one| one.name() == "etcd_cluster");
     let schema = cluster_block.unwrap().schema();
-    let mut server = cluster().at(&["servers", "a1"]).clone();
+    let mut server = cluster().at_path(&["servers", "a1"]).clone();
     server.set_entry("peer_port", 2380);
     server.set_entry("client_port", 2379);
     let state = encoded(

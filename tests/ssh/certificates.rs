@@ -37,7 +37,7 @@ async fn outcome_with(further: &str, kind: &str, options: &str, known: &str) -> 
         .replace(" SIGNED", &format!(" {}", read("host.pub")));
     std::fs::write(&file, lines).expect("written");
     let mut target = server.target();
-    target.host_keys = HostKeyPolicy::AcceptNew {
+    target.host_key_policy = HostKeyPolicy::AcceptNew {
         known_hosts: vec![file.clone()],
         pinned: None,
     };
@@ -45,10 +45,10 @@ async fn outcome_with(further: &str, kind: &str, options: &str, known: &str) -> 
         .await
         .map_err(|error| error.to_string())?
         .host_key()
-        .line();
+        .to_openssh_line();
     // The plain key is pinned, so a renewed certificate is no change.
     assert!(read("host.pub").starts_with(&shown));
-    target.host_keys = HostKeyPolicy::Strict {
+    target.host_key_policy = HostKeyPolicy::Strict {
         known_hosts: vec![file],
         pinned: Some(shown),
     };
@@ -98,7 +98,7 @@ async fn the_error_for_a_host_without_a_certificate_explains_pinning() {
             format!("]:{} {key}\nWith `ssh.host_key_checking = \"accept_new", server.port),
         ),
     ] {
-        target.host_keys = HostKeyPolicy::Strict {
+        target.host_key_policy = HostKeyPolicy::Strict {
             known_hosts: vec![server.known_hosts(known)],
             pinned: None,
         };

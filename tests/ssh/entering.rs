@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use terraform_provider_etcd::host::{
-    ConnectError, ConnectOptions, Credential, HostKeyPolicy, RootError, RunError, Script, Secret, Sudo, UploadOutcome,
+    BecomeRootError, ConnectError, ConnectOptions, Credential, HostKeyPolicy, RunError, Script, Secret, Sudo,
+    UploadOutcome,
 };
 
 use crate::sshd::{
@@ -16,7 +17,7 @@ async fn host_keys() {
     let server = Sshd::start("");
     let mut target = server.target();
     // Unknown: the key is shown, and accepted by another policy.
-    target.host_keys = HostKeyPolicy::Strict {
+    target.host_key_policy = HostKeyPolicy::Strict {
         known_hosts: vec![server.path("not-there")],
         pinned: None,
     };
@@ -25,7 +26,7 @@ async fn host_keys() {
         matches!(&error, ConnectError::HostKeyUnknown { presented_key, .. } if presented_key.fingerprint() == server.fingerprint("ed25519")),
         "{error}"
     );
-    target.host_keys = HostKeyPolicy::AcceptNew {
+    target.host_key_policy = HostKeyPolicy::AcceptNew {
         known_hosts: Vec::new(),
         pinned: None,
     };
@@ -42,7 +43,7 @@ async fn host_keys() {
             pinned: Some(other.host_key_line("ecdsa")),
         },
     ] {
-        target.host_keys = policy;
+        target.host_key_policy = policy;
         let started = Instant::now();
         let error = hosts()
             .connect(
@@ -62,18 +63,18 @@ async fn host_keys() {
     }
     // In a hashed file, where only the key that the server wouldn't show by itself is known.
     for kind in ["ed25519", "ecdsa"] {
-        target.host_keys = HostKeyPolicy::Strict {
+        target.host_key_policy = HostKeyPolicy::Strict {
             known_hosts: vec![hashed_known_hosts(&server, kind)],
             pinned: None,
         };
         assert_eq!(
-            connect(&target).await.expect("known").host_key().line(),
+            connect(&target).await.expect("known").host_key().to_openssh_line(),
             server.host_key_line(kind)
         );
     }
     let line = format!("@revoked * {}\n", server.host_key_line("ed25519"));
     std::fs::write(server.path("known_hosts"), line).expect("written");
-    target.host_keys = HostKeyPolicy::AcceptNew {
+    target.host_key_policy = HostKeyPolicy::AcceptNew {
         known_hosts: vec![server.path("known_hosts")],
         pinned: None,
     };
@@ -91,9 +92,9 @@ async fn credentials() {
     target.credentials = vec![
         other.user_key(),
         Credential::Agent {
-            first: Vec::new(),
+            preferred_keys: Vec::new(),
             socket: Some(server.path("no-agent")),
-            only: None,
+            allowed_keys: None,
         },
     ];
     let error = connect(&target).await.expect_err("refused").to_string();
@@ -170,21 +171,21 @@ async fn becoming_root() {
     let noexec = User::create("noexec", "USER ALL=(ALL) NOPASSWD: NOEXEC: ALL\n");
     let some = User::create("some", "USER ALL=(ALL) NOPASSWD: /usr/bin/id\n");
     let tty = User::create("tty", "USER ALL=(ALL) NOPASSWD: ALL\nDefaults:USER requiretty\n");
-    let with = |password: Option<&str>| Sudo::Yes {
+    let with = |password: Option<&str>| Sudo::Enabled {
         password: password.map(Secret::from),
     };
     let cases = [
         (&free, with(None), None),
         (&free, with(Some(PASSWORD)), None),
-        (&free, Sudo::No, Some(RootError::NotRoot)),
+        (&free, Sudo::Disabled, Some(BecomeRootError::SudoDisabled)),
         (&asked, with(Some(PASSWORD)), None),
-        (&asked, with(None), Some(RootError::SudoPasswordNeeded)),
-        (&asked, with(Some("wrong")), Some(RootError::SudoPasswordWrong)),
-        (&none, with(None), Some(RootError::SudoPasswordNeeded)),
-        (&some, with(None), Some(RootError::OnlySomeCommands)),
-        (&noexec, with(None), Some(RootError::NoExec)),
-        (&noexec, with(Some(PASSWORD)), Some(RootError::NoExec)),
-        (&tty, with(None), Some(RootError::NeedsTerminal)),
+        (&asked, with(None), Some(BecomeRootError::SudoPasswordNeeded)),
+        (&asked, with(Some("wrong")), Some(BecomeRootError::SudoPasswordWrong)),
+        (&none, with(None), Some(BecomeRootError::SudoPasswordNeeded)),
+        (&some, with(None), Some(BecomeRootError::SudoLimitedToSomeCommands)),
+        (&noexec, with(None), Some(BecomeRootError::SudoNoExec)),
+        (&noexec, with(Some(PASSWORD)), Some(BecomeRootError::SudoNoExec)),
+        (&tty, with(None), Some(BecomeRootError::SudoNeedsTerminal)),
     ];
     for (user, sudo, expected) in cases {
         let mut target = server.target();
@@ -206,9 +207,9 @@ async fn becoming_root() {
                     host.upload(&upload).await.expect("sent"),
                     UploadOutcome::Sent { bytes: 100_000 }
                 );
-                std::fs::remove_file(&upload.to).expect("there");
+                std::fs::remove_file(&upload.remote_path).expect("there");
             }
-            (Err(RunError::Root { source, .. }), Some(expected)) => assert_eq!(&source, expected),
+            (Err(RunError::BecomeRoot { source, .. }), Some(expected)) => assert_eq!(&source, expected),
             (result, expected) => panic!("{:?}: {result:?} instead of {expected:?}", target.sudo),
         }
         assert!(started.elapsed() < Duration::from_secs(30), "it hung");
@@ -224,8 +225,8 @@ async fn becoming_root() {
     assert!(
         matches!(
             &result,
-            Err(RunError::Root {
-                source: RootError::NoSudoRights { .. },
+            Err(RunError::BecomeRoot {
+                source: BecomeRootError::NoSudoRights { .. },
                 ..
             })
         ),
@@ -253,7 +254,7 @@ async fn waiting_for_a_machine() {
     let port = free_port();
     let first = Sshd::on_port(port, "");
     let mut target = first.target();
-    target.host_keys = HostKeyPolicy::AcceptNew {
+    target.host_key_policy = HostKeyPolicy::AcceptNew {
         known_hosts: Vec::new(),
         pinned: None,
     };
@@ -301,9 +302,9 @@ async fn an_agent_with_a_certificate() {
             let folder = tempfile::tempdir().expect("a folder");
             let agent = Agent::start(folder.path(), std::slice::from_ref(&key));
             target.credentials = vec![Credential::Agent {
-                first: Vec::new(),
+                preferred_keys: Vec::new(),
                 socket: Some(agent.socket.clone()),
-                only: None,
+                allowed_keys: None,
             }];
             let connected = connect(&target).await;
             // libssh2 does not bring RSA's across.
@@ -326,7 +327,7 @@ async fn a_key_and_a_password_together() {
     let mut target = server.target();
     target.user.clone_from(&user.name);
     let error = connect(&target).await.expect_err("a password is missing");
-    assert!(!error.may_pass(), "{error}");
+    assert!(!error.is_retryable(), "{error}");
     let error = error.to_string();
     assert!(
         error.contains("private key: accepted") && error.contains("accepts: password"),
@@ -344,9 +345,9 @@ async fn a_login_that_ends_after_too_many_keys_counts_as_refused() {
     let _agent = Agent::start(server.folder.path(), &keys);
     let mut target = server.target();
     target.credentials = vec![Credential::Agent {
-        first: Vec::new(),
+        preferred_keys: Vec::new(),
         socket: Some(server.path("agent")),
-        only: None,
+        allowed_keys: None,
     }];
     let error = connect(&target).await.expect_err("no key fits");
     assert!(
@@ -366,7 +367,7 @@ async fn a_bastion_that_leads_nowhere_is_named() {
     target.bastion = Some(Box::new(closed.target()));
     let error = connect(&target).await.expect_err("no way");
     assert!(
-        matches!(error, ConnectError::BastionProhibits { .. }) && !error.is_refusal(),
+        matches!(error, ConnectError::BastionForbidsForwarding { .. }) && !error.is_refusal(),
         "{error}"
     );
 

@@ -58,7 +58,7 @@ async fn run_line_owned(host: Host, line: String) -> String {
 async fn scripts_run_in_order_and_failures_are_reported() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
-    assert_eq!(host.host_key().line(), server.host_key_line("ed25519"));
+    assert_eq!(host.host_key().to_openssh_line(), server.host_key_line("ed25519"));
     assert_eq!(host.host_key().fingerprint(), server.fingerprint("ed25519"));
     assert_eq!(run_line(&host, "echo one; id -u; pwd; umask").await, "one\n0\n/\n0077");
     assert_eq!(run_line(&host, "a=left; echo $a").await, "left");
@@ -107,8 +107,8 @@ fn upload_of(server: &Sshd, name: &str, bytes: &[u8]) -> Upload {
     use sha2::Digest as _;
     let sha256 = format!("{:x}", sha2::Sha256::digest(bytes));
     Upload {
-        from: server.path(name),
-        to: format!("/tmp/etcd-test-{}-{}", std::process::id(), server.port),
+        local_path: server.path(name),
+        remote_path: format!("/tmp/etcd-test-{}-{}", std::process::id(), server.port),
         mode: 0o755,
         sha256,
         skip_if_present: true,
@@ -127,7 +127,10 @@ async fn an_upload_needs_no_second_session() {
         host.upload(&upload).await.expect("sent"),
         UploadOutcome::Sent { bytes: 4 }
     );
-    assert_eq!(run_line(&host, &format!("cat {0}; rm {0}", upload.to)).await, "text");
+    assert_eq!(
+        run_line(&host, &format!("cat {0}; rm {0}", upload.remote_path)).await,
+        "text"
+    );
 }
 
 #[tokio::test]
@@ -145,7 +148,7 @@ async fn uploads() {
     eprintln!("30 MB in {:?}", started.elapsed());
     assert_eq!(sent.expect("sent"), UploadOutcome::Sent { bytes: 30_000_000 });
     assert_eq!(said.expect("it runs").stdout, "hello\n");
-    assert!(std::fs::read(&upload.to).expect("there") == bytes);
+    assert!(std::fs::read(&upload.remote_path).expect("there") == bytes);
     assert_eq!(host.upload(&upload).await.expect("seen"), UploadOutcome::AlreadyPresent);
     let wrong = Upload {
         sha256: "00".repeat(32),
@@ -153,12 +156,12 @@ async fn uploads() {
     };
     let error = host.upload(&wrong).await.expect_err("other bytes");
     assert!(
-        matches!(&error, UploadError::Checksum { actual, .. } if *actual == upload.sha256),
+        matches!(&error, UploadError::ChecksumMismatch { actual, .. } if *actual == upload.sha256),
         "{error}"
     );
-    assert!(std::fs::read(&upload.to).expect("still there") == bytes);
+    assert!(std::fs::read(&upload.remote_path).expect("still there") == bytes);
     let nowhere = Upload {
-        to: "/nowhere/at/all".to_owned(),
+        remote_path: "/nowhere/at/all".to_owned(),
         skip_if_present: false,
         ..upload.clone()
     };
@@ -167,7 +170,7 @@ async fn uploads() {
         error.contains("/nowhere/at/all") && error.contains("exit code"),
         "{error}"
     );
-    std::fs::remove_file(&upload.to).expect("there");
+    std::fs::remove_file(&upload.remote_path).expect("there");
 }
 
 #[tokio::test]
@@ -202,7 +205,7 @@ async fn over_bastions() {
     let error = connect(&dead).await.expect_err("nobody listens");
     assert!(matches!(error, ConnectError::BastionRefused { .. }), "{error}");
     let wrong = Target {
-        host_keys: server.pinned(),
+        host_key_policy: server.pinned(),
         ..bastion
     };
     let error = connect(&Target {
@@ -345,8 +348,8 @@ async fn processor_time_of_waiting() {
         let (mut stream, _) = listener.accept().await.expect("accepted");
         while stream.write_all(&[0; 65536]).await.is_ok() {}
     });
-    let flooded = host.tcp("127.0.0.1", port).await.expect("a tunnel");
-    let silent = host.tcp("127.0.0.1", server.port).await.expect("a tunnel");
+    let flooded = host.open_tunnel("127.0.0.1", port).await.expect("a tunnel");
+    let silent = host.open_tunnel("127.0.0.1", server.port).await.expect("a tunnel");
     tokio::time::sleep(Duration::from_secs(1)).await;
     let before = processor_ticks();
     assert_eq!(run_line(&host, "sleep 2; echo slept").await, "slept");
@@ -379,13 +382,13 @@ async fn the_last_descriptors() {
         taken.push(file);
     }
     let error = host
-        .tcp("127.0.0.1", server.port)
+        .open_tunnel("127.0.0.1", server.port)
         .await
         .expect_err("none is left")
         .to_string();
     assert!(error.contains("Too many open files"), "{error}");
     taken.truncate(taken.len() - 2);
-    let mut tunnel = host.tcp("127.0.0.1", server.port).await.expect("two are left");
+    let mut tunnel = host.open_tunnel("127.0.0.1", server.port).await.expect("two are left");
     let mut version = [0; 4];
     tunnel.read_exact(&mut version).await.expect("it greets");
     assert_eq!(&version, b"SSH-");
@@ -398,7 +401,7 @@ async fn a_quiet_peer_is_kept_however_often_it_is_asked() {
     let server = Sshd::start("");
     for keep_alive in [1, 400, 999, 1001, 2500, u64::MAX] {
         let target = Target {
-            keep_alive: Duration::from_millis(keep_alive),
+            keep_alive_interval: Duration::from_millis(keep_alive),
             ..server.target()
         };
         let host = connect(&target).await.expect("connected");
@@ -413,7 +416,7 @@ async fn a_quiet_peer_is_kept_however_often_it_is_asked() {
 async fn a_silent_peer_is_found() {
     let server = Sshd::start("");
     let target = Target {
-        keep_alive: Duration::from_secs(2),
+        keep_alive_interval: Duration::from_secs(2),
         ..server.target()
     };
     let host = connect(&target).await.expect("connected");

@@ -40,7 +40,7 @@ async fn a_server_with_old_methods_alone_is_refused_with_what_it_offers() {
             let error = hosts().connect(&target, options).await.expect_err(configuration);
             let text = error.to_string();
             assert!(
-                matches!(error, ConnectError::NothingInCommon { .. }) && !text.contains('\n'),
+                matches!(error, ConnectError::NoCommonAlgorithm { .. }) && !text.contains('\n'),
                 "{configuration}: {text}"
             );
             let said = format!("no {kind} in common: the server offers {offered}");

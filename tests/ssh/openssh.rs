@@ -99,7 +99,7 @@ fn accept_new_applies_only_to_the_bastion_next_to_the_server() {
     let jump = target.bastion.expect("a bastion");
     let outer = jump.bastion.expect("another one before it");
     let believes_any = |keys: &HostKeyPolicy| matches!(keys, HostKeyPolicy::AcceptNew { .. });
-    assert!(believes_any(&jump.host_keys) && !believes_any(&outer.host_keys));
+    assert!(believes_any(&jump.host_key_policy) && !believes_any(&outer.host_key_policy));
 }
 
 #[tokio::test]
@@ -121,10 +121,13 @@ async fn a_program_carries_the_connection() {
     let error = connect(&configuration.target("broken").expect("understood")).await;
     let error = error.expect_err("it ends");
     let words = "its ProxyCommand exited: the session has expired, log in again";
-    assert!(error.may_pass() && error.to_string().contains(words), "{error}");
+    assert!(error.is_retryable() && error.to_string().contains(words), "{error}");
     let error = connect(&configuration.target("missing").expect("understood")).await;
     let error = error.expect_err("there is no program");
-    assert!(!error.may_pass() && error.to_string().contains("/not/there"), "{error}");
+    assert!(
+        !error.is_retryable() && error.to_string().contains("/not/there"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -228,6 +231,6 @@ async fn a_mistake_on_this_machine_is_not_tried_again() {
             .target(&SshOverrides::default(), "127.0.0.1", Pins::default())
             .expect("understood");
         let error = connect(&target).await.expect_err(file);
-        assert!(!error.may_pass() && error.to_string().contains(words), "{error}");
+        assert!(!error.is_retryable() && error.to_string().contains(words), "{error}");
     }
 }

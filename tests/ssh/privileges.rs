@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
 use terraform_provider_etcd::host::Sudo;
-use terraform_provider_etcd::host::framing::{Frame, Input, root_command};
+use terraform_provider_etcd::host::framing::{Frame, ScriptStdin, root_shell_command};
 
 /// The root shell's answer under these rules for doas, in a mount namespace that hides sudo.
 fn root_shell_output(rules: &str) -> Output {
@@ -16,13 +16,13 @@ fn root_shell_output(rules: &str) -> Output {
     let mut shell = Command::new("unshare")
         .args(["--mount", "--propagation", "private", "sh", "-euc", hidden])
         .arg(&file)
-        .arg(root_command(&Sudo::Yes { password: None }))
+        .arg(root_shell_command(&Sudo::Enabled { password: None }))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .expect("unshare runs");
-    let script = Frame::new(7).encode("id -u", Input::Nothing);
+    let script = Frame::new(7).encode("id -u", ScriptStdin::Empty);
     let mut stdin = shell.stdin.take().expect("piped");
     // A shell that ended takes nothing.
     let _ = stdin.write_all(&[b"\n".as_slice(), &script].concat());

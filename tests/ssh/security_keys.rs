@@ -51,7 +51,7 @@ async fn a_security_key_in_an_agent_logs_in() {
     let server = Sshd::start("");
     std::fs::write(
         server.path("authorized_keys"),
-        HostKey::from_blob(&device().1).expect("a key").line(),
+        HostKey::from_blob(&device().1).expect("a key").to_openssh_line(),
     )
     .expect("written");
     let agent = UnixListener::bind(server.path("agent")).expect("a socket");
@@ -62,9 +62,9 @@ async fn a_security_key_in_an_agent_logs_in() {
     });
     let mut target = server.target();
     target.credentials = vec![Credential::Agent {
-        first: Vec::new(),
+        preferred_keys: Vec::new(),
         socket: Some(server.path("agent")),
-        only: None,
+        allowed_keys: None,
     }];
     assert_eq!(
         run_line(&connect(&target).await.expect("connected"), "id -u").await,

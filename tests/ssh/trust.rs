@@ -11,13 +11,13 @@ const DEBUG: &str = "LogLevel DEBUG1";
 
 fn with(target: &Target, known_hosts: PathBuf, pinned: Option<String>, accept_new: bool) -> Target {
     let known_hosts = vec![known_hosts];
-    let host_keys = if accept_new {
+    let host_key_policy = if accept_new {
         HostKeyPolicy::AcceptNew { known_hosts, pinned }
     } else {
         HostKeyPolicy::Strict { known_hosts, pinned }
     };
     Target {
-        host_keys,
+        host_key_policy,
         ..target.clone()
     }
 }
@@ -46,7 +46,7 @@ async fn a_revoked_key_is_never_accepted() {
             let target = with(&server.target(), known_hosts.clone(), pinned, accept_new);
             let error = connect(&target).await.expect_err(lines);
             assert!(
-                matches!(&error, ConnectError::HostKeyRevoked { known_from, .. } if known_from.contains("known_hosts:")),
+                matches!(&error, ConnectError::HostKeyRevoked { revoking_line, .. } if revoking_line.contains("known_hosts:")),
                 "{lines}: {error}"
             );
         }
@@ -112,7 +112,7 @@ async fn a_line_that_may_revoke_and_cannot_be_read_is_an_error() {
             let error = connect(&target).await.expect_err(lines);
             let place = format!("{}:2", known_hosts.display());
             assert!(
-                matches!(&error, ConnectError::HostKeySource { detail, .. } if detail.contains(&place)),
+                matches!(&error, ConnectError::HostKeySourceUnreadable { detail, .. } if detail.contains(&place)),
                 "{lines}: {error}"
             );
         }
@@ -126,7 +126,7 @@ async fn a_line_that_may_revoke_and_cannot_be_read_is_an_error() {
         false,
     );
     let error = connect(&target).await.expect_err("a folder");
-    assert!(matches!(error, ConnectError::HostKeySource { .. }), "{error}");
+    assert!(matches!(error, ConnectError::HostKeySourceUnreadable { .. }), "{error}");
 }
 
 #[tokio::test]
@@ -155,19 +155,23 @@ async fn unusable_known_hosts_lines_are_reported_where_they_matter() {
         let host = connect(&with(&server.target(), known_hosts.clone(), None, true))
             .await
             .expect("accept_new");
-        let told: Vec<&str> = host.unused_lines().collect();
+        let told: Vec<&str> = host.unusable_known_hosts_lines().collect();
         assert!(told.len() == 1 && told[0].contains(reason), "{told:?}");
         let pinned = Some(server.host_key_line("ed25519"));
         let host = connect(&with(&server.target(), known_hosts, pinned, true))
             .await
             .expect("pinned");
-        assert_eq!(host.unused_lines().count(), 0, "it makes no difference");
+        assert_eq!(host.unusable_known_hosts_lines().count(), 0, "it makes no difference");
     }
     let others = server.known_hosts("@cert-authority *.example.org KEY\n192.0.2.1 nonsense");
     let host = connect(&with(&server.target(), others, None, true))
         .await
         .expect("accept_new");
-    assert_eq!(host.unused_lines().count(), 0, "they are about other machines");
+    assert_eq!(
+        host.unusable_known_hosts_lines().count(),
+        0,
+        "they are about other machines"
+    );
 }
 
 #[tokio::test]
@@ -182,13 +186,13 @@ async fn nothing_is_offered_to_a_machine_that_is_not_believed() {
         // Of another type than the one that the machine shows by itself.
         other.host_key_line("ecdsa"),
     ] {
-        target.host_keys = HostKeyPolicy::AcceptNew {
+        target.host_key_policy = HostKeyPolicy::AcceptNew {
             known_hosts: Vec::new(),
             pinned: Some(key.clone()),
         };
         let error = connect(&target).await.expect_err("another key");
         assert!(matches!(error, ConnectError::HostKeyChanged { .. }), "{error}");
-        wrong.host_keys = target.host_keys.clone();
+        wrong.host_key_policy = target.host_key_policy.clone();
         let through = Target {
             bastion: Some(Box::new(wrong.clone())),
             ..server.target()
@@ -212,9 +216,9 @@ async fn only_the_named_key_of_an_agent_is_offered() {
     let agent = Agent::start(server.folder.path(), &keys);
     let mut target = server.target();
     let only = |name: &str| Credential::Agent {
-        first: Vec::new(),
+        preferred_keys: Vec::new(),
         socket: Some(agent.socket.clone()),
-        only: Some(vec![
+        allowed_keys: Some(vec![
             Identity::from_public_key(&server.read(&format!("{name}.pub"))).expect("a key"),
         ]),
     };
@@ -239,9 +243,9 @@ async fn only_the_named_key_of_an_agent_is_offered() {
     assert!(!server.has_logged(&[&fingerprint("private")]), "private was offered");
     // Without a name, all are.
     target.credentials = vec![Credential::Agent {
-        first: Vec::new(),
+        preferred_keys: Vec::new(),
         socket: Some(agent.socket.clone()),
-        only: None,
+        allowed_keys: None,
     }];
     connect(&target).await.expect("one of them is right");
     assert!(server.has_logged(&[&fingerprint("private")]), "{}", server.read("log"));

@@ -37,7 +37,7 @@ async fn tunnels_and_scripts_at_once() {
     let host = connect(&server.target()).await.expect("connected");
     let port = serve(echo).await;
     let back_and_forth = async |size: usize, seed: u8| {
-        let (mut from, mut to) = split(host.tcp("127.0.0.1", port).await.expect("a tunnel"));
+        let (mut from, mut to) = split(host.open_tunnel("127.0.0.1", port).await.expect("a tunnel"));
         let bytes: Vec<u8> = (0..size)
             .map(|number| (number as u8).wrapping_mul(31).wrapping_add(seed))
             .collect();
@@ -64,7 +64,10 @@ async fn tunnels_and_scripts_at_once() {
         scripts
     );
     eprintln!("2 × 20 MB there and back in {:?}", started.elapsed());
-    let error = host.tcp("127.0.0.1", free_port()).await.expect_err("nobody listens");
+    let error = host
+        .open_tunnel("127.0.0.1", free_port())
+        .await
+        .expect_err("nobody listens");
     assert!(matches!(error, TunnelError::Refused { .. }), "{error}");
     assert_eq!(run_line(&host, "echo alive").await, "alive");
 }
@@ -82,7 +85,7 @@ async fn connections_go_without_forwarding() {
     })
     .await;
     let there_and_back = async |seed: u8| {
-        let (mut from, mut to) = split(host.tcp("127.0.0.1", port).await.expect("a connection"));
+        let (mut from, mut to) = split(host.open_tunnel("127.0.0.1", port).await.expect("a connection"));
         let bytes: Vec<u8> = (0..1_000_000)
             .map(|number: u32| (number as u8).wrapping_mul(seed))
             .collect();
@@ -94,7 +97,10 @@ async fn connections_go_without_forwarding() {
     };
     tokio::join!(there_and_back(3), there_and_back(7));
     there_and_back(11).await;
-    let error = host.tcp("127.0.0.1", free_port()).await.expect_err("nobody listens");
+    let error = host
+        .open_tunnel("127.0.0.1", free_port())
+        .await
+        .expect_err("nobody listens");
     assert!(error.to_string().contains("refused"), "{error}");
 }
 
@@ -107,7 +113,7 @@ async fn connections_without_forwarding_outnumber_the_sessions() {
     assert_eq!(run_line(&host, "echo first").await, "first");
     let mut connections = Vec::new();
     for _ in 0..9 {
-        connections.push(host.tcp("127.0.0.1", port).await.expect("a connection"));
+        connections.push(host.open_tunnel("127.0.0.1", port).await.expect("a connection"));
     }
     for connection in &mut connections {
         connection.write_all(b"?").await.expect("sent");
@@ -123,9 +129,9 @@ async fn many_commands_start_at_once() {
     let host = connect(&server.target()).await.expect("connected");
     let port = serve(echo).await;
     // The first one tells that the server forwards nothing.
-    drop(host.tcp("127.0.0.1", port).await.expect("a connection"));
+    drop(host.open_tunnel("127.0.0.1", port).await.expect("a connection"));
     let there_and_back = async || {
-        let mut connection = host.tcp("127.0.0.1", port).await.expect("a connection");
+        let mut connection = host.open_tunnel("127.0.0.1", port).await.expect("a connection");
         connection.write_all(b"?").await.expect("sent");
         assert_eq!(connection.read_u8().await.expect("an answer"), b'?');
     };
@@ -141,7 +147,7 @@ async fn received_tunnel_data_is_delivered_without_delay() {
     let host = connect(&server.target()).await.expect("connected");
     let port = serve(echo).await;
     let tunnel = || async {
-        let opened = tokio::time::timeout(Duration::from_secs(5), host.tcp("127.0.0.1", port)).await;
+        let opened = tokio::time::timeout(Duration::from_secs(5), host.open_tunnel("127.0.0.1", port)).await;
         opened.expect("opened in time").expect("a tunnel")
     };
     let mut talking = tunnel().await;

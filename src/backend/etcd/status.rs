@@ -36,7 +36,7 @@ use crate::host::{ClockOffset, Fragment, Output, Script, ServiceState, hosts_fil
 const REJECTED_WITHIN: Duration = Duration::from_secs(600);
 /// How long a question that needs a quorum may take.
 const QUORUM_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const OBSERVE_SCRIPT: Fragment = Fragment::steps(
+const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("status/look.sh"),
     &[CONFIG_VALUE, certificates::SCRIPT, LEND, ports::SCRIPT],
 );
@@ -167,7 +167,7 @@ pub(crate) struct ServerStatus {
 impl ServerStatus {
     /// Whether the member's service is active.
     pub(crate) fn is_active(&self) -> bool {
-        ServiceState::named(Some(self.service.as_str())).is_active()
+        ServiceState::from_active_state(Some(self.service.as_str())).is_active()
     }
 }
 
@@ -325,7 +325,7 @@ fn script(topology: &Topology) -> Script {
         .include(certificates::SCRIPT)
         .include(LEND)
         .include(ports::SCRIPT);
-    round_trips::append(hosts_file::with_marks(script, cluster).line(hosts_file::REPORT_BLOCK_SCRIPT))
+    round_trips::append(hosts_file::with_block_marks(script, cluster).line(hosts_file::REPORT_BLOCK_SCRIPT))
 }
 
 pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received: SystemTime) -> ServerStatus {
@@ -337,14 +337,15 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
             .collect::<Vec<_>>()
     };
     let names = topology.servers_by_stable_name();
-    let lines = hosts_file::Line::all(output).filter_map(|line| Some((names.get(line.member)?.to_string(), line)));
-    let lines: BTreeMap<String, hosts_file::Line<'_>> = lines.collect();
+    let lines = hosts_file::BlockEntry::parse_all(output)
+        .filter_map(|line| Some((names.get(line.member_host_name)?.to_string(), line)));
+    let lines: BTreeMap<String, hosts_file::BlockEntry<'_>> = lines.collect();
     let addresses = lines
         .iter()
         .map(|(server, line)| (server.clone(), line.address.to_owned()));
     let changing = lines
         .iter()
-        .filter_map(|(server, line)| Some((server.clone(), line.name?.to_owned())));
+        .filter_map(|(server, line)| Some((server.clone(), line.dns_name?.to_owned())));
     let packets = output.values("packets").filter_map(|line| {
         let (peer, counts) = line.split_once(' ')?;
         let (sent, lost) = counts.split_once(' ')?;
@@ -359,7 +360,10 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
         })
     });
     ServerStatus {
-        service: ServiceState::main_unit(output).name().unwrap_or_default().to_owned(),
+        service: ServiceState::main_unit(output)
+            .active_state()
+            .unwrap_or_default()
+            .to_owned(),
         certificates: certificates::read(output),
         lent: Lent::from_output(output),
         clock: ClockOffset::from_two_readings(output, received),

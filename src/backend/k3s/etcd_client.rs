@@ -37,7 +37,7 @@ async fn lent(host: &Host) -> Option<(TlsMaterial, bool)> {
         .set("folder", format!("{DATA}/server/tls/etcd"))
         .line("for file in server-ca.crt client.crt client.key; do tell_file \"$file\" \"$folder/$file\"; done");
     let output = host.run_checked(&script).await.ok()?;
-    let text = |file| output.text(file).map(str::to_owned);
+    let text = |file| output.multiline_value(file).map(str::to_owned);
     let tls = TlsMaterial {
         ca_pem: text("server-ca.crt")?,
         cert_pem: text("client.crt")?,

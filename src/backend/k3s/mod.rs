@@ -8,10 +8,10 @@ pub(crate) mod server;
 pub mod unit;
 
 use crate::etcd::program;
-use crate::host::{Fragment, MOUNTS};
+use crate::host::{Fragment, MOUNT_FUNCTIONS};
 
 const INSTALLED: Fragment = Fragment::functions(include_str!("installed.sh"), &[]);
-const REMOVE: Fragment = Fragment::functions(include_str!("remove.sh"), &[MOUNTS, INSTALLED]);
+const REMOVE: Fragment = Fragment::functions(include_str!("remove.sh"), &[MOUNT_FUNCTIONS, INSTALLED]);
 const PROGRAM: Fragment = Fragment::functions(include_str!("program.sh"), &[program::SCRIPT]);
 
 /// The folder for a cluster's files on its servers.

@@ -16,9 +16,9 @@ use crate::fleet::servers::each::Each;
 use crate::fleet::servers::server_location;
 use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount, remote_text};
 
-const OBSERVE: Fragment = Fragment::steps(
+const OBSERVE: Fragment = Fragment::commands(
     include_str!("observe.sh"),
-    &[missing_mount::SCRIPT, HAS_LOG, AWAIT_START, TOKEN, PROBES],
+    &[missing_mount::SHELL_FUNCTIONS, HAS_LOG, AWAIT_START, TOKEN, PROBES],
 );
 
 #[derive(Clone, Debug, Default)]
@@ -86,17 +86,19 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         (false, Some("removed")) => DatastoreState::RemovedMemberData,
         (false, Some(other)) => DatastoreState::OtherDatastore(other.to_owned()),
     };
-    let rules = output.text("rules").filter(|_| output.value("in-force").is_some());
+    let rules = output
+        .multiline_value("rules")
+        .filter(|_| output.value("in-force").is_some());
     // The update that writes the rules writes the ID too.
     let rules = rules.filter(|_| output.value("id").is_some());
     Observation {
         holding: ServerContents {
             cluster_id: output.value("id").map(str::to_owned),
-            cluster_name: remote_text::name(output.value("name").unwrap_or_default()),
+            cluster_name: remote_text::sanitize_name(output.value("name").unwrap_or_default()),
             has_bootstrap_permit: output.value("permit").is_some(),
             has_bootstrapped_marker: output.value("founded").is_some_and(|id| id == cluster.id())
                 || output.value("founded-damaged").is_some(),
-            unmounted_mount_point: missing_mount::read(output).filter(|_| cluster.datastore.is_none()),
+            unmounted_mount_point: missing_mount::parse(output).filter(|_| cluster.datastore.is_none()),
             data,
             is_running: !ServiceState::main_unit(output).is_stopped(),
             foreign_installation: output.value("foreign").map(str::to_owned),
@@ -114,15 +116,15 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         no_fib: output.value("no-fib").is_some(),
         had_agent_token: output.value("had-agent-token").is_some(),
         aside: output.values("aside").map(str::to_owned).collect(),
-        options: output.text("options").map(str::to_owned),
-        peer_ca_pem: output.text("peer-authority").map(str::to_owned),
+        options: output.multiline_value("options").map(str::to_owned),
+        peer_ca_pem: output.multiline_value("peer-authority").map(str::to_owned),
         resting: output.value("resting").is_some(),
         left_running: output.value("object").is_some_and(was_left_running),
-        stopped: output.values("stopped").map(remote_text::name).collect(),
+        stopped: output.values("stopped").map(remote_text::sanitize_name).collect(),
         keys_due: output.value("link-keys-due").is_some(),
         address_blocked: false,
         reconnect: ObservedReconnect::read(output),
-        machine: server_location::machine(output, |name| Some(remote_text::name(name))),
+        machine: server_location::machine(output, |name| Some(remote_text::sanitize_name(name))),
     }
 }
 

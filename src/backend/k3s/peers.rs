@@ -8,11 +8,11 @@ use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::tokens::{ServerTokenState, TokenFingerprint};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
-use crate::host::{Fragment, Output, PRIVILEGE, Script, remote_text};
+use crate::host::{Fragment, Output, PRIVILEGE_FUNCTIONS, Script, remote_text};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
-const PEERS: Fragment = Fragment::steps(include_str!("peers.sh"), &[PROGRAM]);
-const DELETE: Fragment = Fragment::steps(include_str!("delete.sh"), &[PRIVILEGE]);
+const PEERS: Fragment = Fragment::commands(include_str!("peers.sh"), &[PROGRAM]);
+const DELETE: Fragment = Fragment::commands(include_str!("delete.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// Asks all servers. Those that are not reached are left out.
 pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTreeMap<String, ServerTokenState> {
@@ -28,10 +28,10 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
         |_, host| async move { host.run_checked(script).await },
     );
     let peer = |output: Output| ServerTokenState {
-        running_k3s_version: output.value("version").map(remote_text::one_line),
-        configured_token: output.text("given").map(TokenFingerprint::from_token),
-        previous_configured_token: output.text("former").map(TokenFingerprint::from_token),
-        token_stored_by_k3s: output.text("stored").map(TokenFingerprint::from_token),
+        running_k3s_version: output.value("version").map(remote_text::to_single_line),
+        configured_token: output.multiline_value("given").map(TokenFingerprint::from_token),
+        previous_configured_token: output.multiline_value("former").map(TokenFingerprint::from_token),
+        token_stored_by_k3s: output.multiline_value("stored").map(TokenFingerprint::from_token),
         stored_after_configured: output.value("stored-later").is_some(),
         has_encryption_file: output.value("encryption-file").is_some(),
     };

@@ -6,9 +6,9 @@ use crate::core::topology::{AddressTranslation, ClusterName, ServerName};
 use crate::etcd::reconnect;
 use crate::etcd::unit::REFUSED_STATUS;
 use crate::etcd::wal::HAS_LOG;
-use crate::host::sandbox::{Sandbox, Writes};
-use crate::host::unit::{FIREWALLS, FOLDER, NETWORK, Restart, Started, Unit, unit_path};
-use crate::host::{DISK, FileSpec, PRIVILEGE, by_hand};
+use crate::host::sandbox::{Sandbox, WritablePaths};
+use crate::host::unit::{FIREWALL_UNITS, NETWORK_ONLINE_TARGET, RestartPolicy, StartedWhen, UNIT_DIR, Unit, unit_path};
+use crate::host::{DISK_SYNC_FUNCTIONS, FileSpec, PRIVILEGE_FUNCTIONS, manual_commands};
 
 /// The name of the unit that puts the translation into place, without its ending.
 pub fn name(cluster: &str) -> String {
@@ -28,7 +28,7 @@ fn fill_placeholders(text: &str, cluster: &ClusterName, table: &str) -> String {
 pub fn guard(cluster: &str) -> String {
     let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
     format!(
-        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{DISK}{PRIVILEGE}{HAS_LOG}{INSTALLED}{TRUST}{guard}"
+        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{HAS_LOG}{INSTALLED}{TRUST}{guard}"
     )
 }
 
@@ -38,25 +38,25 @@ fn translation_units(cluster: &str, service: &str) -> [String; 3] {
     let description = format!("Addresses of the etcd of k3s cluster {cluster}");
     let sandbox = Sandbox {
         capabilities: "CAP_NET_ADMIN",
-        writes: Writes::Runtime,
-        sockets: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
+        writable_paths: WritablePaths::RunDir,
+        address_families: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
         ..Sandbox::default()
     };
     // SELinux denies a sandboxed service the change of domain that /bin/sh has, and logs that at each run.
-    let up = Unit::service(&description, Started::Finished)
-        .after(&[FIREWALLS])
+    let up = Unit::service(&description, StartedWhen::Finished)
+        .after(&[FIREWALL_UNITS])
         .before(service)
-        .stays_active()
-        .run(format!("/usr/bin/env sh {etc}/translation up"))
-        .reload(format!("/usr/bin/env sh {etc}/translation up"))
+        .remain_after_exit()
+        .exec_start(format!("/usr/bin/env sh {etc}/translation up"))
+        .exec_reload(format!("/usr/bin/env sh {etc}/translation up"))
         .sandbox(&sandbox)
-        .at_boot();
-    let check = Unit::service(&description, Started::Finished)
-        .run(format!("/usr/bin/env sh {etc}/translation check"))
-        .quiet()
+        .start_at_boot();
+    let check = Unit::service(&description, StartedWhen::Finished)
+        .exec_start(format!("/usr/bin/env sh {etc}/translation check"))
+        .without_start_stop_logs()
         .sandbox(&sandbox);
-    let timer = Unit::timer(&description).repeats("5s", "5s").accuracy("1s");
-    [up, check, timer].map(|unit| unit.short_header().to_string())
+    let timer = Unit::timer(&description).repeat_with_delay("5s", "5s").accuracy("1s");
+    [up, check, timer].map(|unit| unit.with_short_header().to_string())
 }
 
 /// One server's translation: its rules and address, and the units that restore them at boot or after removal.
@@ -88,19 +88,19 @@ pub fn translation(
 
 /// The command that takes away by hand what the provider made on a server, except the data. A reboot takes away the rest.
 pub fn manual_cleanup_command(cluster: &str) -> String {
-    let (etc, unit, units) = (directory(cluster), name(cluster), FOLDER);
+    let (etc, unit, units) = (directory(cluster), name(cluster), UNIT_DIR);
     let table = ClusterName::parse(cluster)
         .map(|name| nft_table_name(&name))
         .unwrap_or_default();
-    let stop = by_hand::disable(&format!("k3s {unit}-check.timer {unit}"));
+    let stop = manual_commands::disable(&format!("k3s {unit}-check.timer {unit}"));
     let instance = instance(cluster);
     format!(
         "{stop}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
          {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.*token*; {}; {}; {}; {} && nft delete table ip {table}",
-        by_hand::remove(&[reconnect::unit_name(&instance)]),
+        manual_commands::remove(&[reconnect::unit_name(&instance)]),
         reconnect::remove_by_hand(&instance),
         crate::etcd::manual_cleanup::links(&instance),
-        by_hand::RELOAD
+        manual_commands::DAEMON_RELOAD
     )
 }
 
@@ -109,21 +109,21 @@ pub fn k3s(cluster: &str, translated: bool) -> String {
     let etc = directory(cluster);
     let translation = format!("{}.service", name(cluster));
     let needs: &[&str] = if translated {
-        &[NETWORK, &translation]
+        &[NETWORK_ONLINE_TARGET, &translation]
     } else {
-        &[NETWORK]
+        &[NETWORK_ONLINE_TARGET]
     };
-    Unit::service(format!("k3s server of cluster {cluster}"), Started::Ready)
-        .short_header()
+    Unit::service(format!("k3s server of cluster {cluster}"), StartedWhen::NotifiedReady)
+        .with_short_header()
         .documentation("https://docs.k3s.io")
         .after(needs)
         .wants(needs)
-        .run(format!("/bin/sh {etc}/guard"))
-        .runs_containers()
+        .exec_start(format!("/bin/sh {etc}/guard"))
+        .as_container_runtime()
         .start_timeout("0")
-        .restart(Restart::Always, "5s")
-        .gives_up_on(REFUSED_STATUS)
-        .at_boot()
+        .restart(RestartPolicy::Always, "5s")
+        .no_restart_on_exit_status(REFUSED_STATUS)
+        .start_at_boot()
         .to_string()
 }
 

@@ -19,7 +19,7 @@ pub fn remove(cluster: &str, kind: &str, name: &str) -> String {
 
 /// A message is cleaned, and a command with a cleaned name would remove something else.
 fn argument(name: &str) -> String {
-    match text::line(name) == name {
+    match text::sanitize_line(name) == name {
         true => quote(name),
         false => format!("\"$(echo {} | base64 -d)\"", STANDARD.encode(name)),
     }

@@ -10,9 +10,9 @@ use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::field::Field;
-use crate::plugin::schema::{Attribute, Kind};
+use crate::plugin::schema::{Attribute, AttributeKind};
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::{Flaw, as_text};
+use crate::plugin::verbatim::{UnsafeTextError, as_safe_text};
 
 /// The attributes of the identity. They include a name if a cluster can have several such resources.
 pub fn identity(name: Option<&'static str>) -> Vec<Attribute> {
@@ -59,9 +59,13 @@ async fn imported_state(
     // Terraform would normalize the name, and then manage another key, user or role.
     if let Some(name) = name
         .as_ref()
-        .filter(|name| as_text(name.as_bytes()) == Err(Flaw::NotNormalized))
+        .filter(|name| as_safe_text(name.as_bytes()) == Err(UnsafeTextError::NotNormalized))
     {
-        let refusal = name_not_text(name.as_bytes(), Flaw::NotNormalized, "Manage it with etcdctl");
+        let refusal = name_not_text(
+            name.as_bytes(),
+            UnsafeTextError::NotNormalized,
+            "Manage it with etcdctl",
+        );
         return Err(failure(&format!("{what} can't be imported"), &refusal.into()).into());
     }
     let found = find(connections, &given).await?;
@@ -79,7 +83,7 @@ async fn imported_state(
 /// Keeps the parts of a value that the attribute's schema has.
 fn known_to(attribute: &Attribute, value: &Value) -> Value {
     match (&attribute.kind, value) {
-        (Kind::Single(nested), Value::Map(_)) => {
+        (AttributeKind::SingleNested(nested), Value::Map(_)) => {
             let entries = nested
                 .iter()
                 .map(|one| (one.name.to_owned(), known_to(one, value.entry(one.name))));

@@ -25,7 +25,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::host::Secret;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::{Value, from_value};
-use crate::plugin::verbatim::Flaw;
+use crate::plugin::verbatim::UnsafeTextError;
 use objects::AccessEntity;
 pub use planning::{known, plan, plan_destroy};
 pub use responses::{deleted, failure, looked, unread};
@@ -74,7 +74,7 @@ impl AccessError {
 }
 
 /// Refuses a name that can't be given to Terraform.
-pub fn name_not_text(name: &[u8], flaw: Flaw, advice: &'static str) -> AccessRefusal {
+pub fn name_not_text(name: &[u8], flaw: UnsafeTextError, advice: &'static str) -> AccessRefusal {
     AccessRefusal::UnrepresentableName {
         name: name.escape_ascii().to_string().chars().take(200).collect(),
         reason: flaw.to_string(),

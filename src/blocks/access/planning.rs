@@ -29,7 +29,7 @@ pub fn known(planned: &Value) -> Value {
 fn resource_id(block: &Value) -> Value {
     match (block.known(AUTH.cluster().name()), name_or_key(block)) {
         (None, _) | (_, Value::Unknown) => Value::Unknown,
-        (Some(cluster), Value::String(name)) => text::id(&format!("{cluster}/{name}")).into(),
+        (Some(cluster), Value::String(name)) => text::sanitize_id(&format!("{cluster}/{name}")).into(),
         (Some(cluster), _) => cluster.into(),
     }
 }

@@ -187,7 +187,7 @@ pub fn unread(what: &str, error: &AccessError) -> Diagnostic {
 
 /// An error with the code and the text of its cause.
 pub fn failure(summary: &str, error: &AccessError) -> Diagnostic {
-    Diagnostic::error(summary, sentence(error)).coded(error.code())
+    Diagnostic::error(summary, sentence(error)).with_default_code(error.code())
 }
 
 fn sentence(error: &AccessError) -> String {

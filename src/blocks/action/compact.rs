@@ -10,7 +10,7 @@ use crate::core::membership::maintenance::{HistoryToKeep, compaction_revision};
 use crate::core::reconcile::maintenance::take_turn_and_survey;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::block::{Action, Context, ProgressReporter};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -39,7 +39,7 @@ impl Compact {
         Self { connections }
     }
 
-    async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
+    async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let history = parse_history_to_keep(config)?;
         let physical = config.known(COMPACT.physical()) == Some(true);
@@ -64,7 +64,7 @@ async fn compact(
     let refused = |why: String| {
         Diagnostic::error("Nothing was compacted", format!("{why}."))
             .at(attribute(history))
-            .coded(Some(Code::ActionRevisionInFuture.into()))
+            .with_default_code(Some(Code::ActionRevisionInFuture.into()))
     };
     let Some(revision) = compaction_revision(current, history).map_err(refused)? else {
         progress.report(format!(
@@ -127,7 +127,7 @@ impl Action for Compact {
         diagnostics
     }
 
-    async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+    async fn invoke(&self, _context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics {
         self.perform(&config, progress).await.err().unwrap_or_default()
     }
 }

@@ -13,7 +13,7 @@ use crate::etcd::api::Status;
 use crate::fleet::members::free_space;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::block::{Action, Context, ProgressReporter};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
@@ -28,7 +28,7 @@ impl Defragment {
         Self { connections }
     }
 
-    async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
+    async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let backend = invocation.members(progress).await?;
         let freed = defragment(
@@ -150,7 +150,7 @@ impl Action for Defragment {
     fn schema(&self) -> Schema {
         let servers = COMMON
             .servers()
-            .input("The servers whose members are defragmented. Default: all.");
+            .as_described_input("The servers whose members are defragmented. Default: all.");
         Schema {
             version: 0,
             description: "Defragments the members' databases to release their free space, one member at a time, with the leader last.",
@@ -162,7 +162,7 @@ impl Action for Defragment {
         invocation::validate(config)
     }
 
-    async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+    async fn invoke(&self, _context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics {
         self.perform(&config, progress).await.err().unwrap_or_default()
     }
 }

@@ -13,7 +13,7 @@ use crate::etcd::api::Alarm;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::block::{Action, Context, ProgressReporter};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -37,7 +37,7 @@ impl DisarmAlarms {
         Self { connections }
     }
 
-    async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
+    async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let corrupt = config.known(DISARM.corrupt()) == Some(true);
         let backend = invocation.members(progress).await?;
@@ -100,13 +100,13 @@ async fn disarm(
         match fit {
             Err(why) => {
                 let at = if *alarm == Alarm::Corrupt {
-                    DISARM.corrupt().any()
+                    DISARM.corrupt().untyped()
                 } else {
-                    COMMON.cluster().any()
+                    COMMON.cluster().untyped()
                 };
                 let summary = format!("The alarm of {name} was not disarmed");
                 let error = Diagnostic::error(summary, format!("{why}.")).at(at);
-                refused.push(error.coded(Some(Code::ActionAlarmStays.into())));
+                refused.push(error.with_default_code(Some(Code::ActionAlarmStays.into())));
             }
             Ok(()) => {
                 let disarmed = seen.api.disarm(*id, *alarm, QUERY_TIMEOUT).await;
@@ -155,7 +155,7 @@ impl Action for DisarmAlarms {
         invocation::validate(config)
     }
 
-    async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+    async fn invoke(&self, _context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics {
         self.perform(&config, progress).await.err().unwrap_or_default()
     }
 }

@@ -18,7 +18,7 @@ use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_as};
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::Progress;
+use crate::plugin::block::ProgressReporter;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
@@ -78,7 +78,7 @@ impl<'a> Invocation<'a> {
                     format!("The action could not connect to etcd through any server of the cluster: {why}."),
                 )
             })
-            .map_err(|error| error.coded(Some(Code::ActionUnreached.into())))
+            .map_err(|error| error.with_default_code(Some(Code::ActionUnreached.into())))
     }
 
     /// Asks all members at once.
@@ -94,7 +94,7 @@ impl<'a> Invocation<'a> {
     ///
     /// # Errors
     /// If no server was reached.
-    pub(super) async fn members<'s>(&'s self, progress: &'s Progress) -> Result<Members<'s>, Diagnostic> {
+    pub(super) async fn members<'s>(&'s self, progress: &'s ProgressReporter) -> Result<Members<'s>, Diagnostic> {
         Ok(Members {
             invocation: self,
             etcd_client: self.etcd_client().await?,
@@ -145,7 +145,7 @@ impl<'a> Invocation<'a> {
             }
             MaintenanceError::StepFailed(error) => error,
         };
-        error.coded(Some(code))
+        error.with_default_code(Some(code))
     }
 
     fn busy(&self, error: &dyn std::fmt::Display) -> Diagnostic {
@@ -175,7 +175,7 @@ impl<'a> Invocation<'a> {
              member. Otherwise raise `timeout`. Then invoke the action again."
         );
         self.trouble("has an unfinished action", detail)
-            .coded(Some(MaintenanceError::<Diagnostic>::Timeout.code()))
+            .with_default_code(Some(MaintenanceError::<Diagnostic>::Timeout.code()))
     }
 
     pub(super) fn stopped(&self) -> Diagnostic {
@@ -183,6 +183,6 @@ impl<'a> Invocation<'a> {
             "has an unfinished action",
             "The action was stopped on request. Completed steps are not undone. Invoke the action again.",
         )
-        .coded(Some(MaintenanceError::<Diagnostic>::Interrupted.code()))
+        .with_default_code(Some(MaintenanceError::<Diagnostic>::Interrupted.code()))
     }
 }

@@ -11,7 +11,7 @@ use crate::core::reconcile::maintenance::take_turn_and_survey;
 use crate::etcd::metrics::lost_peers;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::block::{Action, Context, ProgressReporter};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -36,7 +36,7 @@ impl MoveLeader {
         Self { connections }
     }
 
-    async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
+    async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let backend = invocation.members(progress).await?;
         let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
@@ -51,13 +51,13 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
     let progress = backend.progress;
     let refused = |why: String| {
         let at = if wanted.is_some() {
-            MOVE.server().any()
+            MOVE.server().untyped()
         } else {
-            COMMON.cluster().any()
+            COMMON.cluster().untyped()
         };
         Diagnostic::error("The leader was not moved", format!("This step changed nothing: {why}."))
             .at(at)
-            .coded(Some(Code::ActionNoSuccessor.into()))
+            .with_default_code(Some(Code::ActionNoSuccessor.into()))
     };
     let preference = backend.etcd_client.leader_preference();
     let mut members = members(seen);
@@ -118,7 +118,7 @@ impl Action for MoveLeader {
         diagnostics
     }
 
-    async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+    async fn invoke(&self, _context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics {
         self.perform(&config, progress).await.err().unwrap_or_default()
     }
 }

@@ -30,7 +30,7 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::members::{comparison, stale_connections};
 use crate::fleet::servers::connections::Connections;
 use crate::host::RunError;
-use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::block::{Action, Context, ProgressReporter};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -59,7 +59,7 @@ impl Restart {
         Self { connections }
     }
 
-    async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
+    async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let mut invocation = Invocation::from_config(&self.connections, config)?;
         let is_set = |option| config.known(option) == Some(true);
         if is_set(RESTART.reboot()) && config.get(COMMON.timeout()).is_null() {
@@ -265,7 +265,7 @@ impl Action for Restart {
     fn schema(&self) -> Schema {
         let servers = COMMON
             .servers()
-            .input("The servers whose members are restarted. Default: all.");
+            .as_described_input("The servers whose members are restarted. Default: all.");
         Schema {
             version: 0,
             description: "Performs a rolling restart of the members, or a rolling reboot of their machines: one at a time, the leader last, and only if the cluster keeps its quorum.",
@@ -277,7 +277,7 @@ impl Action for Restart {
         invocation::validate(config)
     }
 
-    async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+    async fn invoke(&self, _context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics {
         self.perform(&config, progress).await.err().unwrap_or_default()
     }
 }

@@ -11,7 +11,7 @@ use crate::blocks::snapshot::model::{self, SnapshotModel};
 use crate::blocks::snapshot::take::{Progress as Step, Taking};
 use crate::config::schema::snapshot::SNAPSHOT;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::block::{Action, Context, ProgressReporter};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
@@ -33,7 +33,7 @@ impl Snapshot {
         &self,
         context: &Context,
         config: &Value,
-        progress: &Progress,
+        progress: &ProgressReporter,
     ) -> Result<Diagnostics, Diagnostics> {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let unread = |text: String| Diagnostic::error("The snapshot's configuration can't be read", text);
@@ -84,7 +84,7 @@ impl Snapshot {
                 &taken.file,
             )
             .await;
-        for file in pruned.iter().flat_map(|pruned| &pruned.gone) {
+        for file in pruned.iter().flat_map(|pruned| &pruned.deleted_paths) {
             progress.report(format!("deleted the old snapshot {file}"));
         }
         Ok(warnings(&taken, &pruned))
@@ -105,7 +105,7 @@ impl Action for Snapshot {
             SNAPSHOT.max_age().attribute(),
             SNAPSHOT.age_recipients().attribute(),
             SNAPSHOT.plaintext().attribute(),
-            SNAPSHOT.member().as_input(),
+            SNAPSHOT.member().as_optional_input(),
         ]);
         Schema {
             version: 0,
@@ -132,7 +132,7 @@ impl Action for Snapshot {
         diagnostics
     }
 
-    async fn invoke(&self, context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+    async fn invoke(&self, context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics {
         self.perform(context, &config, progress)
             .await
             .unwrap_or_else(|refused| refused)

@@ -20,7 +20,7 @@ pub fn validate(config: &Value) -> Diagnostics {
 
     if config.known(CERTIFICATE.cluster().tls().enabled()) == Some(false) {
         diagnostics.push(at(
-            CERTIFICATE.cluster().any(),
+            CERTIFICATE.cluster().untyped(),
             "The cluster has no TLS",
             "`tls.enabled` is false, so clients of this cluster need no certificates. Remove this etcd_client_certificate.",
         ));
@@ -39,7 +39,7 @@ pub fn validate(config: &Value) -> Diagnostics {
     {
         let text = "`renew_before` is as long as `lifetime` or longer, so every apply would issue a new certificate. Make `renew_before` shorter than \
              `lifetime`, or leave it out to renew when a third of the lifetime is left.";
-        diagnostics.push(at(CERTIFICATE.renew_before().any(), "Invalid renew_before", text));
+        diagnostics.push(at(CERTIFICATE.renew_before().untyped(), "Invalid renew_before", text));
     }
     diagnostics
 }
@@ -95,7 +95,7 @@ mod tests {
     fn a_certificate_that_is_always_due_is_refused() {
         let said = |lifetime: &str, before: &str| {
             let config = Value::object([("lifetime", lifetime.into()), ("renew_before", before.into())]);
-            let mut said = crate::plugin::schema::check(&CERTIFICATE.attributes(), &config);
+            let mut said = crate::plugin::schema::run_validators(&CERTIFICATE.attributes(), &config);
             said.append(validate(&config));
             said.iter().map(|one| one.detail.clone()).collect::<Vec<_>>()
         };

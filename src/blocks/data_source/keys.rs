@@ -15,17 +15,17 @@ use crate::config::schema::cluster::ClusterModel;
 use crate::core::access::{AccessRefusal, KeyRange};
 use crate::etcd::api::keys::Listing;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Context, DataResponse, DataSource};
+use crate::plugin::block::{Context, DataSource, DataSourceResponse};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_text;
+use crate::plugin::verbatim::as_safe_text;
 
 attributes! {
     /// The data source.
     struct Read as KEYS {
-        cluster: ClusterModel [like(AUTH.cluster().attribute())],
+        cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The single key to read. Set either `key` or `prefix`.
         key: String,
         /// The prefix of the keys to read. `""` reads all keys. The limit is 10,000 keys and 2 MiB in total.
@@ -63,7 +63,7 @@ impl Keys {
         let (mut values, mut encoded) = (BTreeMap::new(), BTreeMap::new());
         for stored in &keys {
             let name = name(&stored.key, config)?;
-            values.insert(name.to_owned(), Value::from(as_text(&stored.value).ok()));
+            values.insert(name.to_owned(), Value::from(as_safe_text(&stored.value).ok()));
             encoded.insert(name.to_owned(), Value::from(STANDARD.encode(&stored.value)));
         }
         let withheld: Vec<&String> = values.keys().filter(|name| values[*name].is_null()).collect();
@@ -84,7 +84,7 @@ fn name<'a>(key: &'a [u8], config: &'a Value) -> Result<&'a str, AccessRefusal> 
     let asked = config.known(KEYS.key()).or(config.known(KEYS.prefix()));
     match asked.filter(|asked| asked.as_bytes() == key) {
         Some(asked) => Ok(asked),
-        None => as_text(key).map_err(|flaw| name_not_text(key, flaw, "Choose a prefix that leaves this key out")),
+        None => as_safe_text(key).map_err(|flaw| name_not_text(key, flaw, "Choose a prefix that leaves this key out")),
     }
 }
 
@@ -115,7 +115,7 @@ impl DataSource for Keys {
         range(config).err().filter(|_| is_known).into_iter().collect()
     }
 
-    async fn read(&self, _context: &Context, config: Value) -> DataResponse {
+    async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
         let read = match range(&config) {
             Ok(range) => self
                 .list(&config, &range)
@@ -124,6 +124,6 @@ impl DataSource for Keys {
             Err(error) => Err(error),
         };
         let (state, diagnostics) = read.unwrap_or_else(|error| (config, error.into()));
-        DataResponse { state, diagnostics }
+        DataSourceResponse { state, diagnostics }
     }
 }

@@ -8,12 +8,12 @@ use crate::ambient::clock;
 use crate::config::schema::snapshot::check_directory;
 use crate::config::warnings::Warning;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Context, DataResponse, DataSource};
+use crate::plugin::block::{Context, DataSource, DataSourceResponse};
 use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::store::Listed;
+use crate::store::ListedSnapshot;
 
 /// The state holds each one.
 const SHOWN: usize = 1000;
@@ -60,9 +60,9 @@ impl Snapshots {
     }
 }
 
-fn value(listed: &Listed) -> Value {
+fn value(listed: &ListedSnapshot) -> Value {
     object!(STORED {
-        file: listed.file.as_str(),
+        file: listed.path.as_str(),
         taken_at: listed.name.time(),
         revision: listed.name.revision,
         size: i64::try_from(listed.size).ok(),
@@ -71,10 +71,10 @@ fn value(listed: &Listed) -> Value {
 }
 
 /// The warning if the latest snapshot can't be a later one of the cluster that took an older one.
-fn dropped(oldest_first: &[Listed]) -> Option<Diagnostic> {
+fn dropped(oldest_first: &[ListedSnapshot]) -> Option<Diagnostic> {
     let latest = oldest_first.last()?;
-    let folder = |one: &'_ Listed| one.file.rsplit_once('/').map(|(folder, _)| folder.to_owned());
-    let is_before = |one: &&Listed| {
+    let folder = |one: &'_ ListedSnapshot| one.path.rsplit_once('/').map(|(folder, _)| folder.to_owned());
+    let is_before = |one: &&ListedSnapshot| {
         latest.name.revision == EMPTY
             || folder(one) == folder(latest)
             || one.name.taken_at + AT_ONCE < latest.name.taken_at
@@ -84,8 +84,8 @@ fn dropped(oldest_first: &[Listed]) -> Option<Diagnostic> {
         .filter(is_before)
         .rfind(|one| one.name.revision > latest.name.revision)?;
     let warning = Warning::SnapshotRevisionDropped {
-        newest: &latest.file,
-        before: &before.file,
+        newest: &latest.path,
+        before: &before.path,
         taken: latest.name.revision > EMPTY,
     };
     Some(Diagnostic::from(warning).at(SNAPSHOTS.directory()))
@@ -105,12 +105,12 @@ impl DataSource for Snapshots {
         }
     }
 
-    async fn read(&self, _context: &Context, config: Value) -> DataResponse {
+    async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
         let [folder, cluster] =
             [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|name| config.known(name).unwrap_or_default());
         let store = self.connections.stores().for_path(folder);
         let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
-        match store.list(folder, cluster, clock::now()).await {
+        match store.list_snapshots(folder, cluster, clock::now()).await {
             Ok(listed) => {
                 let newest = listed.iter().rfind(|one| one.name.revision > EMPTY).or(listed.last());
                 state.set(SNAPSHOTS.newest(), newest.map(value));
@@ -126,6 +126,6 @@ impl DataSource for Snapshots {
                 diagnostics.push(Diagnostic::error("The snapshots can't be listed", detail).at(SNAPSHOTS.directory()));
             }
         }
-        DataResponse { state, diagnostics }
+        DataSourceResponse { state, diagnostics }
     }
 }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use crate::blocks::client_certificate::{issue, model};
 use crate::config::schema::certificate::ephemeral_attributes;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Context, Ephemeral, Opened};
+use crate::plugin::block::{Context, EphemeralResource, OpenResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
@@ -24,7 +24,7 @@ impl ClientCertificate {
 }
 
 #[async_trait]
-impl Ephemeral for ClientCertificate {
+impl EphemeralResource for ClientCertificate {
     fn name(&self) -> &'static str {
         "etcd_client_certificate"
     }
@@ -41,11 +41,11 @@ impl Ephemeral for ClientCertificate {
         model::validate(config)
     }
 
-    async fn open(&self, _context: &Context, config: Value) -> Opened {
+    async fn open(&self, _context: &Context, config: Value) -> OpenResponse {
         match issue::issue(&self.connections, &config) {
-            Ok(issued) => Opened {
+            Ok(issued) => OpenResponse {
                 result: issued.into_value(config),
-                ..Opened::default()
+                ..OpenResponse::default()
             },
             Err(error) => Diagnostics::from(error).into(),
         }

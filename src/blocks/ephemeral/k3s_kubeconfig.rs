@@ -10,7 +10,7 @@ use crate::config::model::k3s::{API_PORT, K3sClusterModel};
 use crate::config::refusals::Code;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Context, Deferral, Ephemeral, Opened};
+use crate::plugin::block::{Context, Deferral, EphemeralResource, OpenResponse};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -23,8 +23,8 @@ attributes! {
     struct Kubeconfig as KUBECONFIG {
         /// The k3s cluster: `etcd_k3s_cluster.<name>`.
         cluster: K3sClusterModel [required, nested(vec![
-            K3S_CLUSTER.name().input("The name of the cluster.").required(),
-            K3S_CLUSTER.servers().input("The servers of the cluster, by name.").required(),
+            K3S_CLUSTER.name().as_described_input("The name of the cluster.").required(),
+            K3S_CLUSTER.servers().as_described_input("The servers of the cluster, by name.").required(),
         ])],
         /// The server that the kubeconfig is read from, and that `kubectl` connects to. Either `etcd_k3s_server.<name>.id`, which is unknown until k3s is
         /// installed, or a key of the cluster's `servers`.
@@ -62,12 +62,12 @@ impl K3sKubeconfig {
             .connections
             .connect(server, WITHIN, false)
             .await
-            .map_err(|error| failed(error.to_string()).coded(Some(Code::ServerUnreached.into())))?;
+            .map_err(|error| failed(error.to_string()).with_default_code(Some(Code::ServerUnreached.into())))?;
         let text = kubeconfig(&host).await.map_err(|error| failed(error.to_string()))?;
         let Some(text) = text else {
             let detail = "/etc/rancher/k3s/k3s.yaml does not exist, so k3s has not run on the server. If this apply installs k3s, make this block \
                 wait for it: server = etcd_k3s_server.<name>.id.";
-            return Err(failed(detail.to_owned()).coded(Some(Code::KubeconfigMissing.into())));
+            return Err(failed(detail.to_owned()).with_default_code(Some(Code::KubeconfigMissing.into())));
         };
         let address = server.ssh_address();
         let url = match address.parse() {
@@ -79,7 +79,7 @@ impl K3sKubeconfig {
 }
 
 #[async_trait]
-impl Ephemeral for K3sKubeconfig {
+impl EphemeralResource for K3sKubeconfig {
     fn name(&self) -> &'static str {
         "etcd_k3s_kubeconfig"
     }
@@ -92,19 +92,19 @@ impl Ephemeral for K3sKubeconfig {
         }
     }
 
-    fn defers(&self, _config: &Value) -> Option<Deferral> {
+    fn deferral(&self, _config: &Value) -> Option<Deferral> {
         self.connections.defers()
     }
 
-    async fn open(&self, _context: &Context, config: Value) -> Opened {
+    async fn open(&self, _context: &Context, config: Value) -> OpenResponse {
         match self.read_kubeconfig_and_url(&config).await {
             Ok((kubeconfig, url)) => {
                 let mut result = config;
                 result.set(KUBECONFIG.url(), url);
                 result.set(KUBECONFIG.kubeconfig(), kubeconfig);
-                Opened {
+                OpenResponse {
                     result,
-                    ..Opened::default()
+                    ..OpenResponse::default()
                 }
             }
             Err(diagnostic) => Diagnostics::from(diagnostic).into(),

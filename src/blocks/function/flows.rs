@@ -38,7 +38,7 @@ impl Function for PeerFlows {
         vec![planned_servers()]
     }
 
-    fn returns(&self) -> Type {
+    fn return_type(&self) -> Type {
         flows_type()
     }
 
@@ -65,7 +65,7 @@ impl Function for K3sFlows {
         vec![planned_servers()]
     }
 
-    fn returns(&self) -> Type {
+    fn return_type(&self) -> Type {
         flows_type()
     }
 
@@ -86,7 +86,7 @@ impl Function for K3sFlows {
             name: "options",
             r#type: Type::Map(Box::new(Type::Bool)),
             description: "Options. Pass `{ remote_agents = true }` for a cluster that has `remote_agents`.",
-            may_be_unknown: false,
+            allows_unknown: false,
         })
     }
 }
@@ -112,12 +112,12 @@ impl Function for AccessFlows {
                 name: "sources",
                 r#type: Type::Map(Box::new(Type::Map(Box::new(Type::String)))),
                 description: "The address ranges that may connect, by purpose and name. The purposes are `ssh`, `client` and `kubernetes`.",
-                may_be_unknown: true,
+                allows_unknown: true,
             },
         ]
     }
 
-    fn returns(&self) -> Type {
+    fn return_type(&self) -> Type {
         flows_type()
     }
 
@@ -173,7 +173,7 @@ fn remote_agents(options: &Value) -> Result<&Value, FunctionError> {
 /// The servers before all of their addresses are known.
 fn planned_servers() -> Parameter {
     Parameter {
-        may_be_unknown: true,
+        allows_unknown: true,
         ..servers_parameter()
     }
 }

@@ -40,7 +40,7 @@ impl Function for InitialCluster {
         parameters()
     }
 
-    fn returns(&self) -> Type {
+    fn return_type(&self) -> Type {
         Type::String
     }
 
@@ -70,7 +70,7 @@ impl Function for PeerAddresses {
         parameters()
     }
 
-    fn returns(&self) -> Type {
+    fn return_type(&self) -> Type {
         Type::Map(Box::new(Type::String))
     }
 
@@ -114,7 +114,7 @@ impl Function for TopologyDiagram {
         vec![servers_parameter()]
     }
 
-    fn returns(&self) -> Type {
+    fn return_type(&self) -> Type {
         attributes_type(&PICTURES.attributes())
     }
 
@@ -122,7 +122,7 @@ impl Function for TopologyDiagram {
         let [servers] = arguments else {
             return Err(FunctionError {
                 message: "one argument is needed: servers".into(),
-                argument: None,
+                argument_index: None,
             });
         };
         let Some(topology) = topology(servers)? else {
@@ -142,7 +142,7 @@ fn servers_parameter() -> Parameter {
         r#type: Type::Dynamic,
         description: "The servers by name. Use `etcd_server` objects, or objects with `network` and `private_address`. The objects can also have \
             `public_address` and `peer_port`. If an object has a `name`, it has to equal the key.",
-        may_be_unknown: false,
+        allows_unknown: false,
     }
 }
 
@@ -153,7 +153,7 @@ fn parameters() -> Vec<Parameter> {
             name: "viewer",
             r#type: Type::String,
             description: "The server that uses the addresses: a key of `servers`.",
-            may_be_unknown: false,
+            allows_unknown: false,
         },
     ]
 }
@@ -163,7 +163,7 @@ fn view(arguments: &[Value]) -> Result<Option<PeerAddressView>, FunctionError> {
     let [servers, viewer] = arguments else {
         return Err(FunctionError {
             message: "two arguments are needed: servers and viewer".into(),
-            argument: None,
+            argument_index: None,
         });
     };
     let viewer = ServerName::parse(viewer.as_str().unwrap_or_default()).map_err(|error| wrong(1, error.to_string()))?;
@@ -179,7 +179,7 @@ fn view(arguments: &[Value]) -> Result<Option<PeerAddressView>, FunctionError> {
 fn wrong(argument: i64, message: String) -> FunctionError {
     FunctionError {
         message,
-        argument: Some(argument),
+        argument_index: Some(argument),
     }
 }
 
@@ -273,15 +273,15 @@ mod tests {
         assert!(drawn.get("mermaid").as_str().unwrap().contains("flowchart LR"));
         assert!(drawn.get("svg").as_str().unwrap().starts_with("<svg "));
         let error = TopologyDiagram.call(&["a1".into()]).unwrap_err();
-        assert_eq!(error.argument, Some(0));
+        assert_eq!(error.argument_index, Some(0));
     }
 
     #[test]
     fn mistakes_are_put_on_their_argument() {
         let error = InitialCluster.call(&[servers(), "z9".into()]).unwrap_err();
-        assert_eq!(error.argument, Some(1));
+        assert_eq!(error.argument_index, Some(1));
         assert!(error.message.contains("z9"), "{}", error.message);
         let error = InitialCluster.call(&["a1".into(), "a1".into()]).unwrap_err();
-        assert_eq!(error.argument, Some(0));
+        assert_eq!(error.argument_index, Some(0));
     }
 }

@@ -6,7 +6,7 @@ use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::{SERVER, arguments};
 use crate::plugin::block::ImportRequest;
-use crate::plugin::codec::{attributes_type, decode_given};
+use crate::plugin::codec::{attributes_type, decode_user_json};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::field::Field;
@@ -159,7 +159,7 @@ fn decode(json: &str, of: &Type, what: &str, example: &str) -> Result<Value, Dia
         let problem = format!("{json:?} is not valid JSON ({error}). The import ID has the form {example}. See the guide \"Import and adoption\".");
         refused(what, &problem)
     })?;
-    decode_given(&parsed, of).map_err(|error| {
+    decode_user_json(&parsed, of).map_err(|error| {
         let problem =
             format!("{error}. The import ID has the form {example}, and each server has the arguments of etcd_server.");
         refused(what, &problem)

@@ -22,7 +22,7 @@ use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-const K3S: Fragment = Fragment::steps(include_str!("k3s.sh"), &[PROBES]);
+const K3S: Fragment = Fragment::commands(include_str!("k3s.sh"), &[PROBES]);
 
 /// A cluster as read from its servers.
 pub(crate) struct ImportedK3sCluster {
@@ -82,7 +82,7 @@ pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Imp
             .include(K3S);
         let output = host.run_checked(&script).await?;
         let value = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
-        let secret = |key: &str| output.text(key).map(|text| Secret::new(text.trim()));
+        let secret = |key: &str| output.multiline_value(key).map(|text| Secret::new(text.trim()));
         Ok(ImportedK3sServer {
             keys: ShownKeys::with_machine(&host).await?,
             id: value("id"),
@@ -91,7 +91,7 @@ pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Imp
             token: secret("token"),
             agent_token: secret("agent-token"),
             private_flannel: value("private-flannel").is_some(),
-            options: output.text("options").map(str::to_owned),
+            options: output.multiline_value("options").map(str::to_owned),
             binary: value("binary"),
             object: output.value("object").and_then(imported),
             join_token: secret("join-token"),
@@ -229,7 +229,7 @@ mod tests {
             ])
         };
         let cluster = together("main", &given(), &servers("100.64.77.1")).unwrap();
-        assert_eq!(cluster.at(&["addresses", "b1"]).as_str(), Some("100.64.77.1"));
+        assert_eq!(cluster.at_path(&["addresses", "b1"]).as_str(), Some("100.64.77.1"));
         assert_eq!(cluster.get("pool").as_str(), Some(POOL));
         let cluster = together("main", &given(), &servers("100.65.3.1")).unwrap();
         assert_eq!(cluster.get("pool").as_str(), Some("100.65.3.0/24"));

@@ -32,7 +32,7 @@ use crate::plugin::value::{Value, from_value};
 
 /// How long a server may take to answer.
 const READ: Duration = Duration::from_secs(20);
-const READ_BACK: Fragment = Fragment::steps(include_str!("read_back.sh"), &[program::SCRIPT]);
+const READ_BACK: Fragment = Fragment::commands(include_str!("read_back.sh"), &[program::SCRIPT]);
 
 /// A cluster as read from its servers.
 pub(crate) struct ImportedCluster {
@@ -193,7 +193,7 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
             .include(READ_BACK);
         let output = host.run_checked(&script).await?;
         let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
-        let decoded = |key: &str| output.text(key).map(str::to_owned);
+        let decoded = |key: &str| output.multiline_value(key).map(str::to_owned);
         let authority = |kind: &'static str| Some((kind, decoded(kind)?));
         Ok(ImportedMember {
             keys: ShownKeys::with_machine(&host).await?,
@@ -231,7 +231,7 @@ pub(crate) fn refused(what: &str, problem: &str) -> Diagnostics {
 
 /// The same, if the servers are the reason, and not the user's ID.
 pub(crate) fn hindered(code: Code, what: &str, problem: &str) -> Diagnostics {
-    refused(what, problem).coded(code.into())
+    refused(what, problem).with_default_code(code.into())
 }
 
 /// Combines the servers' answers. The error says why they are not one cluster.

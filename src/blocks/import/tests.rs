@@ -35,15 +35,15 @@ fn the_cluster_is_built_from_what_its_servers_report() {
     assert_eq!(cluster.get("domain").as_str(), Some("corp.example"));
     assert_eq!(cluster.get("heartbeat_interval").as_i64(), Some(150));
     assert_eq!(cluster.get("founders").as_list(), Some(&["a1".into(), "a2".into()][..]));
-    let peer = cluster.at(&["certificate_authorities", "peer"]);
+    let peer = cluster.at_path(&["certificate_authorities", "peer"]);
     assert_eq!(peer.get("certificate").as_str(), Some("PEER"));
     assert!(peer.get("private_key").is_null() && cluster.get("tls").is_null());
     assert_eq!(
-        cluster.at(&["servers", "b1", "host_key"]).as_str(),
+        cluster.at_path(&["servers", "b1", "host_key"]).as_str(),
         Some("ssh-ed25519 AAAA")
     );
     assert_eq!(
-        cluster.at(&["servers", "b1", "bastion_host_key"]).as_str(),
+        cluster.at_path(&["servers", "b1", "bastion_host_key"]).as_str(),
         Some("bastion ssh-ed25519 BBBB")
     );
 }

@@ -13,7 +13,7 @@ use crate::backend::etcd::cluster::servers::clusters_on;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::identity::IDENTITY;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Context, Findings, ImportRequest, List, ListRequest, ListResult, Resource};
+use crate::plugin::block::{Context, ImportRequest, ListRequest, ListResource, ListResult, ListResultSender, Resource};
 use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -75,7 +75,7 @@ fn json(value: &Value) -> serde_json::Value {
 }
 
 #[async_trait]
-impl List for Clusters {
+impl ListResource for Clusters {
     fn name(&self) -> &'static str {
         "etcd_cluster"
     }
@@ -88,7 +88,7 @@ impl List for Clusters {
         }
     }
 
-    async fn list(&self, context: &Context, request: ListRequest, findings: &Findings) -> Diagnostics {
+    async fn list(&self, context: &Context, request: ListRequest, findings: &ListResultSender) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
         let Some(servers) = request.config.known(QUERY.servers()) else {
             return Diagnostic::error(
@@ -128,15 +128,15 @@ impl List for Clusters {
                 display_name: format!("{cluster} on {names}"),
                 ..ListResult::default()
             };
-            if request.with_resource {
+            if request.includes_resource_state {
                 let import = ImportRequest { id: None, identity };
                 let imported = self.resource.import(context, import).await;
                 // List it even if reading it back failed: a later run may succeed.
-                found.resource = Some(imported.state).filter(|state| !state.is_null());
+                found.resource_state = Some(imported.state).filter(|state| !state.is_null());
                 let warnings = imported.diagnostics.into_iter().map(Warning::ClusterNotRead);
                 found.diagnostics = warnings.map(Diagnostic::from).collect();
             }
-            findings.add(found);
+            findings.send(found);
         }
         diagnostics
     }

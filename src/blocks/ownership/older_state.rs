@@ -38,7 +38,8 @@ impl OlderState {
             ),
         };
         let summary = format!("This state may be older than the cluster {cluster}");
-        Diagnostic::error(summary, format!("{evidence} This step changed nothing. {NEWER_STATE}")).coded(Some(code))
+        Diagnostic::error(summary, format!("{evidence} This step changed nothing. {NEWER_STATE}"))
+            .with_default_code(Some(code))
     }
 }
 

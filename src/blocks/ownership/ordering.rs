@@ -100,5 +100,6 @@ pub(crate) fn refuse_replacement(planned: &Value, others: &[u64]) -> Option<Diag
 }
 
 fn two_applies(detail: String) -> Diagnostic {
-    Diagnostic::error("These changes need two applies", detail).coded(Some(OrderRefusal::ChangesNeedTwoApplies.into()))
+    Diagnostic::error("These changes need two applies", detail)
+        .with_default_code(Some(OrderRefusal::ChangesNeedTwoApplies.into()))
 }

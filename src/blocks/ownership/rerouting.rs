@@ -37,7 +37,7 @@ pub(crate) fn refusal(
     Some(
         Diagnostic::error(summary, detail)
             .at(CLUSTER.servers())
-            .coded(Some(obstacle.into())),
+            .with_default_code(Some(obstacle.into())),
     )
 }
 

@@ -83,11 +83,11 @@ proptest! {
         let (prior, planned) = (cluster(&before, 1), cluster(&after, 2));
         let state = fails(&*block, &prior, &planned, b"").state;
         for name in &before {
-            prop_assert_eq!(state.at(&[by_server, name]), prior.at(&[by_server, name]));
-            prop_assert!(!state.at(&["servers", name]).is_null(), "{} is lost", name);
+            prop_assert_eq!(state.at_path(&[by_server, name]), prior.at_path(&[by_server, name]));
+            prop_assert!(!state.at_path(&["servers", name]).is_null(), "{} is lost", name);
         }
         for name in after.difference(&before) {
-            prop_assert!(state.at(&[by_server, name]).is_null(), "{} has a view", name);
+            prop_assert!(state.at_path(&[by_server, name]).is_null(), "{} has a view", name);
         }
         if !before.is_subset(&after) {
             prop_assert_eq!(state, prior);

@@ -6,19 +6,21 @@ use crate::config::schema::snapshot::SNAPSHOT;
 use crate::config::warnings::Warning;
 use crate::core::membership::snapshot::SnapshotRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::store::place::Place;
+use crate::store::destination::SnapshotDestination;
 use crate::store::stores::Stores;
 
 /// The error for a block that has the place in `path` or `directory`.
-pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
+pub fn explain(error: &TakeError, cluster: &str, place: &SnapshotDestination) -> Diagnostic {
     let at = match (error, place) {
-        (TakeError::File { .. }, Place::File(_)) => SNAPSHOT.path().to_path(),
-        (TakeError::File { .. }, Place::Folder(_)) => SNAPSHOT.directory().to_path(),
+        (TakeError::File { .. }, SnapshotDestination::File(_)) => SNAPSHOT.path().to_path(),
+        (TakeError::File { .. }, SnapshotDestination::Directory(_)) => SNAPSHOT.directory().to_path(),
         _ => SNAPSHOT.cluster().to_path(),
     };
     let detail = match place {
         // The store may have taken the upload, and then failed to say so.
-        Place::File(file) if !Stores::default().for_path(file).is_local() => format!("{error}. Nothing was deleted."),
+        SnapshotDestination::File(file) if !Stores::default().for_path(file).is_local() => {
+            format!("{error}. Nothing was deleted.")
+        }
         _ => format!("{error}. This step changed nothing: earlier snapshots are as they were."),
     };
     let code: Option<&'static str> = match error {
@@ -37,7 +39,7 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
         },
     )
     .at(at)
-    .coded(code)
+    .with_default_code(code)
 }
 
 fn capital(text: &str) -> String {
@@ -48,16 +50,16 @@ fn capital(text: &str) -> String {
 }
 
 /// The warnings about a snapshot that is stored. `pruned` is the outcome of the retention.
-pub fn warnings(taken: &Taken, pruned: &std::io::Result<crate::store::Pruned>) -> Diagnostics {
+pub fn warnings(taken: &Taken, pruned: &std::io::Result<crate::store::PruneResult>) -> Diagnostics {
     let old = taken.without_leader.then_some(Warning::SnapshotMayBeOld {
         member: &taken.member,
         revision: taken.snapshot_info.revision,
     });
     let file = &taken.file;
     let stay = match pruned {
-        Ok(pruned) => (pruned.earlier > 0).then_some(Warning::EarlierSnapshotsStay {
+        Ok(pruned) => (pruned.kept_from_earlier_cluster > 0).then_some(Warning::EarlierSnapshotsStay {
             file,
-            count: pruned.earlier,
+            count: pruned.kept_from_earlier_cluster,
         }),
         Err(error) => Some(Warning::OldSnapshotsStay { file, error }),
     };

@@ -11,7 +11,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::store::place::Place;
+use crate::store::destination::SnapshotDestination;
 use crate::store::stores::Stores;
 
 impl SnapshotModel {
@@ -22,10 +22,10 @@ impl SnapshotModel {
         }
     }
 
-    pub fn place(&self) -> Option<Place> {
+    pub fn place(&self) -> Option<SnapshotDestination> {
         match (&self.path, &self.directory) {
-            (Some(path), None) => Some(Place::File(path.into())),
-            (None, Some(directory)) => Some(Place::Folder(directory.into())),
+            (Some(path), None) => Some(SnapshotDestination::File(path.into())),
+            (None, Some(directory)) => Some(SnapshotDestination::Directory(directory.into())),
             _ => None,
         }
     }
@@ -42,14 +42,14 @@ pub fn schema() -> Schema {
 
 /// The attributes that are computed again for each snapshot.
 pub const TAKEN: [Field; 8] = [
-    SNAPSHOT.id().any(),
-    SNAPSHOT.file().any(),
-    SNAPSHOT.revision().any(),
-    SNAPSHOT.size().any(),
-    SNAPSHOT.sha256().any(),
-    SNAPSHOT.cluster_id().any(),
-    SNAPSHOT.etcd_version().any(),
-    SNAPSHOT.taken_at().any(),
+    SNAPSHOT.id().untyped(),
+    SNAPSHOT.file().untyped(),
+    SNAPSHOT.revision().untyped(),
+    SNAPSHOT.size().untyped(),
+    SNAPSHOT.sha256().untyped(),
+    SNAPSHOT.cluster_id().untyped(),
+    SNAPSHOT.etcd_version().untyped(),
+    SNAPSHOT.taken_at().untyped(),
 ];
 
 pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
@@ -63,15 +63,18 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     };
     match (path.is_null(), directory.is_null()) {
         (true, true) => wrong(
-            SNAPSHOT.path().any(),
+            SNAPSHOT.path().untyped(),
             "Set either `path` or `directory` to say where the snapshot is stored.",
         ),
-        (false, false) => wrong(SNAPSHOT.directory().any(), "Only one of path and directory can be set."),
+        (false, false) => wrong(
+            SNAPSHOT.directory().untyped(),
+            "Only one of path and directory can be set.",
+        ),
         _ => {}
     }
     if !path.is_null() && !config.get(SNAPSHOT.max_age()).is_null() {
         wrong(
-            SNAPSHOT.max_age().any(),
+            SNAPSHOT.max_age().untyped(),
             "`max_age` works only with `directory`, since `path` holds a single snapshot.",
         );
     }
@@ -81,22 +84,22 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
         .is_some_and(|path| Stores::default().for_path(path).is_local());
     if is_local && config.known(SNAPSHOT.age_recipients()).is_some() {
         wrong(
-            SNAPSHOT.age_recipients().any(),
+            SNAPSHOT.age_recipients().untyped(),
             "Only snapshots in a bucket can be encrypted. Use a path that begins with s3://, or remove `age_recipients`.",
         );
     }
     if path
         .as_str()
-        .is_some_and(|path| Stores::default().for_path(path).is_folder(path))
+        .is_some_and(|path| Stores::default().for_path(path).is_directory_path(path))
     {
         wrong(
-            SNAPSHOT.path().any(),
+            SNAPSHOT.path().untyped(),
             "`path` names a directory. Use `directory` instead.",
         );
     }
     if !path.is_null() && !keep.is_null() && !keep.is_unknown() {
         wrong(
-            SNAPSHOT.keep().any(),
+            SNAPSHOT.keep().untyped(),
             "`keep` works only with `directory`, since `path` holds a single snapshot.",
         );
     }
@@ -124,14 +127,14 @@ pub fn validate(config: &Value) -> Diagnostics {
 /// Whether a plan needs another snapshot than the one that the state has.
 pub fn needs_another(prior: &Value, planned: &Value, config: &Value) -> bool {
     let differs = |field: Field| prior.get(field) != planned.get(field);
-    let other_member = !config.get(SNAPSHOT.member()).is_null() && differs(SNAPSHOT.member().any());
+    let other_member = !config.get(SNAPSHOT.member()).is_null() && differs(SNAPSHOT.member().untyped());
     let decisive = [
-        SNAPSHOT.path().any(),
-        SNAPSHOT.directory().any(),
-        SNAPSHOT.triggers().any(),
-        SNAPSHOT.age_recipients().any(),
-        SNAPSHOT.cluster().name().any(),
-        SNAPSHOT.cluster().token().any(),
+        SNAPSHOT.path().untyped(),
+        SNAPSHOT.directory().untyped(),
+        SNAPSHOT.triggers().untyped(),
+        SNAPSHOT.age_recipients().untyped(),
+        SNAPSHOT.cluster().name().untyped(),
+        SNAPSHOT.cluster().token().untyped(),
     ];
     decisive.into_iter().any(differs) || other_member
 }
@@ -175,7 +178,7 @@ mod tests {
         let wrong = |pairs: &[(&str, Value)]| {
             let mut config = Value::Map(BTreeMap::new());
             pairs.iter().for_each(|(name, value)| config.set(name, value.clone()));
-            let mut diagnostics = crate::plugin::schema::check(&SNAPSHOT.attributes(), &config);
+            let mut diagnostics = crate::plugin::schema::run_validators(&SNAPSHOT.attributes(), &config);
             validate_place(&config, &mut diagnostics);
             diagnostics.has_errors()
         };

@@ -20,9 +20,9 @@ use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::comparison;
 use crate::fleet::servers::connections::Connections;
 use crate::host::platform::free_space;
-use crate::store::file::Draft;
+use crate::store::destination::SnapshotDestination;
+use crate::store::file::DraftFile;
 use crate::store::join;
-use crate::store::place::Place;
 
 /// How long a server or a member may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ pub struct Taking<'a> {
     pub topology: &'a Topology,
     /// The server whose member is wanted; any if there is none.
     pub member: Option<&'a str>,
-    pub place: &'a Place,
+    pub place: &'a SnapshotDestination,
     /// The public keys that it is encrypted for.
     pub recipients: Option<Vec<String>>,
     /// Cancelled when Terraform asks to stop.
@@ -163,7 +163,7 @@ impl Taking<'_> {
         let goal = self.place.path();
         let store = self.connections.stores().for_path(goal);
         let mut draft = store
-            .draft(self.place, &self.cluster.name)
+            .create_draft(self.place, &self.cluster.name)
             .map_err(|source| unwritable(goal, source))?;
         let (size, sha256) = self.write(&draft, member, api).await?;
         let useless = |source| TakeError::Useless {
@@ -178,12 +178,12 @@ impl Taking<'_> {
             encrypted: self.recipients.is_some(),
         };
         let file = match self.place {
-            Place::File(file) => file.clone(),
-            Place::Folder(folder) => join(folder, &name.to_string()),
+            SnapshotDestination::File(file) => file.clone(),
+            SnapshotDestination::Directory(folder) => join(folder, &name.to_string()),
         };
         if let Some(recipients) = self.recipients.clone() {
             let encrypted =
-                Draft::converted_from(draft.path(), move |from, into| encrypt(from, into, &recipients)).await;
+                DraftFile::converted_from(draft.path(), move |from, into| encrypt(from, into, &recipients)).await;
             draft = encrypted.map_err(|source| unwritable(&file, source))?;
         }
         let written = store
@@ -209,7 +209,7 @@ impl Taking<'_> {
     }
 
     /// Size and checksum of what was written.
-    async fn write(&self, draft: &Draft, member: &str, api: &Api) -> Result<(u64, String), TakeError> {
+    async fn write(&self, draft: &DraftFile, member: &str, api: &Api) -> Result<(u64, String), TakeError> {
         let path = draft.path();
         let api_error = |source| TakeError::Api {
             member: member.to_owned(),

@@ -8,7 +8,7 @@ use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, CaModel, T
 use crate::config::warnings::Warning;
 use crate::etcd::certificates::{Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, parse_all, trial};
 use crate::etcd::version::Minor;
-use crate::input::{flaw, tidy};
+use crate::input::{diagnose_key_text, normalize_whitespace};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::field::Field;
 use crate::plugin::path::Path;
@@ -39,7 +39,7 @@ pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diag
         match parse_all(text) {
             Ok(all) => {
                 let present = stored(prior, kind).get(AUTHORITY.certificate());
-                let runs = present.as_str().map(tidy) == Some(tidy(text));
+                let runs = present.as_str().map(normalize_whitespace) == Some(normalize_whitespace(text));
                 if given || !replaced {
                     diagnostics.append(check_ca_validity(kind, &all[0], (given, runs), now, &at));
                 }
@@ -84,7 +84,10 @@ fn try_out(kind: Field<CaModel>, certificate: &str, planned: &Value, now: Offset
         "etcd would reject the certificates that this CA signs: {unfit}. This step changed nothing on any server. Use a different CA certificate, or leave \
          the attribute out to have the provider create a CA."
     );
-    Some(Diagnostic::error(format!("The {kind} CA can't be used"), detail).coded(Some(Code::CaUnusable.into())))
+    Some(
+        Diagnostic::error(format!("The {kind} CA can't be used"), detail)
+            .with_default_code(Some(Code::CaUnusable.into())),
+    )
 }
 
 /// The authority that one kind has now can't become that of the other kind: certificates that it signed are still in use.
@@ -222,7 +225,7 @@ pub fn key(
     let name = cluster.known(CLUSTER.name())?;
     let certificate = stored(cluster, kind).known(AUTHORITY.certificate())?;
     let next = stored(cluster, kind).known(AUTHORITY.next_certificate());
-    let flaw = flaw(keys);
+    let flaw = diagnose_key_text(keys);
     let keys = PrivateKeyPem::new(keys.to_owned()).each();
     // The last reason, if none of them fits.
     let fits = |certificate: &str| {
@@ -263,7 +266,7 @@ pub fn key(
     };
     let text =
         format!("{given} does not match the {kind} CA of the cluster {name}. {why} This step changed nothing. {way}");
-    let diagnostic = Diagnostic::error(summary, text).coded(Some(Code::CaKeyMismatch.into()));
+    let diagnostic = Diagnostic::error(summary, text).with_default_code(Some(Code::CaKeyMismatch.into()));
     Some(match attribute {
         Some(attribute) => diagnostic.at(attribute),
         None => diagnostic,

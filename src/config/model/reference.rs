@@ -3,30 +3,30 @@
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::member::MEMBER;
 use crate::plugin::declare::attributes;
-use crate::plugin::schema::{Attribute, Remembered};
+use crate::plugin::schema::{Attribute, RememberedSpec};
 
 attributes! {
     /// The attributes next to a remembered `cluster`.
     pub struct Reference as REFERENCE {
         /// A summary of the write-only `cluster` that plans can show: the cluster's name, its number of servers, and a digest of the object.
-        cluster_revision: String [computed, use_state],
+        cluster_revision: String [computed, use_state_for_unknown],
         /// The value of `cluster` from a state that an older provider version wrote, until the next refresh. Null otherwise.
         cluster_carried_over: String [computed, sensitive, verbatim],
     }
 }
 
-const NEXT_TO_IT: Remembered = Remembered {
-    title: CLUSTER.name().as_str(),
-    revision: REFERENCE.cluster_revision().as_str(),
-    carried: REFERENCE.cluster_carried_over().as_str(),
-    incidental: CLUSTER.measured().as_str(),
+const NEXT_TO_IT: RememberedSpec = RememberedSpec {
+    title_attribute: CLUSTER.name().as_str(),
+    revision_attribute: REFERENCE.cluster_revision().as_str(),
+    carry_over_attribute: REFERENCE.cluster_carried_over().as_str(),
+    change_ignored_attribute: CLUSTER.measured().as_str(),
 };
 
 /// The attributes of a resource, of which `cluster` is remembered outside of plans, with those that belong to it.
 pub fn remember_cluster(attributes: Vec<Attribute>) -> Vec<Attribute> {
     let remember = |one: Attribute| {
         if one.name == MEMBER.cluster().as_str() {
-            one.remembered(NEXT_TO_IT)
+            one.remembered_in_private_state(NEXT_TO_IT)
         } else {
             one
         }
@@ -37,5 +37,5 @@ pub fn remember_cluster(attributes: Vec<Attribute>) -> Vec<Attribute> {
 
 /// Whether this attribute only accompanies `cluster`.
 pub fn accompanies(attribute: &str) -> bool {
-    [NEXT_TO_IT.revision, NEXT_TO_IT.carried].contains(&attribute)
+    [NEXT_TO_IT.revision_attribute, NEXT_TO_IT.carry_over_attribute].contains(&attribute)
 }

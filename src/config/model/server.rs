@@ -34,25 +34,25 @@ pub fn relocated(before: &BTreeMap<String, ServerModel>, after: &BTreeMap<String
 /// The attribute that an error of the topology is about.
 pub fn field(field: ServerField) -> Field {
     match field {
-        ServerField::Name => SERVER.name().any(),
-        ServerField::Address(AddressField::Private) => SERVER.private_address().any(),
-        ServerField::Address(AddressField::Public) => SERVER.public_address().any(),
-        ServerField::Address(AddressField::Egress(_)) => SERVER.egress_addresses().any(),
-        ServerField::PeerPort => SERVER.peer_port().any(),
-        ServerField::ClientPort => SERVER.client_port().any(),
-        ServerField::OutboundOnly => SERVER.outbound_only().any(),
+        ServerField::Name => SERVER.name().untyped(),
+        ServerField::Address(AddressField::Private) => SERVER.private_address().untyped(),
+        ServerField::Address(AddressField::Public) => SERVER.public_address().untyped(),
+        ServerField::Address(AddressField::Egress(_)) => SERVER.egress_addresses().untyped(),
+        ServerField::PeerPort => SERVER.peer_port().untyped(),
+        ServerField::ClientPort => SERVER.client_port().untyped(),
+        ServerField::OutboundOnly => SERVER.outbound_only().untyped(),
     }
 }
 
 /// The attributes that say where a server is, and which key it shows.
 pub fn places() -> [Field; 6] {
     [
-        SERVER.private_address().any(),
-        SERVER.public_address().any(),
-        SERVER.ssh().host().any(),
-        SERVER.ssh().port().any(),
-        SERVER.ssh().bastion().host().any(),
-        SERVER.ssh().host_key().any(),
+        SERVER.private_address().untyped(),
+        SERVER.public_address().untyped(),
+        SERVER.ssh().host().untyped(),
+        SERVER.ssh().port().untyped(),
+        SERVER.ssh().bastion().host().untyped(),
+        SERVER.ssh().host_key().untyped(),
     ]
 }
 
@@ -60,7 +60,7 @@ pub fn places() -> [Field; 6] {
 /// another machine. The same if its instance or its revision changes.
 pub fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
     let differs = |name: &Field| prior.get(name) != planned.get(name);
-    let moved = places().iter().any(differs) || differs(&SERVER.machine_revision().any());
+    let moved = places().iter().any(differs) || differs(&SERVER.machine_revision().untyped());
     !prior.is_null() && (moved || has_another_instance_id(prior, planned))
 }
 

@@ -76,7 +76,7 @@ mod tests {
             let mut state = planned.clone();
             put_back(&mut state, &prior, &[CLUSTER.members()], &unwritten, &remaining);
             for name in NAMES {
-                let at = |block: &Value, attribute: &str| block.at(&[attribute, name]).clone();
+                let at = |block: &Value, attribute: &str| block.at_path(&[attribute, name]).clone();
                 let left = before.contains(name) && !after.contains(name);
                 for attribute in ["servers", "members"] {
                     let expected = if (left && refused.contains(name)) || (attribute == "members" && unwritten.contains(name)) {

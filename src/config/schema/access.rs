@@ -16,12 +16,12 @@ attributes! {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
         cluster: ClusterModel [required, nested(inputs_for_client_blocks())],
         /// The cluster's name.
-        id: String [computed, use_state],
+        id: String [computed, use_state_for_unknown],
     }
 
     /// `etcd_user`.
     pub struct User as USER {
-        cluster: ClusterModel [like(AUTH.cluster().attribute())],
+        cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the user. A client whose certificate has this common name logs in as this user.
         name: String [required, requires_replace],
         /// The names of the user's roles. The role `root` allows everything.
@@ -32,23 +32,23 @@ attributes! {
         /// The version of `password_wo`. Raise it to set a new password.
         password_wo_version: i64,
         /// The ID of the user: `<cluster>/<name>`.
-        id: String [computed, use_state],
+        id: String [computed, use_state_for_unknown],
     }
 
     /// `etcd_role`.
     pub struct Role as ROLE {
-        cluster: ClusterModel [like(AUTH.cluster().attribute())],
+        cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the role.
         name: String [required, requires_replace],
         /// The permissions of the role. All other access is denied.
         permissions: BTreeSet<Permission>,
         /// The ID of the role: `<cluster>/<name>`.
-        id: String [computed, use_state],
+        id: String [computed, use_state_for_unknown],
     }
 
     /// `etcd_key`.
     pub struct Key as KEY {
-        cluster: ClusterModel [like(AUTH.cluster().attribute())],
+        cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the key. Keys that begin with `terraform-provider-etcd/` are reserved for the provider.
         key: String [required, requires_replace, check(key)],
         /// The key's value, which plans and the state show. Set one of `value`, `value_base64`, `value_wo` and `value_base64_wo`. If etcd has bytes that
@@ -56,7 +56,7 @@ attributes! {
         value: String,
         /// The key's value in base64, for arbitrary bytes. Null while `value` is set. Sensitive, since a refresh may move a secret from `value` to this
         /// attribute.
-        value_base64: String [or_computed, sensitive, check(base64)],
+        value_base64: String [optional_computed, sensitive, check(base64)],
         /// The key's value, for secrets. Never stored. Needs `value_wo_version`.
         value_wo: String [sensitive, write_only],
         /// The key's value in base64, for secrets. Never stored. Needs `value_wo_version`.
@@ -66,7 +66,7 @@ attributes! {
         /// The revision of the key's last change.
         revision: i64 [computed],
         /// The ID of the key: `<cluster>/<key>`.
-        id: String [computed, use_state],
+        id: String [computed, use_state_for_unknown],
     }
 
     /// An element of `permissions`.

@@ -35,7 +35,7 @@ attributes! {
 
 /// The attributes of the resource. Keys of authorities are write-only, so that they are in the cluster's state alone.
 pub fn resource_attributes() -> Vec<Attribute> {
-    CERTIFICATE.attributes_without(&[CERTIFICATE.client_ca_private_key().any()])
+    CERTIFICATE.attributes_without(&[CERTIFICATE.client_ca_private_key().untyped()])
 }
 
 pub fn ephemeral_attributes() -> Vec<Attribute> {
@@ -54,17 +54,20 @@ pub fn ephemeral_attributes() -> Vec<Attribute> {
 
 fn cluster_inputs(write_only: bool) -> Vec<Attribute> {
     let key = |key: Attribute| Attribute { write_only, ..key }.sensitive();
-    let client = AUTHORITIES.client().as_input().nested(vec![
-        AUTHORITY.certificate().as_input(),
+    let client = AUTHORITIES.client().as_optional_input().nested(vec![
+        AUTHORITY.certificate().as_optional_input(),
         key(AUTHORITY
             .private_key()
-            .input("The private key of the CA, in PEM. It is not stored in the state of this block.")),
+            .as_described_input("The private key of the CA, in PEM. It is not stored in the state of this block.")),
         AUTHORITY
             .trusted()
-            .input("The CA certificates that clients must trust, in PEM."),
-        AUTHORITY.next_certificate().as_input(),
-        key(AUTHORITY.next_private_key().as_input()),
+            .as_described_input("The CA certificates that clients must trust, in PEM."),
+        AUTHORITY.next_certificate().as_optional_input(),
+        key(AUTHORITY.next_private_key().as_optional_input()),
     ]);
     let text = "The client CA of the cluster.";
-    inputs([CLUSTER.certificate_authorities().input(text).nested(vec![client])])
+    inputs([CLUSTER
+        .certificate_authorities()
+        .as_described_input(text)
+        .nested(vec![client])])
 }

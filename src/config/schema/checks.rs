@@ -45,12 +45,12 @@ pub(crate) fn port(value: &Value) -> Option<Diagnostic> {
 pub(crate) fn path(value: &Value) -> Option<Diagnostic> {
     let text =
         "The value is the contents of a file, but must be the path of the file. Remove `file(…)` from around the path.";
-    input::is_no_path(value.as_str()?).then(|| Diagnostic::error("Invalid path", text))
+    input::resembles_file_contents(value.as_str()?).then(|| Diagnostic::error("Invalid path", text))
 }
 
 /// Checks the contents of a file with keys or certificates. An empty text is left to its reader, for which it may mean that nothing is set.
 pub(crate) fn contents(value: &Value) -> Option<Diagnostic> {
-    let flaw = input::flaw(value.as_str()?).filter(|flaw| *flaw != input::Flaw::Empty)?;
+    let flaw = input::diagnose_key_text(value.as_str()?).filter(|flaw| *flaw != input::KeyTextError::Empty)?;
     Some(Diagnostic::error(
         "Invalid key or certificate",
         format!("This value can't be read: {flaw}."),

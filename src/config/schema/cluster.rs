@@ -10,9 +10,9 @@ use crate::config::schema::durations::MEMBER_LIFETIME;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::core::membership::preflight::CHECKS;
 use crate::core::topology::{Address, AdvertisedUrlKind, Domain};
-use crate::plugin::declare::{Declared, attributes};
+use crate::plugin::declare::{DeclaredType, attributes};
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::schema::{Attribute, Kind, Type};
+use crate::plugin::schema::{Attribute, AttributeKind, Type};
 use crate::plugin::value::{Value, from_value};
 
 attributes! {
@@ -27,17 +27,17 @@ attributes! {
         /// The TLS settings of the cluster. By default the cluster uses mTLS, and creates its own peer CA and client CA.
         pub tls: Option<TlsModel>,
         /// etcd's `initial-cluster-token`, which distinguishes this cluster from every other. Default: random.
-        pub token: Option<String> [or_computed, use_state],
+        pub token: Option<String> [optional_computed, use_state_for_unknown],
         /// The domain of the members' host names, which only the cluster's own servers resolve. Default: `<name>.etcd.internal`.
-        domain: String [or_computed, use_state, requires_replace],
+        domain: String [optional_computed, use_state_for_unknown, requires_replace],
         /// What the members advertise to clients that follow the member list, such as Patroni, Vault or `etcdctl --cluster`: `names`, `private_addresses` or
         /// `public_addresses`. Public addresses need TLS, and a server without one advertises its private address. A change causes a rolling restart.
         /// Default: `names`, which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
-        pub advertise_to_clients: Option<AdvertisedUrlKind> [or_computed, check(advertise_to_clients)],
+        pub advertise_to_clients: Option<AdvertisedUrlKind> [optional_computed, check(advertise_to_clients)],
         /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight measured, but at least 100.
-        pub heartbeat_interval: Option<u32> [or_computed, use_state],
+        pub heartbeat_interval: Option<u32> [optional_computed, use_state_for_unknown],
         /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight measured, but at least 1000.
-        pub election_timeout: Option<u32> [or_computed, use_state],
+        pub election_timeout: Option<u32> [optional_computed, use_state_for_unknown],
         /// The networks in which the leader should be. A timer on each member moves the leadership back there while all members are healthy. The servers
         /// need `ss`, and `etcdctl` next to etcd. A change restarts no member. Default: no timer, and any member may lead.
         pub leader_networks: Option<BTreeSet<Option<String>>>,
@@ -54,42 +54,42 @@ attributes! {
         /// the cluster may still have a quorum. See "Recover from quorum loss" and "Roll back to a snapshot" in the guide "Disaster recovery".
         recovery: RecoveryModel,
         /// The snapshot that the cluster was restored from, or last rolled back to. Null if there was none.
-        pub restored: Option<Restored> [computed, use_state],
+        pub restored: Option<Restored> [computed, use_state_for_unknown],
         /// When the cluster was bootstrapped without data, in RFC 3339. Older snapshots belong to an earlier cluster, and no retention deletes them. The
         /// members of such a cluster compact their history and keep 8 hours, unless their `config` has a compaction option. Null for a cluster that was
         /// restored, created by other means, or bootstrapped by an earlier provider version.
         pub founded_empty_at: Option<String> [computed],
         /// The name of the cluster.
-        id: String [computed, use_state],
+        id: String [computed, use_state_for_unknown],
         /// The URLs of each server's member and the peer addresses that the server uses, by the server's name.
-        members: BTreeMap<String, View> [computed, use_state],
+        members: BTreeMap<String, View> [computed, use_state_for_unknown],
         /// The endpoints at which clients reach the members. Known in the plan if the servers' addresses are known.
-        endpoints: Endpoints [computed, use_state, verbatim],
+        endpoints: Endpoints [computed, use_state_for_unknown, verbatim],
         /// The lists of `endpoints` without the members outside `leader_networks`. A list stays complete unless every quorum includes one of its remaining
         /// members. A shortened list is faster, but less available: in a partial partition, a client may reach the quorum only through an omitted member.
-        near_endpoints: NearEndpoints [computed, use_state, verbatim],
+        near_endpoints: NearEndpoints [computed, use_state_for_unknown, verbatim],
         /// The losses of servers and networks that the cluster tolerates when all its members run.
-        failure_domains: FailureDomains [computed, use_state, verbatim],
+        failure_domains: FailureDomains [computed, use_state_for_unknown, verbatim],
         /// For each `outbound_only` server, the servers that it keeps SSH links to. Null if there is no such server.
         links: BTreeMap<String, Vec<String>> [computed],
         /// The servers of the initial members, which bootstrap the cluster together. None for a cluster that was created by other means.
-        pub founders: Option<Vec<String>> [computed, use_state],
+        pub founders: Option<Vec<String>> [computed, use_state_for_unknown],
         /// The service that ran the members before this provider adopted them, such as `etcd.service`. Null for a cluster that this provider created.
-        pub adopted_from: Option<String> [computed, use_state],
+        pub adopted_from: Option<String> [computed, use_state_for_unknown],
         /// The bootstrap state of the cluster. `prepared`: every server has its one-time bootstrap permit; the create ends in this state, before the
         /// members start. `founded`: a refresh saw that a quorum had data, or may have had data on machines that are gone, and the cluster is never
         /// bootstrapped again. `stranded`: there never was a quorum, and the next apply issues new permits.
-        founding: String [computed, use_state],
+        founding: String [computed, use_state_for_unknown],
         /// The CAs of the cluster. The private keys of CAs that the cluster created are stored here and nowhere else.
-        pub certificate_authorities: Option<ClusterCas> [computed, use_state, verbatim],
+        pub certificate_authorities: Option<ClusterCas> [computed, use_state_for_unknown, verbatim],
         /// The step that a CA rotation has reached. `trusting`: the members start to trust both the old and the new CAs. `trusted`: all members trust both.
         /// `issuing`: the new CAs start to issue the certificates. `issued`: the new CAs have issued all certificates. Null if no rotation is in progress.
         rotation: String [computed],
         /// The network measurements that the preflight took when servers were added. Null if there are none.
-        pub measured: Option<Measured> [computed, use_state],
+        pub measured: Option<Measured> [computed, use_state_for_unknown],
         /// The source addresses of each server's outgoing connections, if a NAT changes them. Only etcd 3.4 needs them, as `egress_addresses`.
-        source_addresses: BTreeMap<String, Vec<String>> [computed, use_state],
-        timeouts: Timeouts [like(timeouts::attribute(&[
+        source_addresses: BTreeMap<String, Vec<String>> [computed, use_state_for_unknown],
+        timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long to wait for servers. Default: `1m`."),
             (TIMEOUTS.update(), "How long to wait for servers. Default: `1m`."),
             (TIMEOUTS.delete(), "How long to wait for servers. Default: `20s`."),
@@ -278,9 +278,9 @@ fn preflight() -> Vec<Attribute> {
     switches.chain(PREFLIGHT.attributes()).collect()
 }
 
-impl Declared for AdvertisedUrlKind {
+impl DeclaredType for AdvertisedUrlKind {
     type Holds = String;
-    fn kind() -> Kind {
+    fn kind() -> AttributeKind {
         String::kind()
     }
 }
@@ -311,7 +311,7 @@ fn bump_revision(value: &Value) -> Option<Diagnostic> {
 
 /// The attributes that every block takes from a cluster, and further ones.
 pub fn inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
-    let name = CLUSTER.name().as_input().required();
+    let name = CLUSTER.name().as_optional_input().required();
     [name, CLUSTER.servers().attribute(), CLUSTER.tls().attribute()]
         .into_iter()
         .chain(further)
@@ -322,11 +322,13 @@ pub fn inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
 pub fn leader_choice_inputs() -> Vec<Attribute> {
     let networks = CLUSTER
         .leader_networks()
-        .input("The networks in which the leader should be.");
-    let measured = CLUSTER.measured().input("The network measurements of the cluster.");
+        .as_described_input("The networks in which the leader should be.");
+    let measured = CLUSTER
+        .measured()
+        .as_described_input("The network measurements of the cluster.");
     vec![
         networks,
-        measured.nested(vec![MEASURED.majority_round_trip_ms().as_input()]),
+        measured.nested(vec![MEASURED.majority_round_trip_ms().as_optional_input()]),
     ]
 }
 
@@ -334,17 +336,19 @@ pub fn leader_choice_inputs() -> Vec<Attribute> {
 pub fn inputs_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Attribute> {
     let peer = AUTHORITIES
         .peer()
-        .input("The peer CA, for connections between members.");
-    let both = [peer, AUTHORITIES.client().as_input()].map(|one| one.nested(authority.clone()));
+        .as_described_input("The peer CA, for connections between members.");
+    let both = [peer, AUTHORITIES.client().as_optional_input()].map(|one| one.nested(authority.clone()));
     inputs([
-        CLUSTER.token().input("The token of the cluster."),
-        CLUSTER.domain().input("The domain of the members' host names."),
+        CLUSTER.token().as_described_input("The token of the cluster."),
+        CLUSTER
+            .domain()
+            .as_described_input("The domain of the members' host names."),
         CLUSTER
             .founded_empty_at()
-            .input("When the cluster was bootstrapped empty."),
+            .as_described_input("When the cluster was bootstrapped empty."),
         CLUSTER
             .certificate_authorities()
-            .input("The CAs of the cluster, without their private keys.")
+            .as_described_input("The CAs of the cluster, without their private keys.")
             .nested(both.into()),
     ])
 }
@@ -353,8 +357,8 @@ pub fn inputs_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Attribute> {
 pub fn inputs_without_keys() -> Vec<Attribute> {
     let trusted = "The CA certificates that members and clients must trust, in PEM.";
     inputs_with_ca_attributes(vec![
-        AUTHORITY.certificate().as_input(),
-        AUTHORITY.trusted().input(trusted),
+        AUTHORITY.certificate().as_optional_input(),
+        AUTHORITY.trusted().as_described_input(trusted),
     ])
 }
 
@@ -364,13 +368,16 @@ pub fn inputs_for_client_blocks() -> Vec<Attribute> {
     all.push(
         CLUSTER
             .adopted_from()
-            .input("The service that ran the members before this provider adopted them."),
+            .as_described_input("The service that ran the members before this provider adopted them."),
     );
-    let snapshot = [RESTORED.sha256().as_input(), RESTORED.revision().as_input()];
+    let snapshot = [
+        RESTORED.sha256().as_optional_input(),
+        RESTORED.revision().as_optional_input(),
+    ];
     all.push(
         CLUSTER
             .restored()
-            .input("The snapshot that the cluster was restored from.")
+            .as_described_input("The snapshot that the cluster was restored from.")
             .nested(snapshot.into()),
     );
     all

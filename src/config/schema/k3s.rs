@@ -33,7 +33,7 @@ attributes! {
         /// `100.64.77.0/24`.
         pool: String [default(POOL)],
         /// The secret that servers and agents join with. Default: random. To change it later, run `k3s token rotate` first.
-        token: String [or_computed, use_state, sensitive],
+        token: String [optional_computed, use_state_for_unknown, sensitive],
         /// The write-only form of `token`, which is never stored (Terraform 1.11 and later). If you use it, set `token_wo` of every `etcd_k3s_server` too.
         token_wo: String [write_only, sensitive],
         /// A separate secret for agents, of at least 16 letters, digits, `-` and `_`. If it is set, agents join with `agent_join_token` of an
@@ -58,22 +58,22 @@ attributes! {
         /// Without it, etcd needs minutes to reconnect. The servers need `ss`. A change restarts no server. Default: true.
         pub close_silent_connections: Option<bool>,
         /// The cluster's random ID.
-        pub id: Option<String> [computed, use_state],
-        deletion_protection: bool [like(CLUSTER.deletion_protection().attribute())],
+        pub id: Option<String> [computed, use_state_for_unknown],
+        deletion_protection: bool [with_schema_of(CLUSTER.deletion_protection().attribute())],
         /// The address of each server's etcd member, which is the same on every server. A member keeps its address, and a new machine with
         /// a different private address gets a new one. None with a `datastore`.
         addresses: BTreeMap<String, String> [computed],
         /// A digest of the nftables rules that are active on each server. It changes when the rules change, and is empty if no rules are active, or if
         /// the server's links or its service for silent connections need an apply. With a `datastore`, it is `unavailable` for a server without nftables.
         rules: BTreeMap<String, String> [computed],
-        links: BTreeMap<String, Vec<String>> [like(CLUSTER.links().attribute())],
+        links: BTreeMap<String, Vec<String>> [with_schema_of(CLUSTER.links().attribute())],
         /// The URL of each server for agents, `kubectl` and servers of other networks. A server that is `outbound_only` has none.
         urls: BTreeMap<String, String> [computed],
         /// The bootstrap state of the cluster. `prepared`: one server has the one-time bootstrap permit; the create ends in this state, before k3s starts.
         /// `founded`: a refresh saw that a server had data, or may have had data on a machine that is gone, and the cluster is never bootstrapped again.
         /// `stranded`: no server ever had data, and the next apply issues a new permit.
-        founding: String [computed, use_state],
-        timeouts: Timeouts [like(CLUSTER.timeouts().attribute())],
+        founding: String [computed, use_state_for_unknown],
+        timeouts: Timeouts [with_schema_of(CLUSTER.timeouts().attribute())],
     }
 
     /// The attribute `datastore`.
@@ -113,7 +113,7 @@ attributes! {
         /// The cluster's token. Needed if the `etcd_k3s_cluster` uses `token_wo`. Never stored.
         token_wo: String [write_only, sensitive],
         /// The ID of the k3s server: `<cluster>/<server>`. Unknown until k3s is installed.
-        id: String [computed, use_state],
+        id: String [computed, use_state_for_unknown],
         /// The path of the k3s binary on the server.
         pub binary: Option<String> [computed, verbatim],
         /// The SHA-256 of the k3s binary that the last apply left on the server. If the binary is replaced by other means, a plan warns, and the next apply
@@ -122,7 +122,7 @@ attributes! {
         /// The options of k3s, as they are on the server. The token is in a separate file.
         configuration: String [computed, verbatim],
         /// The address of this server's etcd member. Null with a `datastore`.
-        member_address: String [computed, use_state],
+        member_address: String [computed, use_state_for_unknown],
         /// The URL of the Kubernetes API server for `kubectl` and for agents of other networks. It has the public address, if the server has one.
         url: String [computed],
         /// The URL of the Kubernetes API server for agents in the same network. It has the private address.
@@ -135,13 +135,13 @@ attributes! {
         /// The version of k3s that is running.
         running_version: String [computed],
         /// The kubeconfig with which `kubectl` reaches the cluster as its administrator, through this server.
-        kubeconfig: String [computed, use_state, sensitive],
+        kubeconfig: String [computed, use_state_for_unknown, sensitive],
         /// The server token, with the checksum of the cluster's CA. A machine that has it can join as a server, read the CA keys and all secrets, and
         /// so control the whole cluster. Give agents `agent_join_token` instead. Null with `token_wo`.
-        join_token: String [computed, use_state, sensitive, verbatim],
+        join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
         /// The cluster's `agent_token`, with the checksum of the cluster's CA. It lets a machine join as an agent only. Null without an `agent_token`.
-        agent_join_token: String [computed, use_state, sensitive, verbatim],
-        timeouts: Timeouts [like(timeouts::attribute(&[
+        agent_join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
+        timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long k3s may take to start and become a voting member. Default: `10m`."),
             (TIMEOUTS.update(), "How long a restart may take, including the wait for its turn in the rolling restart. Default: `10m`."),
             (TIMEOUTS.delete(), "How long the server may take to leave the cluster. Default: `2m`."),
@@ -157,7 +157,7 @@ attributes! {
         pub upload: Option<String> [check(checks::path)],
         /// The URL from which the server downloads the `k3s` binary.
         pub url: Option<String>,
-        url_password_wo: String [like(DOWNLOAD.url_password_wo().attribute())],
+        url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
         /// The SHA-256 of the `k3s` binary, in hexadecimal. Required with `url`. A binary with a different checksum is refused.
         pub sha256: Option<String> [check(sha256)],
     }
@@ -166,32 +166,34 @@ attributes! {
 fn cluster_inputs() -> Vec<Attribute> {
     let token = "The token of the cluster. Write-only: it is stored only in the state of the `etcd_k3s_cluster`.";
     vec![
-        K3S_CLUSTER.name().as_input().required(),
+        K3S_CLUSTER.name().as_optional_input().required(),
         K3S_CLUSTER.servers().attribute(),
         K3S_CLUSTER.datastore().attribute(),
-        K3S_CLUSTER.pool().input("The cluster's address range for members."),
-        K3S_CLUSTER.id().input("The ID of the cluster."),
-        K3S_CLUSTER.token().input(token).write_only().sensitive(),
+        K3S_CLUSTER
+            .pool()
+            .as_described_input("The cluster's address range for members."),
+        K3S_CLUSTER.id().as_described_input("The ID of the cluster."),
+        K3S_CLUSTER.token().as_described_input(token).write_only().sensitive(),
         K3S_CLUSTER
             .agent_token()
-            .input("The agent token of the cluster. Write-only.")
+            .as_described_input("The agent token of the cluster. Write-only.")
             .write_only()
             .sensitive(),
         K3S_CLUSTER
             .agent_token_id()
-            .input("The ID of the cluster's agent token."),
+            .as_described_input("The ID of the cluster's agent token."),
         K3S_CLUSTER
             .remote_agents()
-            .input("Whether the cluster has agents in other networks."),
+            .as_described_input("Whether the cluster has agents in other networks."),
         K3S_CLUSTER
             .private_flannel()
-            .input("Whether the provider sets `flannel-iface`."),
+            .as_described_input("Whether the provider sets `flannel-iface`."),
         K3S_CLUSTER
             .addresses()
-            .input("The addresses of the cluster's etcd members."),
+            .as_described_input("The addresses of the cluster's etcd members."),
         K3S_CLUSTER
             .service()
-            .input("The service that starts after the address translation is set up."),
+            .as_described_input("The service that starts after the address translation is set up."),
     ]
 }
 

@@ -11,9 +11,9 @@ use crate::config::schema::durations::MEMBER_RENEWAL;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::etcd::scheduled::bucket::Part;
 use crate::host::{Secret, calendar};
-use crate::plugin::declare::{Declared, attributes};
+use crate::plugin::declare::{DeclaredType, attributes};
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::schema::{Attribute, Kind};
+use crate::plugin::schema::{Attribute, AttributeKind};
 use crate::plugin::value::{Value, from_value};
 
 /// How many snapshots stay on a server by default.
@@ -43,7 +43,7 @@ attributes! {
         pub binary: Option<BinaryModel>,
         /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`. On a server whose member was adopted, the default is usually
         /// `/var/lib/etcd-members/<cluster>`, outside of the old installation.
-        pub data_dir: Option<String> [or_computed, use_state, check(checks::path)],
+        pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::path)],
         /// Additional etcd options by the names of their flags, without leading dashes, such as `{ "quota-backend-bytes" = "8589934592" }`.
         pub config: Option<BTreeMap<String, String>>,
         /// What happens when the member is destroyed: `keep_data` (the default) renames its data directory. `delete_data` deletes the data directory and
@@ -69,40 +69,40 @@ attributes! {
         /// The private key of your own client CA, in PEM. Never stored.
         client_ca_private_key_wo: String [sensitive, write_only],
         /// The ID of the resource: `<cluster>/<server>`.
-        id: String [computed, use_state],
+        id: String [computed, use_state_for_unknown],
         /// etcd's ID of the member, in hexadecimal.
-        pub member_id: Option<String> [computed, use_state],
+        pub member_id: Option<String> [computed, use_state_for_unknown],
         /// etcd's ID of the cluster, in hexadecimal: the same for all its members.
-        cluster_id: String [computed, use_state],
+        cluster_id: String [computed, use_state_for_unknown],
         /// The peer URL of the member, which is the same on every server.
-        peer_url: String [computed, use_state],
+        peer_url: String [computed, use_state_for_unknown],
         /// The client URL of the member.
-        client_url: String [computed, use_state],
+        client_url: String [computed, use_state_for_unknown],
         /// The `initial-cluster` of the member: the peer URLs, with the addresses that its server uses.
-        initial_cluster: String [computed, use_state],
+        initial_cluster: String [computed, use_state_for_unknown],
         /// The member's configuration file, as it is on the server.
-        pub configuration: Option<String> [computed, use_state, verbatim],
+        pub configuration: Option<String> [computed, use_state_for_unknown, verbatim],
         /// The state of the member's service: `running`, `stopped` or `failed`. `restarting`: etcd is in a crash loop. `silent`: etcd runs but does not
         /// respond, though the other members have a quorum. `learner`: the member runs but does not vote yet.
-        service: String [computed, use_state],
+        service: String [computed, use_state_for_unknown],
         /// The version of etcd that is running.
-        pub running_version: Option<String> [computed, use_state],
+        pub running_version: Option<String> [computed, use_state_for_unknown],
         /// The SHA-256 of the `etcd` binary that the last apply left on the server. A different binary shows in `drift`.
-        pub binary_sha256: Option<String> [computed, use_state],
+        pub binary_sha256: Option<String> [computed, use_state_for_unknown],
         /// Changes on the server since the last apply, by file or component. Changes that a separate attribute shows are not listed. Each value begins with
         /// a code. Empty if there is no drift. The next apply repairs the drift.
         pub drift: Option<BTreeMap<String, String>> [computed],
         /// When the member's certificates expire, in RFC 3339. Null without TLS.
-        certificate_expiry: Certificates [computed, use_state, nested(CERTIFICATES.attributes_without(&[CERTIFICATES.operator().any()]))],
+        certificate_expiry: Certificates [computed, use_state_for_unknown, nested(CERTIFICATES.attributes_without(&[CERTIFICATES.operator().untyped()]))],
         /// The serial numbers of the member's certificates in hexadecimal, for `tls.revoked` of the cluster. Null without TLS.
-        pub certificate_serials: Option<BTreeMap<String, Option<String>>> [computed, use_state, nested(CERTIFICATES.attributes())],
+        pub certificate_serials: Option<BTreeMap<String, Option<String>>> [computed, use_state_for_unknown, nested(CERTIFICATES.attributes())],
         /// The expiry of every unexpired certificate that was issued to this server, by serial number. Certificates that were since replaced are included.
-        pub certificates_issued: Option<BTreeMap<String, String>> [computed, use_state],
+        pub certificates_issued: Option<BTreeMap<String, String>> [computed, use_state_for_unknown],
         /// What the last change did to the etcd process or, in a plan, what the planned change will do: `no restart`, `restarts:` with the reasons,
         /// `starts` or `joins again`. The value begins with a count of the changes. If it is unknown in a plan, the member may restart. Null until the
         /// first change.
-        last_change: String [computed, use_state],
-        timeouts: Timeouts [like(timeouts::attribute(&[
+        last_change: String [computed, use_state_for_unknown],
+        timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long the member may take to bootstrap or join the cluster. Default: `5m`."),
             (TIMEOUTS.update(), "How long a change may take. Default: `5m`."),
             (TIMEOUTS.delete(), "How long the member may take to leave the cluster. Default: `2m`."),
@@ -130,7 +130,7 @@ attributes! {
         pub upload: Option<String> [check(checks::path)],
         /// The URL of an etcd archive (`.tar.gz`) that the server downloads itself.
         pub url: Option<String>,
-        url_password_wo: String [like(DOWNLOAD.url_password_wo().attribute())],
+        url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
         /// The SHA-256 of the archive or, with `upload` and `host_path`, of the `etcd` binary, in hexadecimal. Required with `url` for versions whose
         /// checksum the provider does not contain.
         pub sha256: Option<String>,
@@ -163,7 +163,7 @@ attributes! {
         /// How many snapshots are kept on the server. The oldest are deleted after a new snapshot is stored. Default: 24.
         pub keep: Option<u32> [default(i64::from(KEEP)), check(keep_on_server)],
         /// The directory for the snapshots on the server, which only root can access. Default: `/var/lib/etcd-snapshots/<cluster>`.
-        pub directory: Option<String> [or_computed, check(checks::path)],
+        pub directory: Option<String> [optional_computed, check(checks::path)],
         /// A bucket of an S3-compatible store that the server copies each snapshot to. Default: none.
         pub s3: Option<BucketModel>,
     }
@@ -214,9 +214,9 @@ pub enum Listen {
     Private,
 }
 
-impl Declared for Listen {
+impl DeclaredType for Listen {
     type Holds = String;
-    fn kind() -> Kind {
+    fn kind() -> AttributeKind {
         String::kind()
     }
 }
@@ -224,37 +224,37 @@ impl Declared for Listen {
 /// Members take the keys as write-only values, so that they are in the cluster's state and nowhere else.
 fn cluster_inputs() -> Vec<Attribute> {
     let authority = vec![
-        AUTHORITY.certificate().as_input(),
-        AUTHORITY.private_key().as_input().sensitive().write_only(),
-        AUTHORITY.trusted().as_input(),
+        AUTHORITY.certificate().as_optional_input(),
+        AUTHORITY.private_key().as_optional_input().sensitive().write_only(),
+        AUTHORITY.trusted().as_optional_input(),
     ];
-    let both = [AUTHORITIES.peer(), AUTHORITIES.client()].map(|one| one.as_input().nested(authority.clone()));
+    let both = [AUTHORITIES.peer(), AUTHORITIES.client()].map(|one| one.as_optional_input().nested(authority.clone()));
     cluster::inputs([
-        CLUSTER.token().input("The token of the cluster."),
-        CLUSTER.domain().input("The domain of the members' host names."),
+        CLUSTER.token().as_described_input("The token of the cluster."),
+        CLUSTER.domain().as_described_input("The domain of the members' host names."),
         CLUSTER
             .advertise_to_clients()
-            .input("What the members advertise to clients."),
-        CLUSTER.heartbeat_interval().input("etcd's heartbeat interval in ms."),
-        CLUSTER.election_timeout().input("etcd's election timeout in ms."),
+            .as_described_input("What the members advertise to clients."),
+        CLUSTER.heartbeat_interval().as_described_input("etcd's heartbeat interval in ms."),
+        CLUSTER.election_timeout().as_described_input("etcd's election timeout in ms."),
         CLUSTER
             .close_silent_connections()
-            .input("Whether a service closes the members' silent connections."),
+            .as_described_input("Whether a service closes the members' silent connections."),
         CLUSTER
             .founded_empty_at()
-            .input("When the cluster was bootstrapped empty."),
+            .as_described_input("When the cluster was bootstrapped empty."),
         CLUSTER
             .founders()
-            .input("The servers of the initial members, which bootstrap the cluster."),
-        CLUSTER.source_addresses().input(
+            .as_described_input("The servers of the initial members, which bootstrap the cluster."),
+        CLUSTER.source_addresses().as_described_input(
             "The source addresses of the servers' outgoing connections, if they are not the servers' own addresses.",
         ),
         CLUSTER
             .adopted_from()
-            .input("The service that ran the members before this provider adopted them."),
+            .as_described_input("The service that ran the members before this provider adopted them."),
         CLUSTER
             .certificate_authorities()
-            .input("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
+            .as_described_input("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
             .nested(both.into()),
     ].into_iter().chain(cluster::leader_choice_inputs()))
 }

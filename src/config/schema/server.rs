@@ -82,5 +82,5 @@ attributes! {
 /// The arguments of `etcd_server`. It computes the host keys and the machine's revision.
 pub fn arguments() -> Vec<Attribute> {
     let computed = [SERVER.host_key(), SERVER.bastion_host_key(), SERVER.machine_revision()];
-    SERVER.attributes_without(&computed.map(|name| name.any()))
+    SERVER.attributes_without(&computed.map(|name| name.untyped()))
 }

@@ -35,28 +35,28 @@ attributes! {
         plaintext: bool,
         /// The server whose member the snapshot is taken from. A member that is named here is used even after quorum loss. Default: a healthy voting member
         /// that has caught up and is not the leader.
-        member: String [or_computed, use_state],
+        member: String [optional_computed, use_state_for_unknown],
         /// Arbitrary values. When one of them changes, the next apply takes a new snapshot.
         triggers: BTreeMap<String, String>,
         /// When this resource is destroyed, `keep` (the default) keeps the file, and `delete` deletes it.
         on_destroy: String [default("keep"), check(|value| checks::on_destroy(value, "keep", "delete"))],
         /// The path of the snapshot file.
-        id: String [computed, use_state],
+        id: String [computed, use_state_for_unknown],
         /// The path of the snapshot file.
-        file: String [computed, use_state, verbatim],
+        file: String [computed, use_state_for_unknown, verbatim],
         /// The revision of the newest change in the snapshot.
-        revision: i64 [computed, use_state],
+        revision: i64 [computed, use_state_for_unknown],
         /// The size of the snapshot in bytes, before any encryption.
-        size: i64 [computed, use_state],
+        size: i64 [computed, use_state_for_unknown],
         /// The SHA-256 of the file before any encryption, in hexadecimal.
-        sha256: String [computed, use_state],
+        sha256: String [computed, use_state_for_unknown],
         /// etcd's ID of the cluster, in hexadecimal.
-        cluster_id: String [computed, use_state],
+        cluster_id: String [computed, use_state_for_unknown],
         /// The version of etcd that the member ran.
-        etcd_version: String [computed, use_state],
+        etcd_version: String [computed, use_state_for_unknown],
         /// When the snapshot was taken, in RFC 3339.
-        taken_at: String [computed, use_state],
-        timeouts: Timeouts [like(timeouts::attribute(&[
+        taken_at: String [computed, use_state_for_unknown],
+        timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long a snapshot may take. Default: `1h`."),
             (TIMEOUTS.update(), "How long a new snapshot may take in an update. Default: `1h`."),
         ]))],
@@ -74,7 +74,7 @@ fn check_place(value: &Value, summary: &str) -> Option<Diagnostic> {
         path if path.trim().contains('\n') => {
             "The value has several lines. Give the path of a file, not its contents.".to_owned()
         }
-        path => Stores::default().for_path(path).fault(path)?,
+        path => Stores::default().for_path(path).path_error(path)?,
     };
     Some(Diagnostic::error(summary, text))
 }

@@ -26,7 +26,7 @@ pub fn attribute(operations: &[(Field<String>, &'static str)]) -> Attribute {
         .iter()
         .map(|(operation, text)| operation.attribute().describe(text));
     TIMEOUTS
-        .input("How long operations may take, as durations such as `90s` or `10m`, from `1s` to `7d`.")
+        .as_described_input("How long operations may take, as durations such as `90s` or `10m`, from `1s` to `7d`.")
         .nested(described.collect())
 }
 
@@ -57,7 +57,7 @@ mod tests {
     use crate::plugin::diagnostics::Diagnostics;
 
     fn validate(config: &Value) -> Diagnostics {
-        crate::plugin::schema::check(&CLUSTER.attributes(), config)
+        crate::plugin::schema::run_validators(&CLUSTER.attributes(), config)
     }
 
     #[test]

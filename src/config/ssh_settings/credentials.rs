@@ -135,11 +135,11 @@ impl SshConfig {
             return Err(wrong("ssh.agent", agent, problem));
         }
         if agent {
-            let only = self.identities_only.or(said.map(|said| said.identities_only));
-            let only = only
+            let allowed_keys = self.identities_only.or(said.map(|said| said.identities_only));
+            let allowed_keys = allowed_keys
                 .unwrap_or(agents || (locked && all_named && self.agent.is_none()))
                 .then(|| named.clone());
-            match only {
+            match allowed_keys {
                 // ssh's configuration may allow named keys alone, and this machine have none of them.
                 Some(none) if none.is_empty() && said.is_some() && self.identities_only.is_none() => {}
                 Some(none) if none.is_empty() => {
@@ -147,16 +147,20 @@ impl SshConfig {
                         or a key with its .pub file next to it";
                     return Err(wrong("ssh.identities_only", true, problem));
                 }
-                only => {
-                    let first = certificates.into_iter().chain(named).collect();
-                    credentials.push(Credential::Agent { socket, first, only });
+                allowed_keys => {
+                    let preferred_keys = certificates.into_iter().chain(named).collect();
+                    credentials.push(Credential::Agent {
+                        socket,
+                        preferred_keys,
+                        allowed_keys,
+                    });
                 }
             }
         }
         if let Some(password) = &self.password {
             credentials.push(Credential::Password(Secret::new(password.clone())));
         }
-        credentials.extend(unread.into_iter().map(Credential::Missing));
+        credentials.extend(unread.into_iter().map(Credential::UnreadableFile));
         Ok(credentials)
     }
 
@@ -164,7 +168,7 @@ impl SshConfig {
     fn keys(&self) -> Result<Vec<GivenKey>, ConfigError> {
         let mut keys = Vec::new();
         keys.extend(self.private_key.as_deref().map(|text| GivenKey {
-            text: input::tidy(text),
+            text: input::normalize_whitespace(text),
             public_beside: None,
             certificates: Vec::new(),
         }));

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::ConfigError;
 use super::openssh_paths::{self as paths, beside};
 use crate::host::platform::with_home;
-use crate::host::remote_text::one_line;
+use crate::host::remote_text::to_single_line;
 
 /// The file that ssh reads by itself, together with the machine's.
 const USUAL: &str = "~/.ssh/config";
@@ -104,7 +104,7 @@ fn dump_ssh_config(file: &str, asked: &HostQuery, option: Option<&str>) -> Resul
     let output = output.map_err(|error| failed(format!("the ssh binary can't be started: {error}")))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
-        return Err(failed(one_line(said.trim())));
+        return Err(failed(to_single_line(said.trim())));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

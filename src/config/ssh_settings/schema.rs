@@ -70,14 +70,14 @@ attributes! {
 /// The attributes of the provider's `ssh`. Only the bastion has a host, and it lacks the general settings.
 pub fn provider_attributes() -> Vec<Attribute> {
     let bastion = SSH.attributes_without(&[
-        SSH.config_file().any(),
-        SSH.host_key_checking().any(),
-        SSH.connect_timeout().any(),
-        SSH.keep_alive().any(),
-        SSH.sudo().any(),
-        SSH.bastion().any(),
+        SSH.config_file().untyped(),
+        SSH.host_key_checking().untyped(),
+        SSH.connect_timeout().untyped(),
+        SSH.keep_alive().untyped(),
+        SSH.sudo().untyped(),
+        SSH.bastion().untyped(),
     ]);
-    let mut all = SSH.attributes_without(&[SSH.host().any(), SSH.host_key().any(), SSH.bastion().any()]);
+    let mut all = SSH.attributes_without(&[SSH.host().untyped(), SSH.host_key().untyped(), SSH.bastion().untyped()]);
     all.push(SSH.bastion().attribute().nested(bastion));
     all
 }

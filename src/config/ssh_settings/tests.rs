@@ -78,14 +78,14 @@ fn a_server_overrides_and_the_bastion_inherits() {
     };
     let target = ssh.target(&own, "10.0.0.11", pinned_by_the_state(ED, "")).unwrap();
     assert_eq!((target.host.as_str(), target.port), ("10.0.0.11", 2200));
-    assert_eq!(target.host_keys.pinned(), Some(ED));
+    assert_eq!(target.host_key_policy.pinned(), Some(ED));
     let bastion = target.bastion.unwrap();
     assert_eq!(
         (bastion.host.as_str(), bastion.user.as_str(), bastion.port),
         ("198.51.100.1", "admin", 22)
     );
     assert_eq!(bastion.credentials, target.credentials);
-    assert_eq!(bastion.host_keys.known_hosts(), [PathBuf::from("/known")]);
+    assert_eq!(bastion.host_key_policy.known_hosts(), [PathBuf::from("/known")]);
 }
 
 /// The credentials that the bastion of a server gets.
@@ -94,7 +94,7 @@ fn bastion_credentials(ssh: &SshConfig) -> Vec<String> {
         .target(&SshOverrides::default(), "10.0.0.11", Pins::default())
         .unwrap();
     let bastion = target.bastion.unwrap();
-    assert_eq!(bastion.sudo, Sudo::No, "the provider does not become root there");
+    assert_eq!(bastion.sudo, Sudo::Disabled, "the provider does not become root there");
     let shown = |credential: Credential| match credential {
         Credential::Password(secret) => format!("password {}", secret.expose()),
         Credential::PrivateKey { key, passphrase, .. } => {
@@ -105,7 +105,7 @@ fn bastion_credentials(ssh: &SshConfig) -> Vec<String> {
             )
         }
         Credential::Agent { .. } => "agent".to_owned(),
-        Credential::Missing(why) => why.clone(),
+        Credential::UnreadableFile(why) => why.clone(),
     };
     bastion.credentials.into_iter().map(shown).collect()
 }
@@ -165,7 +165,7 @@ fn a_bastion_is_pinned_by_its_name() {
     let pinned = |ssh: &SshConfig, own: &SshOverrides, line: &'static str| {
         let target = ssh.target(own, "10.0.0.11", pinned_by_the_state("", line))?;
         let bastion = target.bastion.unwrap();
-        Ok::<_, ConfigError>(bastion.host_keys.pinned().map(str::to_owned))
+        Ok::<_, ConfigError>(bastion.host_key_policy.pinned().map(str::to_owned))
     };
     let none = SshOverrides::default();
     let line = "bastion.example.com ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
@@ -203,7 +203,7 @@ fn a_named_key_is_the_only_one_that_an_agent_offers() {
     let agent = |ssh: &SshConfig| {
         let target = ssh.target(&SshOverrides::default(), "10.0.0.11", Pins::default())?;
         let found = target.credentials.into_iter().find_map(|one| match one {
-            Credential::Agent { only, .. } => Some(only),
+            Credential::Agent { allowed_keys, .. } => Some(allowed_keys),
             _ => None,
         });
         Ok::<_, ConfigError>(found)

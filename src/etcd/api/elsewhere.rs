@@ -13,7 +13,7 @@ use crate::host::{Fragment, Host, Script};
 /// How long an answer is good for. Where a member only starts, no port is its own yet, and dials follow each other quickly.
 const FRESH: Duration = Duration::from_secs(5);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-const ELSEWHERE: Fragment = Fragment::steps(include_str!("elsewhere.sh"), &[CONFIG_VALUE]);
+const ELSEWHERE: Fragment = Fragment::commands(include_str!("elsewhere.sh"), &[CONFIG_VALUE]);
 
 /// Where else than at the wanted port a member may listen for clients. Asked only after the wanted one was refused.
 #[derive(Clone, Debug)]

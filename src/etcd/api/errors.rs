@@ -109,7 +109,7 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     while let Some(source) = cause.source() {
         cause = source;
     }
-    remote_text::one_line(&cause.to_string())
+    remote_text::to_single_line(&cause.to_string())
 }
 
 /// An error of tonic's in connecting.
@@ -135,7 +135,7 @@ pub(super) fn classify_call_error(
     let Error::GRpcStatus(status) = error else {
         return ApiError::Unreachable {
             member,
-            detail: remote_text::one_line(&error.to_string()),
+            detail: remote_text::to_single_line(&error.to_string()),
         };
     };
     if bounds::is_too_much(status) {
@@ -145,7 +145,7 @@ pub(super) fn classify_call_error(
             most: None,
         };
     }
-    let message = remote_text::one_line(status.message());
+    let message = remote_text::to_single_line(status.message());
     let reason = Reason::from_message(&message);
     if reason == Some(Reason::NoLeader) {
         return ApiError::NoLeader { member };

@@ -124,7 +124,7 @@ impl Pages {
         if bytes.len() > LARGEST_PAGE {
             return Err(too_much());
         }
-        let text = String::from_utf8(bytes).unwrap_or_else(|error| remote_text::text(error.as_bytes()));
+        let text = String::from_utf8(bytes).unwrap_or_else(|error| remote_text::decode_lossy(error.as_bytes()));
         if status.is_success() {
             Ok(text)
         } else {
@@ -140,7 +140,7 @@ impl Pages {
             },
             None => ApiError::Unreachable {
                 member: self.member.clone(),
-                detail: remote_text::one_line(&error.to_string()),
+                detail: remote_text::to_single_line(&error.to_string()),
             },
         }
     }
@@ -150,7 +150,7 @@ impl Pages {
             member: self.member.clone(),
             call: call.to_owned(),
             code: code.to_owned(),
-            message: remote_text::one_line(message),
+            message: remote_text::to_single_line(message),
         }
     }
 

@@ -178,12 +178,12 @@ impl Dialler {
             .addresses
             .split_first()
             .map_or(("", &[][..]), |(one, all)| (one.as_str(), all));
-        let mut outcome = self.host.tcp(first, port).await;
+        let mut outcome = self.host.open_tunnel(first, port).await;
         for address in others {
             if outcome.is_ok() {
                 break;
             }
-            outcome = self.host.tcp(address, port).await.or(outcome);
+            outcome = self.host.open_tunnel(address, port).await.or(outcome);
         }
         outcome
     }
@@ -286,7 +286,8 @@ fn configuration(
 }
 
 fn certificates(pem: &str, whose: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(crate::input::tidy(pem).as_bytes()).collect();
+    let certificates: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(crate::input::normalize_whitespace(pem).as_bytes()).collect();
     let certificates = certificates.map_err(|error| format!("{whose} certificate: {error}"))?;
     if certificates.is_empty() {
         Err(format!("{whose} certificate: no certificate in PEM"))

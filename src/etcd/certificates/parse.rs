@@ -12,7 +12,7 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::Pem;
 
 use super::{CertificateError, Serial};
-use crate::input::{flaw, tidy};
+use crate::input::{diagnose_key_text, normalize_whitespace};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateInfo {
@@ -65,7 +65,8 @@ impl CertificateInfo {
 /// # Errors
 /// [`CertificateError::NotACertificate`].
 pub fn parse(pem: &str) -> Result<CertificateInfo, CertificateError> {
-    let (_, block) = x509_parser::pem::parse_x509_pem(tidy(pem).as_bytes()).map_err(|e| flawed(pem, &e))?;
+    let (_, block) =
+        x509_parser::pem::parse_x509_pem(normalize_whitespace(pem).as_bytes()).map_err(|e| flawed(pem, &e))?;
     read(&block)
 }
 
@@ -74,7 +75,7 @@ pub fn parse(pem: &str) -> Result<CertificateInfo, CertificateError> {
 /// # Errors
 /// [`CertificateError::NotACertificate`] if one of them is none, or if there is none.
 pub fn parse_all(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
-    let text = tidy(pem);
+    let text = normalize_whitespace(pem);
     let blocks = Pem::iter_from_buffer(text.as_bytes()).map(|block| read(&block.map_err(|e| flawed(pem, &e))?));
     let all: Vec<CertificateInfo> = blocks.collect::<Result<_, _>>()?;
     if all.is_empty() {
@@ -86,7 +87,7 @@ pub fn parse_all(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
 /// Whether one of these authorities signed the first certificate of `pem`. The signature is checked, if its algorithm is known.
 #[must_use]
 pub(super) fn is_signed_by_any(pem: &str, authorities: &str) -> bool {
-    let Ok((_, block)) = x509_parser::pem::parse_x509_pem(tidy(pem).as_bytes()) else {
+    let Ok((_, block)) = x509_parser::pem::parse_x509_pem(normalize_whitespace(pem).as_bytes()) else {
         return false;
     };
     let Ok(certificate) = block.parse_x509() else {
@@ -100,7 +101,7 @@ pub(super) fn is_signed_by_any(pem: &str, authorities: &str) -> bool {
                 outcome => outcome.is_ok(),
             })
     };
-    Pem::iter_from_buffer(tidy(authorities).as_bytes())
+    Pem::iter_from_buffer(normalize_whitespace(authorities).as_bytes())
         .flatten()
         .any(|block| signed(&block))
 }
@@ -126,7 +127,7 @@ pub fn ended<'p>(
 /// How many certificates a PEM text has. An unreadable block counts as one.
 #[must_use]
 pub fn count(pem: &str) -> usize {
-    let text = tidy(pem);
+    let text = normalize_whitespace(pem);
     let blocks = Pem::iter_from_buffer(text.as_bytes());
     let certificates = blocks.filter(|block| block.as_ref().map_or(true, |block| block.label == "CERTIFICATE"));
     certificates.count()
@@ -134,7 +135,7 @@ pub fn count(pem: &str) -> usize {
 
 /// A usual mistake says more than the parser's message.
 fn flawed(pem: &str, otherwise: &dyn std::fmt::Display) -> CertificateError {
-    unreadable(flaw(pem).map_or_else(|| otherwise.to_string(), |flaw| flaw.to_string()))
+    unreadable(diagnose_key_text(pem).map_or_else(|| otherwise.to_string(), |flaw| flaw.to_string()))
 }
 
 fn unreadable(why: String) -> CertificateError {

@@ -39,7 +39,7 @@ impl Serial {
         if text.contains("-----BEGIN") {
             return parse(text).map(|info| info.serial).map_err(|error| error.to_string());
         }
-        let digits = crate::input::tidy(text)
+        let digits = crate::input::normalize_whitespace(text)
             .trim()
             .trim_start_matches("serial=")
             .replace(':', "")

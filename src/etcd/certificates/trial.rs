@@ -14,7 +14,7 @@ use x509_parser::extensions::ParsedExtension;
 
 use super::{Ca, CaPurpose, LeafRequest, parse};
 use crate::core::topology::ClusterName;
-use crate::input::tidy;
+use crate::input::normalize_whitespace;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
@@ -39,7 +39,7 @@ pub enum Unfit {
 
 /// The first reason against the CA. `requests` are server certificates that it has to sign.
 pub fn unfit(cert_pem: &str, requests: &[LeafRequest], now: OffsetDateTime) -> Option<Unfit> {
-    let cert_pem = tidy(cert_pem);
+    let cert_pem = normalize_whitespace(cert_pem);
     let rejected = |request: &LeafRequest| {
         let error = verify(&cert_pem, request, now).err()?;
         let addresses = request.ip_addresses.iter().map(ToString::to_string);

@@ -4,13 +4,13 @@
 //! data directory. So the check starts etcd with the desired configuration, an impossible data directory, and free loopback ports. Then etcd exits,
 //! and its last log lines show whether the configuration was at fault.
 
-use crate::host::{Fragment, Output, PRIVILEGE};
+use crate::host::{Fragment, Output, PRIVILEGE_FUNCTIONS};
 
 /// A folder that even root can't create.
 const NOWHERE: &str = "/proc/etcd-is-only-asked";
 
 /// Needs `host/privilege.sh`.
-pub const SCRIPT: Fragment = Fragment::functions(include_str!("check.sh"), &[PRIVILEGE]);
+pub const SCRIPT: Fragment = Fragment::functions(include_str!("check.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// The configuration with which etcd ends before it touches anything.
 #[must_use]
@@ -28,13 +28,13 @@ pub fn to_dry_run_configuration(configuration: &str) -> String {
 
 #[must_use]
 pub fn not_run(output: &Output) -> Option<String> {
-    output.text("not-run").map(str::to_owned)
+    output.multiline_value("not-run").map(str::to_owned)
 }
 
 /// etcd's error message, if it refused the configuration.
 #[must_use]
 pub fn refused(output: &Output) -> Option<String> {
-    output.text("refused-configuration").map(str::to_owned)
+    output.multiline_value("refused-configuration").map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -42,7 +42,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::PRIVILEGE;
+    use crate::host::PRIVILEGE_FUNCTIONS;
 
     #[test]
     fn a_binary_that_cannot_run_differs_from_a_refused_configuration() {
@@ -50,7 +50,7 @@ mod tests {
         let program = folder.path().join("etcd");
         std::fs::write(&program, "no program").expect("written");
         let script = format!(
-            "set -eu\ntell() {{ printf '%s=%s\\n' \"$1\" \"$2\"; }}\n{PRIVILEGE}\nas_user() {{ shift 2; LC_ALL=C \"$@\"; }}\n{SCRIPT}\n\
+            "set -eu\ntell() {{ printf '%s=%s\\n' \"$1\" \"$2\"; }}\n{PRIVILEGE_FUNCTIONS}\nas_user() {{ shift 2; LC_ALL=C \"$@\"; }}\n{SCRIPT}\n\
              check=x program=$1 user=x arch=amd64\nask_etcd"
         );
         let output = Command::new("sh").args(["-c", &script, "sh"]).arg(&program).output();
@@ -92,7 +92,7 @@ mod tests {
                 std::fs::write(&file, to_dry_run_configuration(&format!("{PLAIN}{option}"))).expect("written");
                 // Runs as the test's own user, since only root can switch users.
                 let script = format!(
-                    "set -eu\ntell() {{ printf '%s=%s\\n' \"$1\" \"$2\"; }}\n{PRIVILEGE}\nas_user() {{ shift 2; \"$@\"; }}\n{SCRIPT}\n\
+                    "set -eu\ntell() {{ printf '%s=%s\\n' \"$1\" \"$2\"; }}\n{PRIVILEGE_FUNCTIONS}\nas_user() {{ shift 2; \"$@\"; }}\n{SCRIPT}\n\
                      check=$1 program=$2 user=x arch=amd64\nask_etcd"
                 );
                 let output = Command::new("sh")

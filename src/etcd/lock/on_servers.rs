@@ -8,9 +8,9 @@ use tokio::time::timeout;
 
 use super::{OUTLIVES, REQUEST_TIMEOUT};
 use crate::ambient::random;
-use crate::host::{Fragment, Host, PRIVILEGE, Script};
+use crate::host::{Fragment, Host, PRIVILEGE_FUNCTIONS, Script};
 
-const HOLD: Fragment = Fragment::steps(include_str!("hold.sh"), &[PRIVILEGE]);
+const HOLD: Fragment = Fragment::commands(include_str!("hold.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// The servers of a cluster's voters.
 #[derive(Clone, Debug)]

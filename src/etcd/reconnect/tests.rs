@@ -23,7 +23,7 @@ fn is_silent(queues: &str, timer: &str, details: &str) -> bool {
         format!("{queues} 10.0.0.11:40000 203.0.113.21:2380 {timer}\n\t bbr rto:204 {details} pacing_rate 1bps\n");
     let program =
         format!("{IS_SILENT}awk -v limit=7000 \"$silence\"'is_silent_stream() || is_unanswered() {{ print far }}'");
-    let verdicts: BTreeSet<bool> = crate::host::shells()
+    let verdicts: BTreeSet<bool> = crate::host::test_shells()
         .map(|shell| {
             let mut command = Command::new(shell[0]);
             command.args(&shell[1..]).args(["-euc", &program]);

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use sha2::{Digest, Sha256};
 
 use super::*;
-use crate::host::DISK;
-use crate::host::DOWNLOAD;
+use crate::host::DISK_SYNC_FUNCTIONS;
+use crate::host::DOWNLOAD_FUNCTION;
 
 fn v(text: &str) -> Version {
     Version::parse(text).unwrap()
@@ -247,7 +247,7 @@ fn fetch_trusting(
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let script = format!("{DISK}{DOWNLOAD}{FETCH}\nfetch_etcd \"$@\"\n");
+    let script = format!("{DISK_SYNC_FUNCTIONS}{DOWNLOAD_FUNCTION}{FETCH}\nfetch_etcd \"$@\"\n");
     child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
     child.wait_with_output().unwrap()
 }

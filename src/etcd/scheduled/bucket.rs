@@ -9,8 +9,8 @@ use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile;
 use crate::host::sandbox::Sandbox;
-use crate::host::unit::{MANAGED, Started, Unit, unit_path};
-use crate::host::{PRIVILEGE, SERVICE_STATE};
+use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
+use crate::host::{PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTION};
 
 /// Functions of the shell that write and delete objects.
 pub const FUNCTIONS: &str = concat!(include_str!("../snapshot/name.sh"), include_str!("bucket.sh"));
@@ -129,15 +129,15 @@ pub fn script_file(layout: &Layout) -> String {
 pub fn service(layout: &Layout, what: &Scheduled) -> String {
     let (cluster, writable) = (layout.cluster(), what.writable());
     let description = format!("Copy of the newest snapshot of the etcd cluster {cluster}, in a bucket");
-    Unit::service(description, Started::Finished)
+    Unit::service(description, StartedWhen::Finished)
         .after(&[&super::service_name(cluster)])
-        .needs_mounted(&what.directory)
+        .requires_mounts_for(&what.directory)
         .without_start_limit()
-        .run(format!("/bin/sh {}", script_file(layout)))
-        .log_name("etcd-snapshot-copy")
+        .exec_start(format!("/bin/sh {}", script_file(layout)))
+        .syslog_identifier("etcd-snapshot-copy")
         .low_priority()
         .sandbox(&Sandbox {
-            hidden: Some(layout.pki_dir().as_str()),
+            inaccessible_dir: Some(layout.pki_dir().as_str()),
             ..super::sandbox(&writable, None)
         })
         .to_string()
@@ -178,14 +178,14 @@ impl Bucket {
         };
         format!(
             "#!/bin/sh
-{MANAGED}
+{MANAGED_BY_TERRAFORM_HEADER}
 cluster={}
 taker={}
 directory={}
 reserve={RESERVE_MIB}
 {settings}s3_secret_key={}
 s3_authority={}
-{PRIVILEGE}{SERVICE_STATE}{FUNCTIONS}{publish}{COPY}",
+{PRIVILEGE_FUNCTIONS}{SERVICE_STATE_FUNCTION}{FUNCTIONS}{publish}{COPY}",
             layout.cluster(),
             super::service_name(layout.cluster()),
             what.directory,
@@ -200,12 +200,12 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::shells;
+    use crate::host::test_shells;
 
     fn runs(program: &str) -> String {
         let text = format!("set -eu\n{FUNCTIONS}{program}");
         let mut said = Vec::new();
-        for shell in shells() {
+        for shell in test_shells() {
             let output = Command::new(shell[0])
                 .args(&shell[1..])
                 .args(["-c", &text])

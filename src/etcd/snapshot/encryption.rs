@@ -7,7 +7,7 @@ use std::path::Path;
 use age::{DecryptError, Decryptor, Encryptor, IdentityFile, Recipient};
 
 use crate::host::Secret;
-use crate::input::{self, Flaw};
+use crate::input::{self, KeyTextError};
 
 const MAGIC: &[u8] = b"age-encryption.org/";
 /// In bytes: room for forty post-quantum recipients. The library would read a header of any length into memory.
@@ -24,7 +24,7 @@ pub enum DecryptionError {
     )]
     InvalidKey,
     #[error("`age_identity` (or ETCD_AGE_IDENTITY) can't be read: {0}")]
-    Flawed(Flaw),
+    Flawed(KeyTextError),
     #[error(
         "the snapshot is encrypted for different keys than the keys in `age_identity` (or ETCD_AGE_IDENTITY). Add the age private key of a recipient for \
          which the snapshot was encrypted"
@@ -86,10 +86,10 @@ pub fn encrypt(from: &Path, into: impl Write, recipients: &[String]) -> io::Resu
 /// [`DecryptionError`]. `into` may have a part of the contents then.
 pub fn decrypt(from: &Path, mut into: impl Write, identity: Option<&Secret>) -> Result<(), DecryptionError> {
     let identity = identity.ok_or(DecryptionError::NoKey)?.expose();
-    if let Some(flaw) = input::flaw(identity) {
+    if let Some(flaw) = input::diagnose_key_text(identity) {
         return Err(DecryptionError::Flawed(flaw));
     }
-    let keys = IdentityFile::from_buffer(io::Cursor::new(input::tidy(identity)));
+    let keys = IdentityFile::from_buffer(io::Cursor::new(input::normalize_whitespace(identity)));
     let keys = keys.ok().and_then(|file| file.into_identities().ok());
     let keys = keys.ok_or(DecryptionError::InvalidKey)?;
     Decryptor::new_buffered(head(from)?.as_slice()).map_err(|_| DecryptionError::Damaged)?;

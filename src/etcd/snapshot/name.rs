@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     fn output_in_each_shell(call: &str, name: &str) -> Vec<String> {
-        let said = crate::host::shells().map(|shell| {
+        let said = crate::host::test_shells().map(|shell| {
             let ran = std::process::Command::new(shell[0])
                 .args(&shell[1..])
                 .args(["-c", &format!("set -eu\n{SCRIPT}{call}"), "sh", name])

@@ -158,7 +158,7 @@ fn a_hosts_file_that_a_power_cut_caught_half_written_is_completed() {
         machine.root.path().join("hosts"),
         machine.root.path().join("hosts.etcd-new"),
     );
-    let block = hosts_file::render(machine.layout.cluster(), &["10.0.0.1 a1.main.etcd.internal".to_owned()]);
+    let block = hosts_file::render_block(machine.layout.cluster(), &["10.0.0.1 a1.main.etcd.internal".to_owned()]);
     fs::write(format!("{}/hosts", machine.layout.etc_dir()), &block).unwrap();
     let text = format!("127.0.0.1 localhost\n{block}10.1.1.1 the-users\n");
     let edited = format!("10.2.2.2 written-since\n{block}");
@@ -291,11 +291,11 @@ fn the_hosts_file_has_the_peer_names_before_each_start() {
     assert_eq!(read(), "127.0.0.1 localhost\n");
 
     let cluster = ClusterName::parse("main").unwrap();
-    let other = hosts_file::render(
+    let other = hosts_file::render_block(
         &ClusterName::parse("other").unwrap(),
         &["10.0.0.9 x.other.etcd.internal".to_owned()],
     );
-    let block = hosts_file::render(&cluster, &["10.0.0.1 a1.main.etcd.internal".to_owned()]);
+    let block = hosts_file::render_block(&cluster, &["10.0.0.1 a1.main.etcd.internal".to_owned()]);
     fs::write(&copy, &block).unwrap();
     for before in [
         "127.0.0.1 localhost\n".to_owned(),
@@ -357,11 +357,11 @@ fn systemd_finds_little_that_a_service_may_do() {
         arch: Arch::Amd64,
         lowest_port: 2379,
     };
-    let [(_, names), _] = hosts_file::watcher::units(&main, layout.guard_file().as_str());
+    let [(_, names), _] = hosts_file::watcher::render_units(&main, layout.guard_file().as_str());
     for (unit, most) in [
         (render(&layout, &spec), 1.7),
         (names, 3.1),
-        (hosts_file::look_up::service(&main), 3.7),
+        (hosts_file::look_up::render_service_unit(&main), 3.7),
     ] {
         may_do_at_most(most, &unit);
     }
@@ -377,8 +377,11 @@ fn the_other_units_keep_their_bytes() {
         arch: Arch::Arm64,
         lowest_port: 443,
     };
-    let [(_, names), (_, watcher)] = hosts_file::watcher::units(&main, layout.guard_file().as_str());
-    let look_up = [hosts_file::look_up::service(&main), hosts_file::look_up::timer(&main)];
+    let [(_, names), (_, watcher)] = hosts_file::watcher::render_units(&main, layout.guard_file().as_str());
+    let look_up = [
+        hosts_file::look_up::render_service_unit(&main),
+        hosts_file::look_up::render_timer_unit(&main),
+    ];
     insta::assert_snapshot!([render(&layout, &rare), names, watcher, look_up.concat()].concat() + "(end)");
 }
 

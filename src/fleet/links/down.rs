@@ -1,7 +1,7 @@
 //! The links that are not up, and why.
 
 use super::*;
-use crate::host::by_hand;
+use crate::host::manual_commands;
 
 impl Linking<'_> {
     /// Each link that is not up, with the reason.
@@ -96,7 +96,7 @@ impl Linking<'_> {
                 why.unwrap_or_else(|| "it did not come up within 10 s".to_owned())
             );
             if may_be_blocked {
-                let restart = by_hand::restart(&format!("etcd-links@{}", self.name()));
+                let restart = manual_commands::restart(&format!("etcd-links@{}", self.name()));
                 let _ = write!(
                     one.why,
                     ". If no firewall is in the way, run `{restart}` on {}",

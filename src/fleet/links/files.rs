@@ -7,7 +7,7 @@ use crate::core::topology::links::{RelayConnection, ServerLinks, link_local_end}
 use crate::core::topology::{Server, ServerName};
 use crate::host::FileSpec;
 use crate::host::sandbox::Sandbox;
-use crate::host::unit::{self, NETWORK, Restart, Started, unit_path};
+use crate::host::unit::{self, NETWORK_ONLINE_TARGET, RestartPolicy, StartedWhen, unit_path};
 
 /// The folder with the keys and the settings of links.
 pub(super) const FOLDER: &str = "/etc/etcd-links";
@@ -69,17 +69,17 @@ impl Unit {
     }
 
     fn text(&self, cluster: &str) -> String {
-        unit::Unit::service(&self.description, Started::Forked)
-            .short_header()
-            .after(&[NETWORK])
-            .wants(&[NETWORK])
+        unit::Unit::service(&self.description, StartedWhen::Forked)
+            .with_short_header()
+            .after(&[NETWORK_ONLINE_TARGET])
+            .wants(&[NETWORK_ONLINE_TARGET])
             .without_start_limit()
             .user("etcd-link")
-            .run(format!("/bin/sh {FOLDER}/{cluster}/run {}", self.arguments))
+            .exec_start(format!("/bin/sh {FOLDER}/{cluster}/run {}", self.arguments))
             .reload_by_signal()
-            .restart(Restart::Always, "1")
+            .restart(RestartPolicy::Always, "1")
             .sandbox(&Sandbox::default())
-            .at_boot()
+            .start_at_boot()
             .to_string()
     }
 }

@@ -35,7 +35,7 @@ impl Opening {
     pub fn begin(host: &Host, topology: &Topology, server: &str) -> Option<Self> {
         let (_, place) = topology.find_server(server).ok()?;
         let (host, address, port) = (host.clone(), place.loopback_address().to_string(), place.client_port);
-        let opening = tokio::spawn(async move { host.tcp(&address, port).await.ok() });
+        let opening = tokio::spawn(async move { host.open_tunnel(&address, port).await.ok() });
         Some(Self(AbortOnDropHandle::new(opening)))
     }
 

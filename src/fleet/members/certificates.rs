@@ -12,7 +12,7 @@ const NAMES: [&str; 6] = ["peer", "peer-client", "server", "operator", "peer-ca"
 
 /// One certificate in PEM, by its file name without ending.
 pub fn pem<'a>(output: &'a Output, name: &str) -> Option<&'a str> {
-    output.text(&format!("certificate.{name}"))
+    output.multiline_value(&format!("certificate.{name}"))
 }
 
 /// Whether the key at this path is empty or cut short.

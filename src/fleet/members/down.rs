@@ -20,7 +20,7 @@ use crate::core::membership::{ObservedVoters, quorum};
 use crate::etcd::api::{Alarm, Api, Status};
 use crate::fleet::servers::clock::FarOff;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
-use crate::host::by_hand;
+use crate::host::manual_commands;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const LONGEST_ELECTION: Duration = Duration::from_secs(15);
@@ -250,7 +250,7 @@ impl MemberStates {
                 Remedy::StopCorruptMember {
                     cluster: cluster.to_owned(),
                     corrupt_server: suspect.clone(),
-                    stop_command: by_hand::stop_member(&format!("etcd-{cluster}")),
+                    stop_command: manual_commands::stop_member(&format!("etcd-{cluster}")),
                     intact_server: server.to_owned(),
                 }
             }

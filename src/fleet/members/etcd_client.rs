@@ -53,7 +53,11 @@ impl Lent {
     /// Parses the output of a script with `lend.sh`.
     pub fn from_output(output: &Output) -> Option<Self> {
         let lent = |whose: &str| {
-            let decoded = |what: &str| output.text(&format!("lent-{whose}-{what}")).map(str::to_owned);
+            let decoded = |what: &str| {
+                output
+                    .multiline_value(&format!("lent-{whose}-{what}"))
+                    .map(str::to_owned)
+            };
             Some(Self {
                 certificate: decoded("certificate")?,
                 key: Secret::new(decoded("key")?),
@@ -247,8 +251,8 @@ impl<'a> EtcdClient<'a> {
 
     async fn far_off(&self, name: &str) -> Option<FarOff> {
         let host = self.host(name, EARLY).await.ok()?;
-        if host.clock().is_none() {
-            host.read_clock().await.ok()?;
+        if host.clock_offset().is_none() {
+            host.measure_clock_offset().await.ok()?;
         }
         FarOff::on(&host, name).await
     }

@@ -15,11 +15,13 @@ use crate::etcd::foreign::{AdoptionBlocker, ForeignMember, StartedWith};
 use crate::etcd::program;
 use crate::etcd::version::Version;
 use crate::fleet::scripts::PROCESS_FILE;
-use crate::host::{Fragment, Host, Output, PACKAGED, RunError, Script, ServiceState, by_hand, remote_text};
+use crate::host::{
+    ETCD_PACKAGE_CHECK_FUNCTION, Fragment, Host, Output, RunError, Script, ServiceState, manual_commands, remote_text,
+};
 
-const FOREIGN: Fragment = Fragment::steps(
+const FOREIGN: Fragment = Fragment::commands(
     include_str!("foreign.sh"),
-    &[program::SCRIPT, PROCESS_FILE, PACKAGED, CONFIG_VALUE],
+    &[program::SCRIPT, PROCESS_FILE, ETCD_PACKAGE_CHECK_FUNCTION, CONFIG_VALUE],
 );
 
 /// The observed state of such a member.
@@ -93,7 +95,7 @@ pub async fn observe_foreign_service(
 
 fn parse_observation(output: &Output) -> ObservedForeignService {
     let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
-    let decoded = |key: &str| output.text(key).map(str::to_owned);
+    let decoded = |key: &str| output.multiline_value(key).map(str::to_owned);
     let lines = |key: &str| decoded(key).map(|text| text.lines().map(str::to_owned).collect());
     ObservedForeignService {
         token: text("token"),
@@ -112,7 +114,7 @@ fn parse_observation(output: &Output) -> ObservedForeignService {
         chosen: text("chosen"),
         package: output.value("package").is_some(),
         etc: output.value("etc").and_then(EtcFolder::parse),
-        extras: output.values("extra").map(remote_text::one_line).collect(),
+        extras: output.values("extra").map(remote_text::to_single_line).collect(),
         shared_folder: None,
         tied: output.values("tied").map(str::to_owned).collect(),
         ours: output.value("ours").is_some(),
@@ -196,7 +198,7 @@ impl ObservedForeignService {
                 "{service} can't be stopped alone: systemd would stop {} with it, or start the service again. See RequiredBy, BoundBy, ConsistsOf and \
                  TriggeredBy in `{}`. Remove these dependencies first, for example with Wants in place of Requires",
                 self.tied.join(", "),
-                by_hand::show(service)
+                manual_commands::show_properties(service)
             ));
         }
         obstacles.extend(self.shared_folder.iter().map(|folder| {

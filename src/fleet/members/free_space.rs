@@ -3,7 +3,7 @@
 use crate::etcd::config::CONFIG_VALUE;
 use crate::host::{Fragment, Host, Script};
 
-const MEASURE_FREE_SPACE_SCRIPT: Fragment = Fragment::steps(include_str!("room.sh"), &[CONFIG_VALUE]);
+const MEASURE_FREE_SPACE_SCRIPT: Fragment = Fragment::commands(include_str!("room.sh"), &[CONFIG_VALUE]);
 
 /// In bytes. `None` if the server does not tell it.
 pub async fn free(host: &Host, cluster: &str) -> Option<u64> {

@@ -138,7 +138,7 @@ impl Delete {
             Err(RemoveMemberError::Superseded) => left_to_successor(kind.member(), server, backend.host().is_some()),
             Err(obstacle) => {
                 let detail = explain(&obstacle) + &backend.not_healthy(&obstacle).await;
-                Diagnostics::from(failed(kind, server, detail)).coded(code(&obstacle))
+                Diagnostics::from(failed(kind, server, detail)).with_default_code(code(&obstacle))
             }
         }
     }
@@ -248,7 +248,7 @@ impl Backend for Performer<'_> {
             }
             reached => {
                 self.reached
-                    .get_or_init(|| reached.map(|host| host.until(self.limits.deadline)));
+                    .get_or_init(|| reached.map(|host| host.with_deadline(self.limits.deadline)));
                 Ok(())
             }
         }

@@ -142,7 +142,7 @@ pub async fn in_time(
              server that is off does not block its removal. If the server is only slow, raise timeouts.delete.",
             humantime::format_duration(within)
         );
-        Diagnostics::from(failed(kind, server, detail)).coded(Code::DeleteTimedOut.into())
+        Diagnostics::from(failed(kind, server, detail)).with_default_code(Code::DeleteTimedOut.into())
     })
 }
 

@@ -14,9 +14,9 @@ use crate::fleet::servers::connections::Connections;
 use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount};
 
 const CAUSE: Fragment = Fragment::functions(include_str!("cause.sh"), &[]);
-const OBSERVE_SCRIPT: Fragment = Fragment::steps(
+const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("sight.sh"),
-    &[CAUSE, TOKEN, CONFIG_VALUE, HAS_LOG, missing_mount::SCRIPT],
+    &[CAUSE, TOKEN, CONFIG_VALUE, HAS_LOG, missing_mount::SHELL_FUNCTIONS],
 );
 const REACH: Duration = Duration::from_secs(5);
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -48,7 +48,10 @@ async fn run(host: &Host, cluster: &str, unit: &str) -> Result<Output, RunError>
 
 pub(crate) async fn log(host: &Host, unit: &str) -> Log {
     let (text, cause) = match run(host, "", unit).await {
-        Ok(output) => (output.text("log").unwrap_or_default().to_owned(), cause(&output)),
+        Ok(output) => (
+            output.multiline_value("log").unwrap_or_default().to_owned(),
+            cause(&output),
+        ),
         Err(error) => (format!("(the log could not be read: {error})"), None),
     };
     let lines: String = text.lines().map(|line| format!("  {line}\n")).collect();
@@ -81,7 +84,7 @@ pub(crate) async fn observe_member_service(
 
 fn read(output: &Output) -> ObservedService {
     let service = ServiceState::main_unit(output);
-    let has_ended = !service.runs() && (service.has_failed() || service.is_starting());
+    let has_ended = !service.is_running() && (service.has_failed() || service.is_starting());
     let failure = match cause(output) {
         // The user who stopped the service may have repaired any other cause since.
         Some(damaged @ StartFailure::DataDamaged(_)) => Some(damaged),
@@ -91,13 +94,13 @@ fn read(output: &Output) -> ObservedService {
         member: MemberObservation {
             cluster_token: output.value("token").map(str::to_owned),
             has_data: output.value("no-data").is_none(),
-            is_running: service.runs(),
+            is_running: service.is_running(),
             has_leader: false,
-            start_failure: missing_mount::read(output)
+            start_failure: missing_mount::parse(output)
                 .map(StartFailure::DataDiskUnmounted)
                 .or(failure),
         },
-        service: service.name().unwrap_or("unknown").to_owned(),
+        service: service.active_state().unwrap_or("unknown").to_owned(),
         folder: output.value("folder").map(str::to_owned),
     }
 }
@@ -128,7 +131,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::{ANSWERS, shells};
+    use crate::host::{ANSWERS, test_shells};
 
     const STARTS: &str = "Starting u.service - etcd...";
     const PANIC: &str = "panic: failed to recover v3 backend from snapshot";
@@ -183,7 +186,7 @@ mod tests {
                 Some(StartFailure::ExitsForUnknownReason),
             ),
         ] {
-            for shell in shells() {
+            for shell in test_shells() {
                 let given = [
                     ("unit", "u"),
                     ("cluster", "c"),

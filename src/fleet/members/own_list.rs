@@ -11,7 +11,7 @@ use crate::etcd::api::{Api, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::host::{Fragment, Script, remote_text};
 
-const AT_PEER_PORT: Fragment = Fragment::steps(include_str!("own_list.sh"), &[CONFIG_VALUE]);
+const AT_PEER_PORT: Fragment = Fragment::commands(include_str!("own_list.sh"), &[CONFIG_VALUE]);
 
 pub(crate) struct LocalMemberList {
     pub report: MembershipReport,
@@ -80,10 +80,10 @@ async fn at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) -> Option<Vec<
         .run_checked(&script)
         .await
         .ok()?;
-    let listed: Vec<Listed> = serde_json::from_str(output.text("members")?).ok()?;
+    let listed: Vec<Listed> = serde_json::from_str(output.multiline_value("members")?).ok()?;
     let members = listed.into_iter().map(|one| Member {
         id: one.id,
-        name: remote_text::name(&one.name),
+        name: remote_text::sanitize_name(&one.name),
         peer_urls: one.peer_urls,
         client_urls: one.client_urls,
         is_learner: one.is_learner,

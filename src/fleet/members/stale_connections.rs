@@ -28,7 +28,7 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a member may take to say whom it has lost; others wait for that.
 const METRICS: Duration = Duration::from_secs(3);
 const STALE_CONNECTIONS: Fragment =
-    Fragment::steps(include_str!("stale_connections.sh"), &[DNS_LOOKUP_FUNCTIONS, IS_SILENT]);
+    Fragment::commands(include_str!("stale_connections.sh"), &[DNS_LOOKUP_FUNCTIONS, IS_SILENT]);
 
 /// Where each server's etcd dials members which it says that it has lost.
 pub type Lost = BTreeMap<String, Vec<Endpoint>>;

@@ -6,7 +6,7 @@ use crate::core::membership::health::WriteStall;
 use crate::core::membership::member::MemberRefusal;
 use crate::etcd::api::Member;
 use crate::etcd::reconnect::ReconnectFault;
-use crate::host::by_hand;
+use crate::host::manual_commands;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// The way out of a state that is older than its cluster.
@@ -106,7 +106,7 @@ impl From<Finding<'_>> for Diagnostic {
                     ReconnectFault::Failed => format!(
                         "can't run {unit}, which needs CAP_NET_ADMIN and a kernel with INET_DIAG_DESTROY. Containers often lack the first. To see the \
                          cause, run there:\n\n  {}\n\nOnce the cause is fixed, restart that service.",
-                        by_hand::log(&unit)
+                        manual_commands::show_log(&unit)
                     ),
                 };
                 let retries = match distribution {

@@ -4,24 +4,27 @@ use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::snapshot::name;
 use crate::etcd::wal::HAS_LOG;
 use crate::etcd::{command, reconnect};
-use crate::host::{Fragment, MOUNTS, PRIVILEGE};
+use crate::host::{Fragment, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS};
 
 /// The shell functions `whole_line FILE` and `names_another FILE TOKEN`.
 pub const TOKEN: Fragment = Fragment::functions(include_str!("token.sh"), &[]);
 pub const AWAIT_START: Fragment = Fragment::functions(include_str!("await_start.sh"), &[HAS_LOG]);
-pub const PROCESS_FILE: Fragment = Fragment::functions(include_str!("process_file.sh"), &[PRIVILEGE]);
+pub const PROCESS_FILE: Fragment = Fragment::functions(include_str!("process_file.sh"), &[PRIVILEGE_FUNCTIONS]);
 pub const BINARIES: Fragment = Fragment::functions(include_str!("binaries.sh"), &[]);
 pub const SCHEDULED_SNAPSHOTS: Fragment = Fragment::functions(include_str!("scheduled_snapshots.sh"), &[name::SCRIPT]);
 pub const LEADER_TIMER: Fragment = Fragment::functions(include_str!("leader_timer.sh"), &[]);
 pub const PERMIT: Fragment = Fragment::functions(include_str!("permit.sh"), &[]);
 pub const LEND: Fragment = Fragment::functions(include_str!("lend.sh"), &[]);
-pub const PUT_DATA_ASIDE: Fragment = Fragment::functions(include_str!("put_data_aside.sh"), &[MOUNTS, PRIVILEGE]);
+pub const PUT_DATA_ASIDE: Fragment = Fragment::functions(
+    include_str!("put_data_aside.sh"),
+    &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS],
+);
 pub const TCP_RETRIES: Fragment = Fragment::functions(include_str!("tcp_retries.sh"), &[]);
 pub const REMOVE_MEMBER: Fragment = Fragment::functions(
     include_str!("remove_member.sh"),
     &[
-        MOUNTS,
-        PRIVILEGE,
+        MOUNT_FUNCTIONS,
+        PRIVILEGE_FUNCTIONS,
         command::SCRIPT,
         CONFIG_VALUE,
         BINARIES,
@@ -33,15 +36,15 @@ pub const REMOVE_MEMBER: Fragment = Fragment::functions(
     ],
 );
 pub const WHOLE_KEY: Fragment = Fragment::functions(include_str!("whole_key.sh"), &[]);
-pub const START: Fragment = Fragment::steps(include_str!("start.sh"), &[HAS_LOG]);
-pub const STOPPED: Fragment = Fragment::steps(include_str!("stopped.sh"), &[]);
+pub const START: Fragment = Fragment::commands(include_str!("start.sh"), &[HAS_LOG]);
+pub const STOPPED: Fragment = Fragment::commands(include_str!("stopped.sh"), &[]);
 
 #[cfg(test)]
 mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::{ANSWERS, DISK, Script};
+    use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, Script};
 
     /// A process of the member's user waits until root has reached the first file. Then it swaps the folder for a link to `/var/lib/other`.
     const ATTACK: &str = r#"
@@ -68,8 +71,8 @@ mod tests {
             return;
         }
         let script = format!(
-            "{ANSWERS}{DISK}{}{ATTACK}",
-            Script::new("").include(REMOVE_MEMBER).own_text()
+            "{ANSWERS}{DISK_SYNC_FUNCTIONS}{}{ATTACK}",
+            Script::new("").include(REMOVE_MEMBER).render_body()
         );
         for (step, left) in [
             ("delete_data /var/lib/above/data nobody", ""),

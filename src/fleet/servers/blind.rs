@@ -35,7 +35,7 @@ impl<'a> Unseen<'a> {
         match (error, self.server) {
             (StepError::Connections(error), _) => return self.explain(error),
             // Without root the provider can do no more than without a login.
-            (StepError::Run(RunError::Root { .. }), Some(server)) => {
+            (StepError::Run(RunError::BecomeRoot { .. }), Some(server)) => {
                 self.connections.note_refusal(server, Denied::Access(error.to_string()))
             }
             _ => {}
@@ -82,10 +82,10 @@ pub fn refuse_refusing(
         // A server may be in the state before its cluster is.
         let before = prior.get(name).unwrap_or(server);
         let ways = [
-            SERVER.ssh().any(),
-            SERVER.private_address().any(),
-            SERVER.public_address().any(),
-            SERVER.host_key().any(),
+            SERVER.ssh().untyped(),
+            SERVER.private_address().untyped(),
+            SERVER.public_address().untyped(),
+            SERVER.host_key().untyped(),
         ];
         if ways.iter().any(|way| before.get(way) != server.get(way)) {
             return None;

@@ -9,9 +9,9 @@ pub fn read(output: &Output) -> CleanupReport {
         member_is_running: output.value("runs").is_some(),
         retained_data_dir: output.value("holds").map(str::to_owned),
         other_cluster_token: output.value("other").map(str::to_owned),
-        other_member_name: output.value("anothers").map(remote_text::name),
+        other_member_name: output.value("anothers").map(remote_text::sanitize_name),
         kept_data_dir: output.value("kept").map(str::to_owned),
         blocking_mounts: mounted::read(output),
-        missing_mount: missing_mount::read(output),
+        missing_mount: missing_mount::parse(output),
     }
 }

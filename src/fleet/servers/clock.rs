@@ -27,8 +27,8 @@ pub struct FarOff {
 impl FarOff {
     /// Costs a round trip only if the clock was far off when it was last read: a time service may have set it since.
     pub async fn on(host: &Host, server: &str) -> Option<Self> {
-        Self::from_offset(server, host.clock()?)?;
-        Self::from_offset(server, Box::pin(host.read_clock()).await.ok()??)
+        Self::from_offset(server, host.clock_offset()?)?;
+        Self::from_offset(server, Box::pin(host.measure_clock_offset()).await.ok()??)
     }
 
     /// Whether a certificate that is issued now for this run has not begun on that server, or has ended there.

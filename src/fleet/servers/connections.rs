@@ -20,7 +20,7 @@ use crate::core::membership::rebootstrap::ClustersInPlan;
 use crate::core::reconcile::limits::{CallLimits, Interrupted};
 use crate::core::reconcile::session::Session;
 use crate::fleet::newest::Newest;
-use crate::host::{ConnectError, ConnectOptions, Facts, Host, HostKey, Hosts, RunError, Target};
+use crate::host::{ConnectError, ConnectOptions, Host, HostFacts, HostKey, Hosts, RunError, Target};
 use crate::plugin::block::Deferral;
 use crate::store::stores::Stores;
 
@@ -123,7 +123,7 @@ impl Connections {
     pub async fn closed_port(&self, server: &ServerModel, within: Duration) -> Option<String> {
         let target = self.way_to(server)?;
         let first = std::iter::successors(Some(&target), |target| target.bastion.as_deref()).last()?;
-        let is_open = first.proxy_command.is_some() || first.takes_connections(within).await;
+        let is_open = first.proxy_command.is_some() || first.accepts_tcp_connections(within).await;
         self.contact(server, |contact| contact.is_open = is_open);
         (!is_open).then(|| first.address())
     }
@@ -211,7 +211,7 @@ impl Connections {
     }
 
     /// The server, connected. With `patient` it is waited for as for a machine that is only just being created. Scripts there may take what is
-    /// left of `within`: see [`Host::until`].
+    /// left of `within`: see [`Host::with_deadline`].
     ///
     /// # Errors
     /// If it can't be reached within that time.
@@ -229,12 +229,12 @@ impl Connections {
             bastion: server.bastion_host_key.as_deref(),
         };
         let target = configured.ssh.target(&own, server.ssh_address(), pins)?;
-        if let Some(key) = target.host_keys.pinned().and_then(HostKey::from_line) {
+        if let Some(key) = target.host_key_policy.pinned().and_then(HostKey::from_line) {
             locked(&configured.pinned_keys).insert(server.name.clone(), key);
         }
         let known = configured.contact(&target, |contact| contact.host.clone());
         if let Some(host) = known.filter(|host| shows_what_is_pinned(host, &target)) {
-            return Ok(host.until(deadline));
+            return Ok(host.with_deadline(deadline));
         }
         let timeout = if patient {
             within
@@ -262,7 +262,7 @@ impl Connections {
             );
         }
         configured.contact(&target, |contact| contact.note(&connected));
-        Ok(connected?.until(deadline))
+        Ok(connected?.with_deadline(deadline))
     }
 
     /// Why this server, asked in this run, answered and refused us, or is one that we must refuse.
@@ -279,7 +279,7 @@ impl Connections {
     ///
     /// # Errors
     /// [`RunError`].
-    pub async fn facts(&self, server: &ServerModel, host: &Host) -> Result<Facts, RunError> {
+    pub async fn facts(&self, server: &ServerModel, host: &Host) -> Result<HostFacts, RunError> {
         let asked = std::time::Instant::now();
         let shared = self
             .contact(server, |contact| Arc::clone(&contact.facts))
@@ -403,7 +403,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Whether a connection that another call made is one to the machine, and through the bastion, whose keys are pinned now.
 fn shows_what_is_pinned(host: &Host, target: &Target) -> bool {
     let fits = |target: &Target, key: Option<&HostKey>| {
-        let pinned = target.host_keys.pinned().map(HostKey::from_line);
+        let pinned = target.host_key_policy.pinned().map(HostKey::from_line);
         pinned.is_none_or(|pinned| pinned.as_ref() == key)
     };
     fits(target, Some(host.host_key()))

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::etcd::api::Api;
-use crate::host::{ConnectError, Facts, Host};
+use crate::host::{ConnectError, Host, HostFacts};
 
 /// How long a server that did not answer counts as one that does not. Each block asks for the same servers, and must not wait for a dead one again.
 const FOR: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ pub(super) struct Contact {
     /// Whether the plan of a new server has found its SSH port open.
     pub is_open: bool,
     /// The last facts of a refresh, and when they came. The lock is held while they are asked for.
-    pub facts: Arc<tokio::sync::Mutex<Option<(Instant, Facts)>>>,
+    pub facts: Arc<tokio::sync::Mutex<Option<(Instant, HostFacts)>>>,
     /// The last connection attempt that got no answer.
     unreached: Option<(Instant, ConnectError)>,
     pub denied: Option<Denied>,

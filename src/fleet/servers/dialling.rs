@@ -113,7 +113,7 @@ pub fn outcomes(output: &Output, seconds: u64) -> BTreeMap<String, DialResult> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::shells;
+    use crate::host::test_shells;
     use std::net::TcpListener;
     use std::process::Command;
 
@@ -152,7 +152,7 @@ mod tests {
             address: "127.0.0.1".parse().expect("an address"),
             port,
         };
-        for shell in shells() {
+        for shell in test_shells() {
             let outcomes = run(shell, &[target("open", open), target("closed", closed)]);
             assert!(
                 matches!(&outcomes["open"], DialResult::Open(times) if times.len() == 3 && times.iter().all(|ms| *ms < 1000.0)),

@@ -1,4 +1,4 @@
-//! The messages about mounts below a folder to delete, from the answer `mounted` of [`crate::host::MOUNTS`], and the one about a missing disk.
+//! The messages about mounts below a folder to delete, from the answer `mounted` of [`crate::host::MOUNT_FUNCTIONS`], and the one about a missing disk.
 
 use crate::config::refusals::Code;
 use crate::core::membership::unmounted_disk;
@@ -39,7 +39,7 @@ pub fn refusal(server: &str, mounted: &[String], state: &str) -> Option<String> 
 
 /// Gives its code to an error that has the text of [`refusal`].
 pub fn coded(error: Diagnostic) -> Diagnostic {
-    error.coded(Some(Code::ServerHasMounts.into()))
+    error.with_default_code(Some(Code::ServerHasMounts.into()))
 }
 
 /// The error for a server that is not cleared because nothing is mounted at `point`.
@@ -49,7 +49,7 @@ pub fn missing(server: &str, point: &str) -> Diagnostic {
         unmounted_disk::advice(point)
     );
     Diagnostic::error(format!("Server {server} could not be cleaned up"), detail)
-        .coded(Some(Code::ServerDiskNotMounted.into()))
+        .with_default_code(Some(Code::ServerDiskNotMounted.into()))
 }
 
 #[cfg(test)]

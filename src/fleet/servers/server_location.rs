@@ -67,7 +67,7 @@ pub fn refuse_copies(cluster: &str, wrong: &BTreeMap<String, Vec<LocationError>>
         format!("A new server of cluster {cluster} is a copy of another"),
         detail,
     );
-    (!copies.is_empty()).then(|| error.at(CLUSTER.servers()).coded(Some(code)))
+    (!copies.is_empty()).then(|| error.at(CLUSTER.servers()).with_default_code(Some(code)))
 }
 
 /// One error for all servers that are not where the map has them.
@@ -88,7 +88,7 @@ pub fn refusal(
             let _ = writeln!(text, "Server {name} ({place}) {one}.");
             match one {
                 LocationError::HoldsOtherMember(member) if !shares => {
-                    right.insert(remote_text::name(member), place.clone());
+                    right.insert(remote_text::sanitize_name(member), place.clone());
                 }
                 LocationError::PrivateAddressOnOtherServer(address, other) => {
                     right.insert(other.clone(), format!("private_address = \"{address}\""));
@@ -123,5 +123,7 @@ pub fn refusal(
     }
     let summary = format!("Servers of cluster {cluster} are at other servers' addresses");
     let code: &'static str = ReconcileClusterError::WrongServerLocations(wrong.clone()).into();
-    Diagnostic::error(summary, text).at(CLUSTER.servers()).coded(Some(code))
+    Diagnostic::error(summary, text)
+        .at(CLUSTER.servers())
+        .with_default_code(Some(code))
 }

@@ -2,44 +2,44 @@
 
 use std::path::Path;
 
-use crate::host::known_hosts::{self, HostKey, Known, Verdict};
+use crate::host::known_hosts::{self, HostKey, HostKeyCheckResult, KnownKeys};
 use crate::host::shell::quote;
 use crate::host::target::Target;
 
 /// Where the expected key came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Expected<'a> {
+pub(super) enum ExpectedKeySource<'a> {
     Pinned,
     /// These files and lines.
     KnownHosts(&'a str),
     /// The machine showed it earlier in this run.
-    Shown,
+    EarlierInRun,
 }
 
 /// Sentences without their last full stop. Terraform wraps no line that is indented, so commands and keys can be copied.
-pub(super) fn advice(target: &Target, expected: Expected<'_>, seen: &HostKey) -> String {
-    let origin = target.key_origin;
+pub(super) fn advice(target: &Target, expected: ExpectedKeySource<'_>, seen: &HostKey) -> String {
+    let origin = target.host_key_origin;
     let place = match origin.is_bastion_key {
         true => "`ssh.bastion` of the provider, or of each server that names this bastion itself",
         false => "this server's `ssh`",
     };
-    let attribute = format!("\n\n  host_key = \"{}\"\n\n", seen.line());
+    let attribute = format!("\n\n  host_key = \"{}\"\n\n", seen.to_openssh_line());
     match expected {
-        Expected::Shown => {
+        ExpectedKeySource::EarlierInRun => {
             "The server presented the expected key earlier in this run. Run `terraform apply` again".to_owned()
         }
-        Expected::KnownHosts(lines) => {
+        ExpectedKeySource::KnownHosts(lines) => {
             let commands = known_hosts_commands(target, seen);
             format!(
                 "The old key is in {lines}. If the fingerprints are equal, run:\n{commands}\n\nThen run `terraform apply` again"
             )
         }
-        Expected::Pinned if !origin.is_in_state => {
+        ExpectedKeySource::Pinned if !origin.is_pinned_in_state => {
             format!(
                 "If the fingerprints are equal, replace the old key in {place}:{attribute}Then run `terraform apply`"
             )
         }
-        Expected::Pinned => {
+        ExpectedKeySource::Pinned => {
             let commands = known_hosts_commands(target, seen);
             // Without the bastion, the refresh may reach no server of a cluster.
             let (allow, address) = match origin.is_bastion_key {
@@ -60,25 +60,27 @@ pub(super) fn advice(target: &Target, expected: Expected<'_>, seen: &HostKey) ->
 
 /// Takes the machine's old keys out of the files that have any, and adds the new one to the first file.
 fn known_hosts_commands(target: &Target, seen: &HostKey) -> String {
-    let (host, port) = target.known_place();
+    let (host, port) = target.known_hosts_host_and_port();
     let verdict = |file| {
         let entries = known_hosts::read(std::slice::from_ref(file)).ok()?;
-        Some(Known::from_entries(entries, host, port).ok()?.judge(seen))
+        Some(KnownKeys::from_entries(entries, host, port).ok()?.check_key(seen))
     };
-    let files = target.host_keys.known_hosts();
+    let files = target.host_key_policy.known_hosts();
     let quoted = |file: &Path| quote(&file.display().to_string());
-    let name = target.known_name();
+    let name = target.known_hosts_name();
     let outdated = files
         .iter()
-        .filter(|file| matches!(verdict(*file), Some(Verdict::Changed { .. })));
+        .filter(|file| matches!(verdict(*file), Some(HostKeyCheckResult::Changed { .. })));
     let mut commands: Vec<String> = outdated
         .map(|file| format!("\n  ssh-keygen -R {} -f {}", quote(&name), quoted(file)))
         .collect();
     if let Some(first) = files.first()
-        && files.iter().all(|file| verdict(file) != Some(Verdict::Right))
+        && files
+            .iter()
+            .all(|file| verdict(file) != Some(HostKeyCheckResult::Trusted))
     {
         // The file's last line may have no line break.
-        let line = quote(&format!("{name} {}", seen.line()));
+        let line = quote(&format!("{name} {}", seen.to_openssh_line()));
         commands.push(format!("\n  printf '\\n%s\\n' {line} >> {}", quoted(first)));
     }
     commands.concat()

@@ -10,27 +10,27 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{ConnectOptions, Connection, Hosts, Role, Tunnel};
-use crate::host::carried;
-use crate::host::connecting::DIAL;
+use super::{ConnectOptions, Connection, ConnectionRole, Hosts, Tunnel};
+use crate::host::connecting::DIAL_TIMEOUT;
 use crate::host::errors::{ConnectError, TunnelError};
-use crate::host::ssh::{ConnectionStatus, Wire};
+use crate::host::shell_tunnel;
+use crate::host::ssh::{ConnectionStatus, SessionSocket};
 use crate::host::target::Target;
 
 /// How long one machine may keep the others waiting.
-const STALLED: Duration = Duration::from_secs(1);
-const NO_LINK: &str = ". If this port belongs to the server's `ssh_link`, the bastion currently has no SSH link from the server. A new relay gets its \
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
+const MISSING_LINK_HINT: &str = ". If this port belongs to the server's `ssh_link`, the bastion currently has no SSH link from the server. A new relay gets its \
     SSH links only in an apply: use a relay that already has a link as the bastion, apply, and change the bastion afterwards";
 
 impl Hosts {
     /// A wire to `target`, from its bastion. Boxed because a bastion may have a bastion.
-    pub(super) fn through<'a>(
+    pub(super) fn dial_through_bastion<'a>(
         &'a self,
         bastion: &'a Target,
         target: &'a Target,
         until: Instant,
         fate: Arc<ConnectionStatus>,
-    ) -> Pin<Box<dyn Future<Output = Result<Wire, ConnectError>> + Send + 'a>> {
+    ) -> Pin<Box<dyn Future<Output = Result<SessionSocket, ConnectError>> + Send + 'a>> {
         Box::pin(async move {
             let server = || target.to_string();
             let in_bastion = |source| ConnectError::Bastion {
@@ -42,16 +42,19 @@ impl Hosts {
                 bastion: bastion.to_string(),
                 detail,
             };
-            let opened = self.open_tunnel(bastion, target, until).await.map_err(in_bastion)?;
+            let opened = self
+                .open_bastion_tunnel(bastion, target, until)
+                .await
+                .map_err(in_bastion)?;
             let (connection, tunnel) = opened.ok_or_else(|| refused("no answer in time".to_owned()))?;
             if let Err(TunnelError::Refused {
                 detail,
-                prohibited: true,
+                is_forwarding_prohibited: true,
                 ..
             }) = &tunnel
-                && carried::has_no_shell(&connection.ssh).await
+                && shell_tunnel::cannot_start_bash(&connection.ssh).await
             {
-                return Err(ConnectError::BastionProhibits {
+                return Err(ConnectError::BastionForbidsForwarding {
                     server: server(),
                     bastion: bastion.to_string(),
                     detail: detail.clone(),
@@ -60,37 +63,37 @@ impl Hosts {
             let tunnel = tunnel.map_err(|error| match error {
                 TunnelError::Connect(source) => in_bastion(source),
                 TunnelError::Refused { detail, .. } if ["127.0.0.1", "localhost"].contains(&target.host.as_str()) => {
-                    refused(detail + NO_LINK)
+                    refused(detail + MISSING_LINK_HINT)
                 }
                 TunnelError::Refused { detail, .. } => refused(detail),
                 TunnelError::Cancelled { .. } => ConnectError::Cancelled { server: server() },
             })?;
-            Wire::to(tunnel, fate).map_err(|error| refused(error.to_string()))
+            SessionSocket::connected_to(tunnel, fate).map_err(|error| refused(error.to_string()))
         })
     }
 
     /// The bastion's answer and the connection that carried it, if the answer came in time.
-    async fn open_tunnel(
+    async fn open_bastion_tunnel(
         &self,
         bastion: &Target,
         target: &Target,
         until: Instant,
     ) -> Result<Option<(Connection, Result<Tunnel, TunnelError>)>, ConnectError> {
-        let (shared, own) = (self.slot(bastion), self.slot(target));
-        let Ok(turn) = timeout_at(until, shared.opening.lock()).await else {
+        let (shared, own) = (self.entry_for(bastion), self.entry_for(target));
+        let Ok(turn) = timeout_at(until, shared.tunnel_open_lock.lock()).await else {
             return Ok(None);
         };
         let options = ConnectOptions {
             timeout: until.saturating_duration_since(Instant::now()),
             retry: false,
         };
-        let host = self.enter(bastion, options, Role::Bastion).await?;
+        let host = self.connect_as(bastion, options, ConnectionRole::Bastion).await?;
         let stalled = own
-            .stalled
+            .stalled_bastion_connection
             .lock()
             .await
             .clone()
-            .filter(|kept| kept.ssh.status().reason().is_none());
+            .filter(|kept| kept.ssh.status().close_reason().is_none());
         let (connection, turn) = match stalled {
             Some(kept) => {
                 drop(turn);
@@ -98,14 +101,14 @@ impl Hosts {
             }
             None => (host.connection().await?, Some(turn)),
         };
-        let until = until.min(Instant::now() + DIAL);
-        let mut opening = pin!(host.tcp_over(connection.clone(), &target.host, target.port));
+        let until = until.min(Instant::now() + DIAL_TIMEOUT);
+        let mut opening = pin!(host.open_tunnel_over(connection.clone(), &target.host, target.port));
         if let Some(_turn) = turn {
-            if let Ok(tunnel) = timeout(STALLED, &mut opening).await {
+            if let Ok(tunnel) = timeout(STALL_THRESHOLD, &mut opening).await {
                 return Ok(Some((connection, tunnel)));
             }
             *shared.connection.lock().await = None;
-            *own.stalled.lock().await = Some(connection.clone());
+            *own.stalled_bastion_connection.lock().await = Some(connection.clone());
         }
         Ok(timeout_at(until, opening).await.ok().map(|tunnel| (connection, tunnel)))
     }

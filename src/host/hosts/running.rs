@@ -12,51 +12,55 @@ use crate::host::root_shell::{RootShell, ShellError};
 use crate::host::{ClockOffset, Output, RunError, Script};
 
 /// How long a script waits for earlier ones if its caller has less time. So a step that hangs on one server holds up questions to it for no longer.
-const TURN: Duration = Duration::from_secs(60);
+const MIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Host {
     /// The same machine for a caller that has time until then. Scripts without a fixed limit may take all of it.
     #[must_use]
-    pub fn until(mut self, deadline: Instant) -> Self {
+    pub fn with_deadline(mut self, deadline: Instant) -> Self {
         self.deadline = Some(deadline);
         self
     }
 
     /// What is left of the caller's time.
-    pub(in crate::host) fn remaining(&self) -> Duration {
+    pub(in crate::host) fn remaining_time(&self) -> Duration {
         let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
         self.deadline.map_or(Duration::ZERO, left)
     }
 
     /// Its clock against ours, as last read. `None` before the first script.
-    pub fn clock(&self) -> Option<ClockOffset> {
-        *self.slot.clock.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn clock_offset(&self) -> Option<ClockOffset> {
+        *self
+            .pool_entry
+            .clock_offset
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads its clock again.
     ///
     /// # Errors
     /// [`RunError`].
-    pub async fn read_clock(&self) -> Result<Option<ClockOffset>, RunError> {
-        self.run(&Script::new("reading the clock").telling_time()).await?;
-        Ok(self.clock())
+    pub async fn measure_clock_offset(&self) -> Result<Option<ClockOffset>, RunError> {
+        self.run(&Script::new("reading the clock").with_clock_report()).await?;
+        Ok(self.clock_offset())
     }
 
     /// Runs a script in a shell of its own, so that it waits for no other. That costs a channel and a run of sudo.
     ///
     /// # Errors
     /// [`RunError`], but never [`RunError::Failed`].
-    pub async fn run_beside(&self, script: &Script) -> Result<Output, RunError> {
+    pub async fn run_in_separate_shell(&self, script: &Script) -> Result<Output, RunError> {
         let run_on = |ssh| async {
-            let shell = RootShell::new(ssh, self.target.sudo.clone(), self.hosts.cancelled.clone());
-            shell.run(script.clone(), TURN).await
+            let shell = RootShell::new(ssh, self.target.sudo.clone(), self.pool.cancelled.clone());
+            shell.run(script.clone(), MIN_QUEUE_TIMEOUT).await
         };
         let ran = match run_on(self.connection().await?.ssh).await {
             // Its SSH server may allow one session for each connection.
-            Err(ShellError::Lost { sent: false, .. }) => run_on(self.further_ssh().await?).await,
+            Err(ShellError::ConnectionLost { sent: false, .. }) => run_on(self.open_extra_connection().await?).await,
             ran => ran,
         };
-        ran.map_err(|error| self.explain(script.title(), error))
+        ran.map_err(|error| self.to_run_error(script.title(), error))
     }
 
     /// Runs a script as root, after those that are queued already, whatever its exit code. It costs one round trip (the first of a connection: two).
@@ -64,29 +68,36 @@ impl Host {
     /// # Errors
     /// [`RunError`], but never [`RunError::Failed`].
     pub async fn run(&self, script: &Script) -> Result<Output, RunError> {
-        if self.hosts.cancelled.is_cancelled() {
-            return Err(self.explain(script.title(), ShellError::Cancelled));
+        if self.pool.cancelled.is_cancelled() {
+            return Err(self.to_run_error(script.title(), ShellError::Cancelled));
         }
         let connection = self.connection().await?;
         // One line for each step, so users see which server and step they wait for.
         tracing::info!(server = %self.target, "{}", script.title());
         #[cfg(feature = "acceptance")]
-        crate::host::recorded::keep(&self.target, script);
-        let mut sent = script.clone().allow(self.remaining());
-        if self.clock().is_none() {
-            sent = sent.telling_time();
+        crate::host::script_recorder::record(&self.target, script);
+        let mut sent = script.clone().extend_timeout(self.remaining_time());
+        if self.clock_offset().is_none() {
+            sent = sent.with_clock_report();
         }
-        let ran = connection.shell.run(sent, self.remaining().max(TURN)).boxed();
-        let output = ran.await.map_err(|error| self.explain(script.title(), error))?;
-        if let Some(offset) = ClockOffset::roughly(&output, clock::system_time()) {
-            *self.slot.clock.lock().unwrap_or_else(PoisonError::into_inner) = Some(offset);
+        let ran = connection
+            .shell
+            .run(sent, self.remaining_time().max(MIN_QUEUE_TIMEOUT))
+            .boxed();
+        let output = ran.await.map_err(|error| self.to_run_error(script.title(), error))?;
+        if let Some(offset) = ClockOffset::from_single_reading(&output, clock::system_time()) {
+            *self
+                .pool_entry
+                .clock_offset
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner) = Some(offset);
         }
-        match output.fault() {
+        match output.parse_error() {
             None => Ok(output),
             Some(fault) => Err(RunError::InvalidReport {
                 server: self.target.to_string(),
                 title: script.title().to_owned(),
-                fault: fault.clone(),
+                parse_error: fault.clone(),
             }),
         }
     }

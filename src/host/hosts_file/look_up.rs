@@ -1,13 +1,16 @@
 //! Servers whose public address is a name: each other server looks it up again and again, and keeps its hosts file up to date without Terraform.
 
-use super::{DNS_LOOKUP_FUNCTIONS, EDIT, PATH, RESOLVER, WRITES_HOSTS, copy, view};
+use super::{
+    DNS_LOOKUP_FUNCTIONS, EDIT_HOSTS_FUNCTION, PATH, RESOLVER_CACHE_DELAY, WRITE_CAPABILITIES, block_copy_path,
+    peer_address_view,
+};
 use crate::core::topology::{ClusterName, Topology};
-use crate::host::init::sandbox::{Sandbox, Writes};
-use crate::host::init::unit::{MANAGED, Started, Unit, unit_path};
-use crate::host::{DISK, FileSpec, PRIVILEGE, Script};
+use crate::host::init::sandbox::{Sandbox, WritablePaths};
+use crate::host::init::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
+use crate::host::{DISK_SYNC_FUNCTIONS, FileSpec, PRIVILEGE_FUNCTIONS, Script};
 
 /// The shell function that takes all of this away.
-pub(super) const FORGET: &str = include_str!("look_up/forget.sh");
+pub(super) const UNINSTALL_FUNCTION: &str = include_str!("look_up/forget.sh");
 
 /// The unit that begins each lookup.
 #[must_use]
@@ -16,19 +19,20 @@ pub fn timer_name(cluster: &ClusterName) -> String {
 }
 
 #[must_use]
-pub fn units(cluster: &ClusterName) -> [String; 2] {
+pub fn unit_paths(cluster: &ClusterName) -> [String; 2] {
     ["service", "timer"].map(|kind| unit_path(&format!("etcd-look-up@{cluster}.{kind}")))
 }
 
 /// Whether this server has names to look up.
 #[must_use]
 pub fn is_needed_on(topology: &Topology, server: &str) -> bool {
-    view(topology, server).is_some_and(|view| view.addresses.values().any(|address| address.dns_name().is_some()))
+    peer_address_view(topology, server)
+        .is_some_and(|view| view.addresses.values().any(|address| address.dns_name().is_some()))
 }
 
 /// Has the script look up the names in its `block`, and write the copy of that. The script ends if one has no address.
 #[must_use]
-pub(super) fn resolve(script: Script, topology: &Topology) -> Script {
+pub(super) fn add_resolve_steps(script: Script, topology: &Topology) -> Script {
     script
         .set("peer_ports", peer_ports(topology))
         .include(DNS_LOOKUP_FUNCTIONS)
@@ -44,50 +48,57 @@ fn peer_ports(topology: &Topology) -> String {
     places.collect::<Vec<String>>().join(" ")
 }
 
-fn program_file(cluster: &ClusterName) -> String {
+fn lookup_script_path(cluster: &ClusterName) -> String {
     format!("/etc/etcd/{cluster}/look-up")
 }
 
 /// The unit that looks the names up once.
-pub(crate) fn service(cluster: &ClusterName) -> String {
+pub(crate) fn render_service_unit(cluster: &ClusterName) -> String {
     let description = format!("Looks up the addresses of servers of the etcd cluster {cluster}");
-    Unit::service(description, Started::Finished)
+    Unit::service(description, StartedWhen::Finished)
         .without_start_limit()
-        .run(format!("/bin/sh {}", program_file(cluster)))
+        .exec_start(format!("/bin/sh {}", lookup_script_path(cluster)))
         .start_timeout("120")
-        .quiet()
+        .without_start_stop_logs()
         .sandbox(&Sandbox {
-            capabilities: &format!("{WRITES_HOSTS} CAP_NET_ADMIN CAP_SETGID CAP_SETUID"),
-            writes: Writes::Everywhere,
-            sockets: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
+            capabilities: &format!("{WRITE_CAPABILITIES} CAP_NET_ADMIN CAP_SETGID CAP_SETUID"),
+            writable_paths: WritablePaths::Everywhere,
+            address_families: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
             ..Sandbox::default()
         })
         .to_string()
 }
 
 /// The unit that starts the service again and again.
-pub(crate) fn timer(cluster: &ClusterName) -> String {
+pub(crate) fn render_timer_unit(cluster: &ClusterName) -> String {
     let description = format!("Has the addresses of servers of the etcd cluster {cluster} looked up");
-    Unit::timer(description).repeats("1", "10").accuracy("1").to_string()
+    Unit::timer(description)
+        .repeat_with_delay("1", "10")
+        .accuracy("1")
+        .to_string()
 }
 
 /// Has the names looked up from now on.
 #[must_use]
-pub(super) fn begin(script: Script, topology: &Topology) -> Script {
+pub(super) fn add_install_steps(script: Script, topology: &Topology) -> Script {
     let cluster = topology.cluster_name();
-    let [service, timer] = units(cluster);
+    let [service, timer] = unit_paths(cluster);
     let program = format!(
-        "#!/bin/sh\n{MANAGED}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\npeer_ports={}\n{DISK}{PRIVILEGE}{EDIT}{DNS_LOOKUP_FUNCTIONS}{}",
-        copy(cluster),
-        RESOLVER.as_secs(),
+        "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\npeer_ports={}\n{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{EDIT_HOSTS_FUNCTION}{DNS_LOOKUP_FUNCTIONS}{}",
+        block_copy_path(cluster),
+        RESOLVER_CACHE_DELAY.as_secs(),
         crate::host::shell::quote(&peer_ports(topology)),
         include_str!("look_up/run.sh")
     );
     script
         .set("look_up", timer_name(cluster))
-        .write_file(&FileSpec::owned_by_root(program_file(cluster), 0o755, program))
+        .write_file(&FileSpec::owned_by_root(lookup_script_path(cluster), 0o755, program))
         .line("services_prepare; changed=0")
-        .write_file(&FileSpec::owned_by_root(service, 0o644, self::service(cluster)))
-        .write_file(&FileSpec::owned_by_root(timer, 0o644, self::timer(cluster)))
+        .write_file(&FileSpec::owned_by_root(
+            service,
+            0o644,
+            self::render_service_unit(cluster),
+        ))
+        .write_file(&FileSpec::owned_by_root(timer, 0o644, self::render_timer_unit(cluster)))
         .line(include_str!("look_up/begin.sh"))
 }

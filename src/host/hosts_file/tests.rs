@@ -3,7 +3,7 @@ use std::process::{Command, Stdio};
 use proptest::prelude::*;
 
 use super::*;
-use crate::host::DISK;
+use crate::host::DISK_SYNC_FUNCTIONS;
 
 fn cluster(name: &str) -> ClusterName {
     ClusterName::parse(name).unwrap()
@@ -18,11 +18,11 @@ const NO_NEWLINE_NOTE: &str = "# (the line above had no newline at its end)";
 
 /// A file whose marks are not what was written.
 #[derive(Debug, PartialEq)]
-struct Broken;
+struct MalformedBlock;
 
 /// The expected result of the script: the file with or without the block.
-fn edited(file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) -> Result<Vec<u8>, Broken> {
-    let found = find(file, cluster)?;
+fn expected_edit(file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) -> Result<Vec<u8>, MalformedBlock> {
+    let found = find_block(file, cluster)?;
     let (mut new, rest, unended) = match &found {
         Some((block, unended)) => (file[..block.start].to_vec(), &file[block.end..], *unended),
         None => (file.to_vec(), &b""[..], file.last().is_some_and(|last| *last != b'\n')),
@@ -32,7 +32,7 @@ fn edited(file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) -> Resul
             if found.is_none() && unended {
                 new.push(b'\n');
             }
-            let block = render(cluster, lines);
+            let block = render_block(cluster, lines);
             let (first, others) = block.split_once('\n').unwrap();
             let note = if unended {
                 format!("{NO_NEWLINE_NOTE}\n")
@@ -51,7 +51,7 @@ fn edited(file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) -> Resul
 }
 
 /// Where the block is, and whether the line before it had no end.
-fn find(file: &[u8], cluster: &ClusterName) -> Result<Option<(std::ops::Range<usize>, bool)>, Broken> {
+fn find_block(file: &[u8], cluster: &ClusterName) -> Result<Option<(std::ops::Range<usize>, bool)>, MalformedBlock> {
     let (begin, end) = (begin_mark(cluster), end_mark(cluster));
     let (mut begins, mut ends, mut others) = (Vec::new(), Vec::new(), Vec::new());
     let mut offset = 0;
@@ -63,13 +63,13 @@ fn find(file: &[u8], cluster: &ClusterName) -> Result<Option<(std::ops::Range<us
             begins.push((offset, next));
         } else if text == end.as_bytes() {
             ends.push(next);
-        } else if text.starts_with(BEGIN_PREFIX.as_bytes()) {
+        } else if text.starts_with(BEGIN_MARK_PREFIX.as_bytes()) {
             others.push(offset);
         }
         offset = next;
     }
     match (&begins[..], &ends[..]) {
-        _ if file.contains(&0) => Err(Broken),
+        _ if file.contains(&0) => Err(MalformedBlock),
         ([], []) => Ok(None),
         (&[(start, next)], &[end]) if start < end && !others.iter().any(|at| (start..end).contains(at)) => {
             let note = [NO_NEWLINE_NOTE.as_bytes(), b"\n"].concat();
@@ -79,15 +79,15 @@ fn find(file: &[u8], cluster: &ClusterName) -> Result<Option<(std::ops::Range<us
                 file[next..].starts_with(&note) || file[next..].starts_with(&note_too),
             )))
         }
-        _ => Err(Broken),
+        _ => Err(MalformedBlock),
     }
 }
 
 #[test]
 fn a_block_is_appended_replaced_and_removed() {
     let main = cluster("main");
-    let by_script = |file: &[u8], block: &str| by_script(&["sh"], file, &main, block).unwrap();
-    let block = |address: &str| render(&main, &lines(&[&format!("{address} a1.main.etcd.internal")]));
+    let by_script = |file: &[u8], block: &str| run_edit_script(&["sh"], file, &main, block).unwrap();
+    let block = |address: &str| render_block(&main, &lines(&[&format!("{address} a1.main.etcd.internal")]));
     let (one, said) = by_script(b"127.0.0.1 localhost\n", &block("10.0.0.11"));
     assert_eq!(said, "changed");
     assert_eq!(
@@ -121,15 +121,20 @@ fn broken_blocks_are_refused() {
         format!("x\n{begin}\ny\n{other}\n{end}\n"),
         "a\0b\n".to_owned(),
     ] {
-        for block in [&render(&main, &[]), ""] {
-            let said = by_script(&["sh"], file.as_bytes(), &main, block).unwrap_err();
+        for block in [&render_block(&main, &[]), ""] {
+            let said = run_edit_script(&["sh"], file.as_bytes(), &main, block).unwrap_err();
             assert!(said.contains("by hand"), "{said}");
         }
     }
 }
 
 /// Runs the script on a file; the new content, the word that it printed, and whether it refused.
-fn by_script(shell: &[&str], file: &[u8], cluster: &ClusterName, block: &str) -> Result<(Vec<u8>, String), String> {
+fn run_edit_script(
+    shell: &[&str],
+    file: &[u8],
+    cluster: &ClusterName,
+    block: &str,
+) -> Result<(Vec<u8>, String), String> {
     use std::io::Write;
     use std::os::unix::fs::MetadataExt;
     let dir = tempfile::tempdir().unwrap();
@@ -149,7 +154,8 @@ fn by_script(shell: &[&str], file: &[u8], cluster: &ClusterName, block: &str) ->
         .unwrap();
     let locks = tempfile::tempdir().unwrap();
     let locks = locks.path().display();
-    let script = format!("locks={locks}\n{DISK}{PRIVILEGE}{EDIT}\nedit_hosts \"$@\"\n");
+    let script =
+        format!("locks={locks}\n{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{EDIT_HOSTS_FUNCTION}\nedit_hosts \"$@\"\n");
     child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
     let new = std::fs::read(&path).unwrap();
@@ -170,27 +176,30 @@ fn by_script(shell: &[&str], file: &[u8], cluster: &ClusterName, block: &str) ->
 }
 
 /// Compares what the script does with what is right.
-fn check_script(shell: &[&str], file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) {
-    let block = lines.map(|lines| render(cluster, lines)).unwrap_or_default();
-    match (edited(file, cluster, lines), by_script(shell, file, cluster, &block)) {
+fn assert_script_matches_reference(shell: &[&str], file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) {
+    let block = lines.map(|lines| render_block(cluster, lines)).unwrap_or_default();
+    match (
+        expected_edit(file, cluster, lines),
+        run_edit_script(shell, file, cluster, &block),
+    ) {
         (Ok(right), Ok((new, said))) => {
             assert_eq!(String::from_utf8_lossy(&new), String::from_utf8_lossy(&right));
             assert_eq!((said == "changed", &new), (right != file, &right));
         }
-        (Err(Broken), Err(said)) => assert!(said.contains("by hand"), "{said}"),
+        (Err(MalformedBlock), Err(said)) => assert!(said.contains("by hand"), "{said}"),
         (right, real) => panic!("{right:?} is right, the script says {real:?}"),
     }
 }
 
 /// Pieces that a hosts file could be made of, the awkward ones first.
-fn piece() -> impl Strategy<Value = Vec<u8>> {
+fn arbitrary_file_piece() -> impl Strategy<Value = Vec<u8>> {
     let main = cluster("main");
     let other = cluster("main-2");
     prop_oneof![
         1 => Just(begin_mark(&main).into_bytes()),
         1 => Just(end_mark(&main).into_bytes()),
-        1 => Just(render(&other, &["10.0.0.9 x".to_owned()]).into_bytes()),
-        3 => Just(render(&main, &["10.0.0.9 x".to_owned()]).into_bytes()),
+        1 => Just(render_block(&other, &["10.0.0.9 x".to_owned()]).into_bytes()),
+        3 => Just(render_block(&main, &["10.0.0.9 x".to_owned()]).into_bytes()),
         1 => Just(NO_NEWLINE_NOTE.as_bytes().to_vec()),
         1 => Just(b"\xff\xc3\x28".to_vec()),
         4 => Just(b"\n".to_vec()),
@@ -202,21 +211,21 @@ fn piece() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-fn host_file() -> impl Strategy<Value = Vec<u8>> {
-    prop::collection::vec(piece(), 0..8).prop_map(|pieces| pieces.concat())
+fn arbitrary_hosts_file() -> impl Strategy<Value = Vec<u8>> {
+    prop::collection::vec(arbitrary_file_piece(), 0..8).prop_map(|pieces| pieces.concat())
 }
 
-fn host_lines() -> impl Strategy<Value = Vec<String>> {
+fn arbitrary_block_lines() -> impl Strategy<Value = Vec<String>> {
     prop::collection::vec("[0-9]{1,3}\\.0\\.0\\.1 [a-z]{1,8}\\.main", 0..4)
 }
 
 proptest! {
     #[test]
-    fn removing_the_block_restores_the_original_file(file in host_file(), lines in host_lines()) {
+    fn removing_the_block_restores_the_original_file(file in arbitrary_hosts_file(), lines in arbitrary_block_lines()) {
         let main = cluster("main");
-        if let Ok(None) = find(&file, &main) {
-            let with = edited(&file, &main, Some(&lines)).unwrap();
-            prop_assert_eq!(edited(&with, &main, None).unwrap(), file);
+        if let Ok(None) = find_block(&file, &main) {
+            let with = expected_edit(&file, &main, Some(&lines)).unwrap();
+            prop_assert_eq!(expected_edit(&with, &main, None).unwrap(), file);
         }
     }
 }
@@ -224,8 +233,8 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
-    fn the_script_does_what_is_right(file in host_file(), lines in prop::option::of(host_lines())) {
-        check_script(&["sh"], &file, &cluster("main"), lines.as_deref());
+    fn the_script_matches_the_reference_implementation(file in arbitrary_hosts_file(), lines in prop::option::of(arbitrary_block_lines())) {
+        assert_script_matches_reference(&["sh"], &file, &cluster("main"), lines.as_deref());
     }
 }
 
@@ -245,13 +254,13 @@ fn the_script_runs_in_a_small_shell_too() {
     let shell = ["busybox", "env", &path, "sh"];
     let block = lines(&["10.0.0.1 a1.main", "fd00::1 b1.main"]);
     for file in [&b""[..], b"x", b"127.0.0.1 localhost\n", b"\xff\r\nx\r", b"a\0b\n"] {
-        check_script(&shell, file, &main, Some(&block));
-        let Ok(with) = edited(file, &main, Some(&block)) else {
+        assert_script_matches_reference(&shell, file, &main, Some(&block));
+        let Ok(with) = expected_edit(file, &main, Some(&block)) else {
             continue;
         };
-        check_script(&shell, &with, &main, Some(&block));
-        check_script(&shell, &with, &main, Some(&block[..1]));
-        check_script(&shell, &with, &main, None);
+        assert_script_matches_reference(&shell, &with, &main, Some(&block));
+        assert_script_matches_reference(&shell, &with, &main, Some(&block[..1]));
+        assert_script_matches_reference(&shell, &with, &main, None);
     }
 }
 
@@ -260,10 +269,10 @@ fn the_cause_of_a_wrong_address_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("hosts");
     let main = cluster("main");
-    let block = render(&main, &lines(&["10.0.0.11 a1.main.etcd.internal"]));
+    let block = render_block(&main, &lines(&["10.0.0.11 a1.main.etcd.internal"]));
     let check = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        let functions = [PRIVILEGE.text(), CHECK].concat();
+        let functions = [PRIVILEGE_FUNCTIONS.text(), CHECK_NAMES_FUNCTION].concat();
         let script = format!("{functions}\nnames_hold \"$1\" \"$2\"");
         let ran = Command::new("sh")
             .args(["-c", &script, "sh"])
@@ -296,8 +305,8 @@ fn the_check_waits_for_a_run_that_writes_the_file() {
         names_hold() {{ cat hosts; }}
         (alone_on hosts 30; : >hosts; echo >begun; sleep 0.3; echo whole >hosts) &
         read -r _ <begun
-        {CHECK_ALONE}"#,
-        PRIVILEGE.text()
+        {LOCKED_NAME_CHECK_SCRIPT}"#,
+        PRIVILEGE_FUNCTIONS.text()
     );
     let ran = Command::new("sh")
         .args(["-euc", &script, "sh"])
@@ -326,7 +335,7 @@ fn run_with_fake_getent(shell: &[&str], answers: &str, call: &str, arguments: &[
         .args(&shell[1..])
         .args([
             "-euc",
-            &format!("{}\n{}\n{call}", PRIVILEGE, DNS_LOOKUP_FUNCTIONS),
+            &format!("{}\n{}\n{call}", PRIVILEGE_FUNCTIONS, DNS_LOOKUP_FUNCTIONS),
             "sh",
         ])
         .args(arguments)
@@ -342,7 +351,7 @@ fn a_name_is_replaced_by_the_address_that_it_has_now() {
     let main = cluster("main");
     let block = |address: &str| {
         let changing = format!("{address} b1.main.etcd.internal # home.example.net");
-        render(
+        render_block(
             &main,
             &lines(&[
                 "10.0.0.1 a1.main.etcd.internal",
@@ -385,9 +394,15 @@ fn a_name_is_replaced_by_the_address_that_it_has_now() {
 
 #[test]
 fn a_line_on_a_server_is_read_as_it_was_configured() {
-    let line = Line::parse("203.0.113.9 b1.main.etcd.internal # home.example.net").unwrap();
-    assert_eq!((line.address, line.configured()), ("203.0.113.9", "home.example.net"));
-    let line = Line::parse("10.0.0.1\ta1.main.etcd.internal").unwrap();
-    assert_eq!((line.member, line.configured()), ("a1.main.etcd.internal", "10.0.0.1"));
-    assert_eq!(Line::parse("10.0.0.1"), None);
+    let line = BlockEntry::parse("203.0.113.9 b1.main.etcd.internal # home.example.net").unwrap();
+    assert_eq!(
+        (line.address, line.configured_address()),
+        ("203.0.113.9", "home.example.net")
+    );
+    let line = BlockEntry::parse("10.0.0.1\ta1.main.etcd.internal").unwrap();
+    assert_eq!(
+        (line.member_host_name, line.configured_address()),
+        ("a1.main.etcd.internal", "10.0.0.1")
+    );
+    assert_eq!(BlockEntry::parse("10.0.0.1"), None);
 }

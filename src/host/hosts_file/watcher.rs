@@ -3,50 +3,50 @@
 //! A copy of the cluster's block lies in a file of root's. It is written before `/etc/hosts` is, so that it is never behind. The guard puts the block back
 //! from it before each start of etcd; and since etcd looks a name up at each dial, a path unit has the guard do so whenever the file changes.
 
-use super::{PATH, WRITES_HOSTS, block, copy};
+use super::{PATH, WRITE_CAPABILITIES, block_copy_path, render_server_block};
 use crate::core::topology::{ClusterName, Topology};
-use crate::host::init::sandbox::{Sandbox, Writes};
-use crate::host::init::unit::{Started, Unit, unit_path};
+use crate::host::init::sandbox::{Sandbox, WritablePaths};
+use crate::host::init::unit::{StartedWhen, Unit, unit_path};
 use crate::host::script::Script;
 
 /// Starts the path unit, now and at each boot.
-pub fn start(script: Script, topology: &Topology, server: &str) -> Script {
+pub fn add_start_steps(script: Script, topology: &Topology, server: &str) -> Script {
     script
-        .set("names", path_name(topology.cluster_name()))
-        .set("copy", copy(topology.cluster_name()))
-        .set("block", block(topology, server, &[]))
+        .set("names", path_unit_name(topology.cluster_name()))
+        .set("copy", block_copy_path(topology.cluster_name()))
+        .set("block", render_server_block(topology, server, &[]))
         .line(include_str!("watcher.sh"))
 }
 
 /// The unit that waits for changes of `/etc/hosts`. Names of clusters have no `@`, so no cluster's member has this name.
 #[must_use]
-pub fn path_name(cluster: &ClusterName) -> String {
+pub fn path_unit_name(cluster: &ClusterName) -> String {
     format!("etcd-hosts@{cluster}.path")
 }
 
 #[must_use]
-pub fn paths(cluster: &ClusterName) -> [String; 2] {
+pub fn unit_paths(cluster: &ClusterName) -> [String; 2] {
     ["service", "path"].map(|kind| unit_path(&format!("etcd-hosts@{cluster}.{kind}")))
 }
 
 /// The units with their paths.
 #[must_use]
-pub fn units(cluster: &ClusterName, guard: &str) -> [(String, String); 2] {
-    let [service, path] = paths(cluster);
+pub fn render_units(cluster: &ClusterName, guard: &str) -> [(String, String); 2] {
+    let [service, path] = unit_paths(cluster);
     let description = format!("Puts the names of the etcd cluster {cluster} back into {PATH}");
-    let keeper = Unit::service(description, Started::Finished)
+    let keeper = Unit::service(description, StartedWhen::Finished)
         // At a limit, the watcher would give up too. The script pauses before it ends instead.
         .without_start_limit()
-        .run(format!("/bin/sh {guard} keep-names"))
-        .quiet()
+        .exec_start(format!("/bin/sh {guard} keep-names"))
+        .without_start_stop_logs()
         .sandbox(&Sandbox {
-            capabilities: WRITES_HOSTS,
+            capabilities: WRITE_CAPABILITIES,
             // `/etc/hosts` may be a link to another place.
-            writes: Writes::Everywhere,
-            sockets: "AF_UNIX",
+            writable_paths: WritablePaths::Everywhere,
+            address_families: "AF_UNIX",
             ..Sandbox::default()
         });
     let description = format!("Waits for changes of {PATH}, for the names of the etcd cluster {cluster}");
-    let watcher = Unit::watcher(description, PATH);
+    let watcher = Unit::path_watcher(description, PATH);
     [(service, keeper.to_string()), (path, watcher.to_string())]
 }

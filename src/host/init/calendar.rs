@@ -52,13 +52,13 @@ pub fn check(text: &str) -> Result<(), String> {
     }
     let mut words = words.into_iter().peekable();
     if let Some(days) = words.next_if(|word| starts_with_letter(word)) {
-        weekdays(days)?;
+        check_weekdays(days)?;
     }
     if let Some(date) = words.next_if(|word| !word.contains(':')) {
-        self::date(date)?;
+        self::check_date(date)?;
     }
     if let Some(time) = words.next() {
-        self::time(time)?;
+        self::check_time(time)?;
     }
     match words.next() {
         None => Ok(()),
@@ -72,7 +72,7 @@ fn starts_with_letter(word: &str) -> bool {
     word.starts_with(|c: char| c.is_ascii_alphabetic())
 }
 
-fn weekdays(text: &str) -> Result<(), String> {
+fn check_weekdays(text: &str) -> Result<(), String> {
     let day = |name: &str| {
         let name = name.to_ascii_lowercase();
         let found = WEEKDAYS.iter().position(|day| *day == name || day[..3] == name);
@@ -91,7 +91,7 @@ fn weekdays(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn date(text: &str) -> Result<(), String> {
+fn check_date(text: &str) -> Result<(), String> {
     let parts: Vec<&str> = text.split(['-', '~']).collect();
     // A tilde counts days from the end of the month, so it can only be before the day.
     let marks: Vec<char> = text.chars().filter(|c| matches!(c, '-' | '~')).collect();
@@ -113,15 +113,15 @@ fn date(text: &str) -> Result<(), String> {
         return DAY.check(day);
     }
     // systemd lowers the limit by three days for each item of the list (`chain_valid`).
-    match DAY.most.checked_sub(3 * day.split(',').count() as u64) {
-        Some(most) => Component { most, ..DAY_FROM_END }.check(day),
+    match DAY.max.checked_sub(3 * day.split(',').count() as u64) {
+        Some(max) => Component { max, ..DAY_FROM_END }.check(day),
         None => Err(format!(
             "{day:?} has more days from the end of the month than systemd accepts"
         )),
     }
 }
 
-fn time(text: &str) -> Result<(), String> {
+fn check_time(text: &str) -> Result<(), String> {
     let parts: Vec<&str> = text.split(':').collect();
     let (hour, minute, second) = match parts[..] {
         [hour, minute] => (hour, minute, "0"),
@@ -141,82 +141,82 @@ fn time(text: &str) -> Result<(), String> {
 #[derive(Clone, Copy)]
 struct Component {
     name: &'static str,
-    least: u64,
-    most: u64,
+    min: u64,
+    max: u64,
     /// Into how many parts one is divided.
-    parts: u64,
+    subdivisions: u64,
     /// Whether days are counted from the end of the month.
-    from_end: bool,
+    counts_from_month_end: bool,
 }
 
 const YEAR: Component = component("year", 1970, 2199);
 const MONTH: Component = component("month", 1, 12);
 const DAY: Component = component("day", 1, 31);
 const DAY_FROM_END: Component = Component {
-    from_end: true,
+    counts_from_month_end: true,
     ..component("day from the end of the month", 1, 31)
 };
 const HOUR: Component = component("hour", 0, 23);
 const MINUTE: Component = component("minute", 0, 59);
 const SECOND: Component = Component {
-    parts: MICROSECONDS,
-    most: 60 * MICROSECONDS - 1,
+    subdivisions: MICROSECONDS_PER_SECOND,
+    max: 60 * MICROSECONDS_PER_SECOND - 1,
     ..component("second", 0, 59)
 };
-const MICROSECONDS: u64 = 1_000_000;
+const MICROSECONDS_PER_SECOND: u64 = 1_000_000;
 
-const fn component(name: &'static str, least: u64, most: u64) -> Component {
+const fn component(name: &'static str, min: u64, max: u64) -> Component {
     Component {
         name,
-        least,
-        most,
-        parts: 1,
-        from_end: false,
+        min,
+        max,
+        subdivisions: 1,
+        counts_from_month_end: false,
     }
 }
 
 impl Component {
     /// `*`, or numbers and ranges with commas between them, each with `/` and how often again.
     fn check(&self, text: &str) -> Result<(), String> {
-        if text == "*" || text.split(',').all(|part| self.takes(part) == Some(true)) {
+        if text == "*" || text.split(',').all(|part| self.accepts_item(part) == Some(true)) {
             return Ok(());
         }
-        let Self { name, least, most, .. } = self;
-        let most = most / self.parts;
+        let Self { name, min, max, .. } = self;
+        let max = max / self.subdivisions;
         Err(format!(
-            "{text:?} is not a valid {name}. It has to be *, or numbers from {least} to {most}, such as {least}, {least}..{most} or {least}/5. The first \
+            "{text:?} is not a valid {name}. It has to be *, or numbers from {min} to {max}, such as {min}, {min}..{max} or {min}/5. The first \
              repetition has to come before the end"
         ))
     }
 
-    fn takes(&self, part: &str) -> Option<bool> {
+    fn accepts_item(&self, part: &str) -> Option<bool> {
         let (range, again) = match part.split_once('/') {
-            Some((range, again)) => (range, Some(self.number(again)?)),
+            Some((range, again)) => (range, Some(self.parse_number(again)?)),
             None => (part, None),
         };
         let (first, last) = match range.split_once("..") {
-            Some((first, last)) => (first, Some(self.year(self.number(last)?))),
+            Some((first, last)) => (first, Some(self.expand_two_digit_year(self.parse_number(last)?))),
             None => (range, None),
         };
-        let first = self.year(self.number(first)?);
+        let first = self.expand_two_digit_year(self.parse_number(first)?);
         let again = match (again, last) {
             (Some(0), _) => return None,
             (Some(again), _) => again,
             // Every second of it.
-            (None, Some(_)) if self.parts > 1 => self.parts,
+            (None, Some(_)) if self.subdivisions > 1 => self.subdivisions,
             (None, _) => 0,
         };
-        let within = self.least..=self.most;
+        let within = self.min..=self.max;
         let repeats = match last {
             Some(last) => within.contains(&last) && first + again <= last,
-            None if self.from_end => first >= self.least + again,
-            None => first + again <= self.most,
+            None if self.counts_from_month_end => first >= self.min + again,
+            None => first + again <= self.max,
         };
-        Some(within.contains(&first) && again <= self.most - self.least && repeats)
+        Some(within.contains(&first) && again <= self.max - self.min && repeats)
     }
 
     /// Two digits are of this century or the last one.
-    fn year(&self, number: u64) -> u64 {
+    fn expand_two_digit_year(&self, number: u64) -> u64 {
         match number {
             0..70 if self.name == YEAR.name => number + 2000,
             70..100 if self.name == YEAR.name => number + 1900,
@@ -224,10 +224,10 @@ impl Component {
         }
     }
 
-    fn number(&self, text: &str) -> Option<u64> {
+    fn parse_number(&self, text: &str) -> Option<u64> {
         let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         let (integer, fraction) = match text.split_once('.') {
-            Some((integer, fraction)) if self.parts > 1 => (integer, fraction),
+            Some((integer, fraction)) if self.subdivisions > 1 => (integer, fraction),
             Some(_) => return None,
             None => (text, "0"),
         };
@@ -238,7 +238,7 @@ impl Component {
         let integer = u64::from(integer.parse::<u32>().ok()?);
         // The seventh digit rounds.
         let tenths = format!("{fraction:0<7}").get(..7)?.parse::<u64>().ok()?;
-        Some(integer * self.parts + if self.parts > 1 { (tenths + 5) / 10 } else { 0 })
+        Some(integer * self.subdivisions + if self.subdivisions > 1 { (tenths + 5) / 10 } else { 0 })
     }
 }
 
@@ -250,7 +250,7 @@ mod tests {
 
     use super::*;
 
-    const GOOD: [&str; 30] = [
+    const VALID_EXPRESSIONS: [&str; 30] = [
         "hourly",
         "Weekly",
         "semi-annually",
@@ -282,7 +282,7 @@ mod tests {
         "*-*~*",
         "*-*-*   03:30",
     ];
-    const BAD: [&str; 33] = [
+    const INVALID_EXPRESSIONS: [&str; 33] = [
         " hourly",
         "*-*-* 03:30 UTC ",
         "",
@@ -319,7 +319,7 @@ mod tests {
     ];
 
     /// Whether systemd accepts the expression, if systemd is installed.
-    fn systemd(text: &str) -> Option<bool> {
+    fn systemd_accepts(text: &str) -> Option<bool> {
         let output = Command::new("systemd-analyze")
             .arg("calendar")
             .arg("--")
@@ -331,15 +331,15 @@ mod tests {
 
     #[test]
     fn schedules_are_accepted_and_refused_as_by_systemd() {
-        for text in GOOD {
+        for text in VALID_EXPRESSIONS {
             assert_eq!(check(text), Ok(()), "{text:?}");
-            assert_ne!(systemd(text), Some(false), "{text:?}");
+            assert_ne!(systemd_accepts(text), Some(false), "{text:?}");
         }
-        for text in BAD {
+        for text in INVALID_EXPRESSIONS {
             assert!(check(text).is_err(), "{text:?}");
             // That one would be once, and a line break is cut off when the unit is written.
             if !["@daily", "hourly\nUser=root"].contains(&text) {
-                assert_ne!(systemd(text), Some(true), "{text:?}");
+                assert_ne!(systemd_accepts(text), Some(true), "{text:?}");
             }
         }
         assert!(check("0 * * * *").unwrap_err().contains("is not a date"));
@@ -347,7 +347,7 @@ mod tests {
     }
 
     /// Components that are right, or nearly so.
-    fn near() -> impl Strategy<Value = String> {
+    fn nearly_valid_expressions() -> impl Strategy<Value = String> {
         let number = prop_oneof![0u32..64, 1965u32..2205].prop_map(|number| number.to_string());
         let decimal = (0u32..61, 0u32..2_000_000).prop_map(|(integer, part)| format!("{integer}.{part}"));
         let number = prop_oneof![6 => number, 1 => decimal];
@@ -394,7 +394,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_taken_or_refused(text in "\\PC{0,24}") {
+        fn no_text_makes_the_check_panic(text in "\\PC{0,24}") {
             if check(&text).is_ok() {
                 prop_assert!(text.is_ascii() && !text.contains(['%', '\n', '"', '\'', '\\', '$', ';', '#', '=']));
             }
@@ -402,14 +402,14 @@ mod tests {
 
         /// Of what is near to an expression nothing is taken that systemd refuses.
         #[test]
-        fn systemd_accepts_every_accepted_schedule(text in near()) {
+        fn systemd_accepts_every_accepted_schedule(text in nearly_valid_expressions()) {
             if check(&text).is_ok() {
-                prop_assert_ne!(systemd(&text), Some(false), "{}", text);
+                prop_assert_ne!(systemd_accepts(&text), Some(false), "{}", text);
             }
         }
 
         #[test]
-        fn times_of_the_day_are_taken(hour in 0u32..24, minute in 0u32..60, second in 0u32..60) {
+        fn every_time_of_day_is_accepted(hour in 0u32..24, minute in 0u32..60, second in 0u32..60) {
             let text = format!("*-*-* {hour:02}:{minute:02}:{second:02}");
             prop_assert_eq!(check(&text), Ok(()));
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The settings that every sandbox begins with.
-const FIRST: &str = "\
+const LEADING_SETTINGS: &str = "\
 LockPersonality=yes
 MemoryDenyWriteExecute=yes
 NoNewPrivileges=yes
@@ -19,7 +19,7 @@ ProtectKernelTunables=yes
 ProtectProc=invisible
 ProtectSystem=strict";
 /// The settings that every sandbox ends with.
-const LAST: &str = "\
+const TRAILING_SETTINGS: &str = "\
 RestrictNamespaces=yes
 RestrictRealtime=yes
 RestrictSUIDSGID=yes
@@ -30,10 +30,11 @@ SystemCallFilter=~memfd_create
 UMask=0077";
 
 /// Where programs that are not static have their loader and libraries.
-const LIBRARIES: &str = "-/lib -/lib32 -/lib64 -/libx32 -/usr/lib -/usr/lib32 -/usr/lib64 -/usr/libx32 -/usr/local/lib";
+const LIBRARY_DIRS: &str =
+    "-/lib -/lib32 -/lib64 -/libx32 -/usr/lib -/usr/lib32 -/usr/lib64 -/usr/libx32 -/usr/local/lib";
 
 /// Folders that a service can write to, each a mount of its own, which `NoExecPaths=/` alone would leave out (seen with systemd 252).
-const WRITABLE: &str = "-/tmp -/var/tmp -/dev -/dev/shm -/run";
+const WRITABLE_MOUNTS: &str = "-/tmp -/var/tmp -/dev -/dev/shm -/run";
 
 /// The rights of a service. The default has no capability, writes nowhere, and opens local and IP sockets.
 #[derive(Clone, Debug)]
@@ -41,51 +42,51 @@ pub struct Sandbox<'a> {
     /// The capabilities that it may have, by Linux's names.
     pub capabilities: &'a str,
     /// A folder that it can't read. The folder may be missing.
-    pub hidden: Option<&'a str>,
+    pub inaccessible_dir: Option<&'a str>,
     /// The places that it may write to.
-    pub writes: Writes<'a>,
+    pub writable_paths: WritablePaths<'a>,
     /// `None` if it may run every program.
-    pub programs: Option<Programs<'a>>,
+    pub allowed_programs: Option<AllowedPrograms<'a>>,
     /// Whether its user's shared memory is removed when it stops.
     pub removes_ipc: bool,
     /// The families of its sockets, by Linux's names.
-    pub sockets: &'a str,
+    pub address_families: &'a str,
 }
 
 /// The places that a service may write to.
 #[derive(Clone, Debug)]
-pub enum Writes<'a> {
+pub enum WritablePaths<'a> {
     /// Only its temporary files.
     Nowhere,
     /// These folders. They may be missing.
-    Folders(&'a [&'a str]),
+    Dirs(&'a [&'a str]),
     /// All of `/run`.
-    Runtime,
+    RunDir,
     Everywhere,
 }
 
 /// The programs that a service may run.
 #[derive(Clone, Debug)]
-pub struct Programs<'a> {
+pub struct AllowedPrograms<'a> {
     /// Explains the limit to a reader of the file. The text begins with `#`.
-    pub note: Option<&'a str>,
+    pub unit_file_comment: Option<&'a str>,
     /// Whether it may run the system's programs. Otherwise it has only the shell.
     pub allows_system_programs: bool,
     /// A further program, or a folder of them.
-    pub own: Option<&'a str>,
+    pub extra_path: Option<&'a str>,
     /// The folders that it writes to. It runs nothing from there.
-    pub never_from: &'a [&'a str],
+    pub no_exec_dirs: &'a [&'a str],
 }
 
 impl Default for Sandbox<'_> {
     fn default() -> Self {
         Self {
             capabilities: "",
-            hidden: None,
-            writes: Writes::Nowhere,
-            programs: None,
+            inaccessible_dir: None,
+            writable_paths: WritablePaths::Nowhere,
+            allowed_programs: None,
             removes_ipc: false,
-            sockets: "AF_INET AF_INET6 AF_UNIX",
+            address_families: "AF_INET AF_INET6 AF_UNIX",
         }
     }
 }
@@ -97,36 +98,40 @@ fn format_optional_paths(folders: &[&str]) -> String {
 
 impl fmt::Display for Sandbox<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "CapabilityBoundingSet={}\n{FIRST}", self.capabilities)?;
-        if let Some(folder) = self.hidden {
+        writeln!(f, "CapabilityBoundingSet={}\n{LEADING_SETTINGS}", self.capabilities)?;
+        if let Some(folder) = self.inaccessible_dir {
             writeln!(f, "InaccessiblePaths=-{folder}")?;
         }
-        match self.writes {
-            Writes::Nowhere => {}
-            Writes::Folders(folders) => writeln!(f, "ReadWritePaths={}", format_optional_paths(folders))?,
-            Writes::Runtime => writeln!(f, "ReadWritePaths=/run")?,
-            Writes::Everywhere => writeln!(f, "ProtectSystem=no")?,
+        match self.writable_paths {
+            WritablePaths::Nowhere => {}
+            WritablePaths::Dirs(folders) => writeln!(f, "ReadWritePaths={}", format_optional_paths(folders))?,
+            WritablePaths::RunDir => writeln!(f, "ReadWritePaths=/run")?,
+            WritablePaths::Everywhere => writeln!(f, "ProtectSystem=no")?,
         }
-        if let Some(programs) = &self.programs {
-            if let Some(note) = programs.note {
+        if let Some(programs) = &self.allowed_programs {
+            if let Some(note) = programs.unit_file_comment {
                 writeln!(f, "{note}")?;
             }
             writeln!(
                 f,
-                "NoExecPaths=/ {} {WRITABLE}",
-                format_optional_paths(programs.never_from)
+                "NoExecPaths=/ {} {WRITABLE_MOUNTS}",
+                format_optional_paths(programs.no_exec_dirs)
             )?;
             let system = if programs.allows_system_programs {
                 "/usr -/bin -/sbin"
             } else {
                 "/bin/sh"
             };
-            let own = programs.own.map(|own| format!(" {own}")).unwrap_or_default();
-            writeln!(f, "ExecPaths={system}{own} {LIBRARIES}")?;
+            let own = programs.extra_path.map(|own| format!(" {own}")).unwrap_or_default();
+            writeln!(f, "ExecPaths={system}{own} {LIBRARY_DIRS}")?;
         }
         if self.removes_ipc {
             writeln!(f, "RemoveIPC=yes")?;
         }
-        writeln!(f, "RestrictAddressFamilies={}\n{LAST}", self.sockets)
+        writeln!(
+            f,
+            "RestrictAddressFamilies={}\n{TRAILING_SETTINGS}",
+            self.address_families
+        )
     }
 }

@@ -7,41 +7,42 @@ use std::fmt::{self, Display, Write as _};
 use super::sandbox::Sandbox;
 
 /// The first comment of a unit, or of a script that stays on a server.
-pub const MANAGED: &str = "# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.";
-pub const FOLDER: &str = "/etc/systemd/system";
+pub const MANAGED_BY_TERRAFORM_HEADER: &str =
+    "# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.";
+pub const UNIT_DIR: &str = "/etc/systemd/system";
 /// Reached once the network is configured.
-pub const NETWORK: &str = "network-online.target";
+pub const NETWORK_ONLINE_TARGET: &str = "network-online.target";
 /// Reached once the clock is set.
-pub const CLOCK: &str = "time-sync.target";
+pub const TIME_SYNC_TARGET: &str = "time-sync.target";
 /// The units that load a firewall's rules at boot.
-pub const FIREWALLS: &str = "network-pre.target nftables.service firewalld.service";
+pub const FIREWALL_UNITS: &str = "network-pre.target nftables.service firewalld.service";
 
 /// The file of the unit with this name.
 pub fn unit_path(name: &str) -> String {
-    format!("{FOLDER}/{name}")
+    format!("{UNIT_DIR}/{name}")
 }
 
 /// The text of a drop-in at this path that keeps its unit from starting for as long as the file exists. `comment` says why.
-pub fn blocking(path: &str, comment: &str) -> String {
+pub fn start_blocking_drop_in(path: &str, comment: &str) -> String {
     format!("{comment}\n[Unit]\nConditionPathExists=!{path}\n")
 }
 
 /// The moment at which a service counts as started.
 #[derive(Clone, Copy, Debug)]
-pub enum Started {
+pub enum StartedWhen {
     /// At once.
     Forked,
     /// Its program runs.
     Executed,
     /// Its program has said so.
-    Ready,
+    NotifiedReady,
     /// Its program has ended.
     Finished,
 }
 
 /// The exits after which a service starts again.
 #[derive(Clone, Copy, Debug)]
-pub enum Restart {
+pub enum RestartPolicy {
     Always,
     OnFailure,
 }
@@ -51,110 +52,113 @@ pub enum Restart {
 #[must_use]
 pub struct Unit {
     header: &'static str,
-    relations: String,
-    section: &'static str,
-    settings: String,
-    target: &'static str,
-    at_boot: bool,
+    unit_section_lines: String,
+    type_section_name: &'static str,
+    type_section_lines: String,
+    wanted_by: &'static str,
+    can_start_at_boot: bool,
 }
 
 impl Unit {
-    fn new(description: impl Display, section: &'static str, target: &'static str) -> Self {
+    fn new(description: impl Display, type_section_name: &'static str, wanted_by: &'static str) -> Self {
         Self {
-            header: MANAGED,
-            relations: format!("Description={description}\n"),
-            section,
-            settings: String::new(),
-            target,
-            at_boot: false,
+            header: MANAGED_BY_TERRAFORM_HEADER,
+            unit_section_lines: format!("Description={description}\n"),
+            type_section_name,
+            type_section_lines: String::new(),
+            wanted_by,
+            can_start_at_boot: false,
         }
     }
 
-    fn relation(mut self, key: &str, value: impl Display) -> Self {
-        let _ = writeln!(self.relations, "{key}={value}");
+    fn set_in_unit_section(mut self, key: &str, value: impl Display) -> Self {
+        let _ = writeln!(self.unit_section_lines, "{key}={value}");
         self
     }
 
     fn set(mut self, key: &str, value: impl Display) -> Self {
-        let _ = writeln!(self.settings, "{key}={value}");
+        let _ = writeln!(self.type_section_lines, "{key}={value}");
         self
     }
 
-    fn text(mut self, lines: impl Display) -> Self {
-        let _ = write!(self.settings, "{lines}");
+    fn append_lines(mut self, lines: impl Display) -> Self {
+        let _ = write!(self.type_section_lines, "{lines}");
         self
     }
 
-    pub fn service(description: impl Display, started: Started) -> Self {
+    pub fn service(description: impl Display, started: StartedWhen) -> Self {
         let unit = Self::new(description, "Service", "multi-user.target");
         match started {
-            Started::Forked => unit,
-            Started::Executed => unit
-                .note("# Not notify: a member that waits for its peers isn't ready, and the boot of the whole server would wait with it.")
+            StartedWhen::Forked => unit,
+            StartedWhen::Executed => unit
+                .comment("# Not notify: a member that waits for its peers isn't ready, and the boot of the whole server would wait with it.")
                 .set("Type", "exec"),
-            Started::Ready => unit.set("Type", "notify").set("NotifyAccess", "main"),
-            Started::Finished => unit.set("Type", "oneshot"),
+            StartedWhen::NotifiedReady => unit.set("Type", "notify").set("NotifyAccess", "main"),
+            StartedWhen::Finished => unit.set("Type", "oneshot"),
         }
     }
 
     /// A timer. It starts the service of the same name.
     pub fn timer(description: impl Display) -> Self {
-        Self::new(description, "Timer", "timers.target").at_boot()
+        Self::new(description, "Timer", "timers.target").start_at_boot()
     }
 
     /// Starts the service of the same name whenever a file changes.
-    pub fn watcher(description: impl Display, file: &str) -> Self {
+    pub fn path_watcher(description: impl Display, file: &str) -> Self {
         Self::new(description, "Path", "paths.target")
-            .at_boot()
+            .start_at_boot()
             .set("PathChanged", file)
     }
 
     /// Can be enabled, to start at boot.
-    pub fn at_boot(self) -> Self {
-        Self { at_boot: true, ..self }
+    pub fn start_at_boot(self) -> Self {
+        Self {
+            can_start_at_boot: true,
+            ..self
+        }
     }
 
     /// Has the shorter first comment of the units for k3s and for links.
-    pub fn short_header(self) -> Self {
+    pub fn with_short_header(self) -> Self {
         let header = "# Managed by Terraform.";
         Self { header, ..self }
     }
 
     /// Names a web page about the program.
     pub fn documentation(self, url: &str) -> Self {
-        self.relation("Documentation", url)
+        self.set_in_unit_section("Documentation", url)
     }
 
     pub fn wants(self, units: &[&str]) -> Self {
-        self.relation("Wants", units.join(" "))
+        self.set_in_unit_section("Wants", units.join(" "))
     }
 
     pub fn after(self, units: &[&str]) -> Self {
-        self.relation("After", units.join(" "))
+        self.set_in_unit_section("After", units.join(" "))
     }
 
     pub fn before(self, unit: &str) -> Self {
-        self.relation("Before", unit)
+        self.set_in_unit_section("Before", unit)
     }
 
     /// Starts only if the file system of this folder is mounted.
-    pub fn needs_mounted(self, folder: impl Display) -> Self {
-        self.relation("RequiresMountsFor", folder)
+    pub fn requires_mounts_for(self, folder: impl Display) -> Self {
+        self.set_in_unit_section("RequiresMountsFor", folder)
     }
 
     /// May start any number of times in a row.
     pub fn without_start_limit(self) -> Self {
-        self.relation("StartLimitIntervalSec", 0)
+        self.set_in_unit_section("StartLimitIntervalSec", 0)
     }
 
     /// Explains the next setting to a reader of the file. The text begins with `#`.
-    pub fn note(self, text: &str) -> Self {
-        self.text(format_args!("{text}\n"))
+    pub fn comment(self, text: &str) -> Self {
+        self.append_lines(format_args!("{text}\n"))
     }
 
     /// Leaves an empty line.
-    pub fn paragraph(self) -> Self {
-        self.text('\n')
+    pub fn blank_line(self) -> Self {
+        self.append_lines('\n')
     }
 
     /// Runs as this user, in place of root.
@@ -167,45 +171,45 @@ impl Unit {
     }
 
     /// Runs a command before each start, as root and outside the sandbox.
-    pub fn prepare_as_root(self, command: impl Display) -> Self {
+    pub fn exec_start_pre_as_root(self, command: impl Display) -> Self {
         self.set("ExecStartPre", format_args!("+{command}"))
     }
 
     /// The command of the main process.
-    pub fn run(self, command: impl Display) -> Self {
+    pub fn exec_start(self, command: impl Display) -> Self {
         self.set("ExecStart", command)
     }
 
-    pub fn reload(self, command: impl Display) -> Self {
+    pub fn exec_reload(self, command: impl Display) -> Self {
         self.set("ExecReload", command)
     }
 
     /// Sends SIGHUP to the main process for a reload.
     pub fn reload_by_signal(self) -> Self {
-        self.reload("/bin/kill -HUP $MAINPID")
+        self.exec_reload("/bin/kill -HUP $MAINPID")
     }
 
     /// Counts as active after its program has ended.
-    pub fn stays_active(self) -> Self {
+    pub fn remain_after_exit(self) -> Self {
         self.set("RemainAfterExit", "yes")
     }
 
     /// Has a folder of this name in `/run` while it runs. Other users can't read it.
-    pub fn runtime_folder(self, name: impl Display) -> Self {
+    pub fn runtime_directory(self, name: impl Display) -> Self {
         self.set("RuntimeDirectory", name).set("RuntimeDirectoryMode", "0750")
     }
 
     /// Starts again after an exit and a pause.
-    pub fn restart(self, when: Restart, pause: &str) -> Self {
+    pub fn restart(self, when: RestartPolicy, pause: &str) -> Self {
         let when = match when {
-            Restart::Always => "always",
-            Restart::OnFailure => "on-failure",
+            RestartPolicy::Always => "always",
+            RestartPolicy::OnFailure => "on-failure",
         };
         self.set("Restart", when).set("RestartSec", pause)
     }
 
     /// Does not start again after this exit status.
-    pub fn gives_up_on(self, status: u8) -> Self {
+    pub fn no_restart_on_exit_status(self, status: u8) -> Self {
         self.set("RestartPreventExitStatus", status)
     }
 
@@ -218,16 +222,16 @@ impl Unit {
         self.set("TimeoutStopSec", time)
     }
 
-    pub fn open_files(self, most: u32) -> Self {
+    pub fn max_open_files(self, most: u32) -> Self {
         self.set("LimitNOFILE", most)
     }
 
     /// Runs containers. They outlive the service, have their own control groups, and inherit no low limits.
-    pub fn runs_containers(self) -> Self {
+    pub fn as_container_runtime(self) -> Self {
         let unit = self
             .set("KillMode", "process")
             .set("Delegate", "yes")
-            .open_files(1_048_576);
+            .max_open_files(1_048_576);
         let limits = ["LimitNPROC", "LimitCORE", "TasksMax"];
         limits.iter().fold(unit, |unit, limit| unit.set(limit, "infinity"))
     }
@@ -241,12 +245,12 @@ impl Unit {
         self.set("UnsetEnvironment", names)
     }
 
-    pub fn log_name(self, name: &str) -> Self {
+    pub fn syslog_identifier(self, name: &str) -> Self {
         self.set("SyslogIdentifier", name)
     }
 
     /// Keeps the lines about each start and end out of the log. They would fill it if the service runs often.
-    pub fn quiet(self) -> Self {
+    pub fn without_start_stop_logs(self) -> Self {
         self.set("LogLevelMax", "notice").set("SyslogLevel", "notice")
     }
 
@@ -261,21 +265,21 @@ impl Unit {
     }
 
     /// Gives these capabilities to a user other than root.
-    pub fn grants(self, capabilities: &str) -> Self {
+    pub fn ambient_capabilities(self, capabilities: &str) -> Self {
         self.set("AmbientCapabilities", capabilities)
     }
 
     pub fn sandbox(self, sandbox: &Sandbox<'_>) -> Self {
-        self.text(sandbox)
+        self.append_lines(sandbox)
     }
 
     /// A timer is due at the times of this calendar expression.
-    pub fn calendar(self, expression: &str) -> Self {
+    pub fn on_calendar(self, expression: &str) -> Self {
         self.set("OnCalendar", expression)
     }
 
     /// A timer is due after `first`, and then a `pause` after each run.
-    pub fn repeats(self, first: &str, pause: &str) -> Self {
+    pub fn repeat_with_delay(self, first: &str, pause: &str) -> Self {
         self.set("OnActiveSec", first).set("OnUnitInactiveSec", pause)
     }
 
@@ -290,12 +294,12 @@ impl Unit {
     }
 
     /// A timer makes up for a run that it missed while the server was off.
-    pub fn catches_up(self) -> Self {
+    pub fn catch_up_missed_runs(self) -> Self {
         self.set("Persistent", "yes")
     }
 
     /// A timer starts this service.
-    pub fn starts(self, service: &str) -> Self {
+    pub fn triggers_service(self, service: &str) -> Self {
         self.set("Unit", service)
     }
 }
@@ -305,10 +309,10 @@ impl Display for Unit {
         write!(
             f,
             "{}\n[Unit]\n{}\n[{}]\n{}",
-            self.header, self.relations, self.section, self.settings
+            self.header, self.unit_section_lines, self.type_section_name, self.type_section_lines
         )?;
-        if self.at_boot {
-            write!(f, "\n[Install]\nWantedBy={}\n", self.target)?;
+        if self.can_start_at_boot {
+            write!(f, "\n[Install]\nWantedBy={}\n", self.wanted_by)?;
         }
         Ok(())
     }

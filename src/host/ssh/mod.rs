@@ -3,12 +3,12 @@
 //! Every channel is a pair of local sockets: the thread carries bytes between its end and libssh2, the caller has the other end as an ordinary tokio
 //! stream. So the system does the flow control, and only that thread calls libssh2, which is not thread-safe.
 
+mod channel_socket;
 mod libssh2;
-mod near;
 mod quick_ack;
+mod session_socket;
 mod status;
 mod transport;
-mod wire;
 
 use std::io::{self, Write as _};
 use std::sync::Arc;
@@ -19,48 +19,48 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::host::platform::{Socket, socket_pair};
-pub(super) use near::Near;
-use near::{Far, ends};
+pub(super) use channel_socket::ChannelStream;
+use channel_socket::{IoThreadEnd, channel_socket_pair};
 pub(super) use quick_ack::QuickAck;
+pub(super) use session_socket::SessionSocket;
 pub(super) use status::ConnectionStatus;
-use transport::Channels;
-pub(super) use transport::{Attempt, Fault, Methods, Transport};
-pub(super) use wire::Wire;
+use transport::IoThreadContext;
+pub(super) use transport::{AuthOutcome, RemainingAuthMethods, Transport, TransportError};
 
 pub(super) type Session = libssh2::Libssh2;
 
 /// An authenticated connection. Dropping it ends it.
 #[derive(Debug)]
 pub(super) struct Ssh {
-    commands: Option<Sender<Command>>,
+    channel_requests: Option<Sender<OpenChannelRequest>>,
     waker: Socket,
     status: Arc<ConnectionStatus>,
-    forwards_none: AtomicBool,
+    is_forwarding_prohibited: AtomicBool,
 }
 
 /// The far end of a channel.
 #[derive(Debug)]
-enum Destination {
+enum ChannelDestination {
     Command(String),
     Tcp { host: String, port: u16 },
 }
 
 #[derive(Debug)]
-struct Command {
-    destination: Destination,
-    local: Far,
-    local_stderr: Option<Far>,
-    opened: oneshot::Sender<Result<(), String>>,
+struct OpenChannelRequest {
+    destination: ChannelDestination,
+    local_socket: IoThreadEnd,
+    local_stderr_socket: Option<IoThreadEnd>,
+    open_result: oneshot::Sender<Result<(), String>>,
 }
 
 /// A command that runs over there. Bytes may be written before it is known to run: they travel along.
 #[derive(Debug)]
 pub(super) struct RemoteCommand {
     /// Its standard input and output.
-    pub stdio: Near,
-    pub stderr: Near,
+    pub stdio: ChannelStream,
+    pub stderr: ChannelStream,
     /// Whether it could be started; the error is the peer's or libssh2's.
-    pub started: oneshot::Receiver<Result<(), String>>,
+    pub start_result: oneshot::Receiver<Result<(), String>>,
 }
 
 impl Ssh {
@@ -70,41 +70,41 @@ impl Ssh {
     /// When the system has no more sockets or threads.
     pub(super) fn start(
         session: impl Transport,
-        wire: Wire,
-        keep_alive: Duration,
+        session_socket: SessionSocket,
+        keep_alive_interval: Duration,
         status: Arc<ConnectionStatus>,
-        spare_channel: bool,
+        opens_spare_channel: bool,
     ) -> io::Result<Self> {
-        let (waker, woken) = socket_pair()?;
+        let (waker, wakeup_socket) = socket_pair()?;
         waker.set_nonblocking(true)?;
-        woken.set_nonblocking(true)?;
+        wakeup_socket.set_nonblocking(true)?;
         let (commands, receiver) = std::sync::mpsc::channel();
-        let channels = Channels {
-            wire,
-            commands: receiver,
-            woken,
-            keep_alive,
+        let channels = IoThreadContext {
+            session_socket,
+            channel_requests: receiver,
+            wakeup_socket,
+            keep_alive_interval,
             status: Arc::clone(&status),
-            spare_channel,
+            opens_spare_channel,
         };
         std::thread::Builder::new()
             .name("ssh".to_owned())
-            .spawn(move || session.carry(channels))?;
+            .spawn(move || session.serve_channels(channels))?;
         Ok(Self {
-            commands: Some(commands),
+            channel_requests: Some(commands),
             waker,
             status,
-            forwards_none: AtomicBool::new(false),
+            is_forwarding_prohibited: AtomicBool::new(false),
         })
     }
 
     /// Whether it is known that the server opens no TCP connections for us.
-    pub(super) fn forwards_none(&self) -> bool {
-        self.forwards_none.load(Ordering::Relaxed)
+    pub(super) fn is_forwarding_prohibited(&self) -> bool {
+        self.is_forwarding_prohibited.load(Ordering::Relaxed)
     }
 
-    pub(super) fn note_forwards_none(&self) {
-        self.forwards_none.store(true, Ordering::Relaxed);
+    pub(super) fn mark_forwarding_prohibited(&self) {
+        self.is_forwarding_prohibited.store(true, Ordering::Relaxed);
     }
 
     /// How the connection ended, if it did.
@@ -113,9 +113,9 @@ impl Ssh {
     }
 
     /// Ends the connection, because the peer is not to be listened to any longer.
-    pub(super) fn end(&self, reason: impl Into<String>) {
-        self.status.end(reason);
-        self.wake();
+    pub(super) fn abort(&self, reason: impl Into<String>) {
+        self.status.abort(reason);
+        self.wake_io_thread();
     }
 
     /// Starts a command over there.
@@ -123,20 +123,28 @@ impl Ssh {
     /// # Errors
     /// When the connection has ended, or the system has no more sockets.
     pub(super) fn execute(&self, command: String) -> io::Result<RemoteCommand> {
-        let (stdio, local) = ends()?;
-        let (stderr, local_stderr) = ends()?;
-        let started = self.open(Destination::Command(command), local, Some(local_stderr))?;
-        Ok(RemoteCommand { stdio, stderr, started })
+        let (stdio, local) = channel_socket_pair()?;
+        let (stderr, local_stderr) = channel_socket_pair()?;
+        let start_result = self.request_channel(ChannelDestination::Command(command), local, Some(local_stderr))?;
+        Ok(RemoteCommand {
+            stdio,
+            stderr,
+            start_result,
+        })
     }
 
     /// Opens a TCP connection from over there.
     ///
     /// # Errors
     /// When the connection has ended, or the system has no more sockets.
-    pub(super) fn tcp(&self, host: &str, port: u16) -> io::Result<(Near, oneshot::Receiver<Result<(), String>>)> {
-        let (stream, local) = ends()?;
-        let opened = self.open(
-            Destination::Tcp {
+    pub(super) fn open_tunnel(
+        &self,
+        host: &str,
+        port: u16,
+    ) -> io::Result<(ChannelStream, oneshot::Receiver<Result<(), String>>)> {
+        let (stream, local) = channel_socket_pair()?;
+        let opened = self.request_channel(
+            ChannelDestination::Tcp {
                 host: host.to_owned(),
                 port,
             },
@@ -146,33 +154,36 @@ impl Ssh {
         Ok((stream, opened))
     }
 
-    fn open(
+    fn request_channel(
         &self,
-        destination: Destination,
-        local: Far,
-        local_stderr: Option<Far>,
+        destination: ChannelDestination,
+        local_socket: IoThreadEnd,
+        local_stderr_socket: Option<IoThreadEnd>,
     ) -> io::Result<oneshot::Receiver<Result<(), String>>> {
-        let (opened, receiver) = oneshot::channel();
+        let (open_result, receiver) = oneshot::channel();
         let ended = || {
             io::Error::new(
                 io::ErrorKind::NotConnected,
-                self.status.reason().unwrap_or("the connection was closed").to_owned(),
+                self.status
+                    .close_reason()
+                    .unwrap_or("the connection was closed")
+                    .to_owned(),
             )
         };
-        let commands = self.commands.as_ref().ok_or_else(ended)?;
+        let commands = self.channel_requests.as_ref().ok_or_else(ended)?;
         commands
-            .send(Command {
+            .send(OpenChannelRequest {
                 destination,
-                local,
-                local_stderr,
-                opened,
+                local_socket,
+                local_stderr_socket,
+                open_result,
             })
             .map_err(|_| ended())?;
-        self.wake();
+        self.wake_io_thread();
         Ok(receiver)
     }
 
-    fn wake(&self) {
+    fn wake_io_thread(&self) {
         // A full socket means that a wake-up is under way already.
         let _ = (&self.waker).write(&[1]);
     }
@@ -180,7 +191,7 @@ impl Ssh {
 
 impl Drop for Ssh {
     fn drop(&mut self) {
-        self.commands = None;
-        self.wake();
+        self.channel_requests = None;
+        self.wake_io_thread();
     }
 }

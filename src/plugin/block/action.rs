@@ -10,9 +10,9 @@ use crate::plugin::value::Value;
 
 /// Sends a running action's progress to the user.
 #[derive(Clone, Debug)]
-pub struct Progress(UnboundedSender<String>);
+pub struct ProgressReporter(UnboundedSender<String>);
 
-impl Progress {
+impl ProgressReporter {
     #[must_use]
     pub fn new(events: UnboundedSender<String>) -> Self {
         Self(events)
@@ -40,7 +40,7 @@ pub trait Action: Send + Sync {
     }
 
     /// Whether it can only be planned later. Asked for where Terraform can wait.
-    fn defers(&self, config: &Value) -> Option<Deferral> {
+    fn deferral(&self, config: &Value) -> Option<Deferral> {
         let _ = config;
         None
     }
@@ -52,5 +52,5 @@ pub trait Action: Send + Sync {
     }
 
     /// Does it. The configuration is wholly known, with defaults where it had null.
-    async fn invoke(&self, context: &Context, config: Value, progress: &Progress) -> Diagnostics;
+    async fn invoke(&self, context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics;
 }

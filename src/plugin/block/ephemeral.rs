@@ -11,7 +11,7 @@ use crate::plugin::value::Value;
 
 /// The result of opening an ephemeral resource.
 #[derive(Default)]
-pub struct Opened {
+pub struct OpenResponse {
     /// The configuration with everything that was computed. Nothing in it may be unknown.
     pub result: Value,
     /// To be given to renew and close.
@@ -22,7 +22,7 @@ pub struct Opened {
     pub diagnostics: Diagnostics,
 }
 
-impl From<Diagnostics> for Opened {
+impl From<Diagnostics> for OpenResponse {
     fn from(diagnostics: Diagnostics) -> Self {
         Self {
             diagnostics,
@@ -33,7 +33,7 @@ impl From<Diagnostics> for Opened {
 
 /// The result of renewing an ephemeral resource.
 #[derive(Default)]
-pub struct Renewed {
+pub struct RenewResponse {
     /// To be given to the next renew, and to close.
     pub private: Vec<u8>,
     /// When it is to be renewed again, if at all.
@@ -43,7 +43,7 @@ pub struct Renewed {
 
 /// An ephemeral resource (Terraform 1.10, OpenTofu 1.11, and later).
 #[async_trait]
-pub trait Ephemeral: Send + Sync {
+pub trait EphemeralResource: Send + Sync {
     /// The full type name, such as `etcd_tunnel`.
     fn name(&self) -> &'static str;
 
@@ -56,20 +56,20 @@ pub trait Ephemeral: Send + Sync {
     }
 
     /// Whether it can only be opened later. Asked for where Terraform can wait.
-    fn defers(&self, config: &Value) -> Option<Deferral> {
+    fn deferral(&self, config: &Value) -> Option<Deferral> {
         let _ = config;
         None
     }
 
     /// Opens it. The configuration is wholly known, with defaults where it had null.
-    async fn open(&self, context: &Context, config: Value) -> Opened;
+    async fn open(&self, context: &Context, config: Value) -> OpenResponse;
 
     /// Keeps it open beyond the time that was said.
-    async fn renew(&self, context: &Context, private: Vec<u8>) -> Renewed {
+    async fn renew(&self, context: &Context, private: Vec<u8>) -> RenewResponse {
         let _ = context;
-        Renewed {
+        RenewResponse {
             private,
-            ..Renewed::default()
+            ..RenewResponse::default()
         }
     }
 

@@ -13,7 +13,7 @@ pub struct ListRequest {
     /// The configuration, with defaults where it had null.
     pub config: Value,
     /// Whether the resources themselves are wanted, beside their identities.
-    pub with_resource: bool,
+    pub includes_resource_state: bool,
     /// How many are wanted at most.
     pub limit: Option<usize>,
 }
@@ -24,28 +24,28 @@ pub struct ListResult {
     pub identity: Value,
     pub display_name: String,
     /// The managed resource's state, as far as it is known, where it was asked for.
-    pub resource: Option<Value>,
+    pub resource_state: Option<Value>,
     /// Errors and warnings about this result. An error ends the list.
     pub diagnostics: Diagnostics,
 }
 
 #[derive(Clone, Debug)]
-pub struct Findings(UnboundedSender<ListResult>);
+pub struct ListResultSender(UnboundedSender<ListResult>);
 
-impl Findings {
+impl ListResultSender {
     #[must_use]
     pub fn new(events: UnboundedSender<ListResult>) -> Self {
         Self(events)
     }
 
-    pub fn add(&self, found: ListResult) {
+    pub fn send(&self, found: ListResult) {
         let _ = self.0.send(found);
     }
 }
 
 /// A list resource (Terraform 1.14 and later).
 #[async_trait]
-pub trait List: Send + Sync {
+pub trait ListResource: Send + Sync {
     /// The type name of the managed resource, which must have an identity.
     fn name(&self) -> &'static str;
 
@@ -59,5 +59,5 @@ pub trait List: Send + Sync {
     }
 
     /// Reports each result as soon as it is found. Returns the diagnostics about the whole list.
-    async fn list(&self, context: &Context, request: ListRequest, findings: &Findings) -> Diagnostics;
+    async fn list(&self, context: &Context, request: ListRequest, findings: &ListResultSender) -> Diagnostics;
 }

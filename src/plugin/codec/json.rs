@@ -3,14 +3,14 @@
 use serde_json::Value as Json;
 
 use super::number::from_text;
-use super::{CodecError, Place, expectation, type_from_json};
+use super::{CodecError, ErrorPath, describe_expected_kind, type_from_json};
 use crate::plugin::path::Path;
 use crate::plugin::schema::Type;
 use crate::plugin::value::{Number, Value};
 
 /// How to treat attributes that the type doesn't have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Extra {
+pub enum ExtraAttributes {
     /// They are an error.
     Refuse,
     /// They are left out: state of an older schema has them.
@@ -23,21 +23,23 @@ pub enum Extra {
 ///
 /// # Errors
 /// If the JSON isn't of the type.
-pub fn from_json(json: &Json, r#type: &Type, extra: Extra) -> Result<Value, CodecError> {
-    read(json, r#type, extra, &Path::root())
+pub fn from_json(json: &Json, r#type: &Type, extra: ExtraAttributes) -> Result<Value, CodecError> {
+    decode_at_path(json, r#type, extra, &Path::root())
 }
 
-fn read(json: &Json, r#type: &Type, extra: Extra, path: &Path) -> Result<Value, CodecError> {
-    let mismatch = || CodecError::Mismatch {
-        path: Place(path.clone()),
-        expected: expectation(r#type),
-        actual: json_form(json),
+fn decode_at_path(json: &Json, r#type: &Type, extra: ExtraAttributes, path: &Path) -> Result<Value, CodecError> {
+    let mismatch = || CodecError::TypeMismatch {
+        path: ErrorPath(path.clone()),
+        expected: describe_expected_kind(r#type),
+        actual: describe_json_kind(json),
     };
     match (json, r#type) {
         (Json::Null, _) => Ok(Value::Null),
         (Json::Object(pair), Type::Dynamic) => {
-            let told = pair.get("type").ok_or_else(|| CodecError::Type(Place(path.clone())))?;
-            read(
+            let told = pair
+                .get("type")
+                .ok_or_else(|| CodecError::InvalidType(ErrorPath(path.clone())))?;
+            decode_at_path(
                 pair.get("value").unwrap_or(&Json::Null),
                 &type_from_json(told)?,
                 extra,
@@ -63,35 +65,36 @@ fn read(json: &Json, r#type: &Type, extra: Extra, path: &Path) -> Result<Value, 
         })),
         (Json::String(text), Type::Number) => from_text(text)
             .map(Value::Number)
-            .ok_or_else(|| CodecError::Number(Place(path.clone()))),
+            .ok_or_else(|| CodecError::InvalidNumber(ErrorPath(path.clone()))),
         (Json::Array(items), Type::List(of) | Type::Set(of)) => {
             let items = items
                 .iter()
                 .zip(0..)
-                .map(|(item, at)| read(item, of, extra, &path.index(at)));
+                .map(|(item, at)| decode_at_path(item, of, extra, &path.index(at)));
             Ok(Value::List(items.collect::<Result<_, _>>()?))
         }
         (Json::Array(items), Type::Tuple(of)) if items.len() == of.len() => {
             let items = items.iter().zip(of).zip(0..);
-            let items = items.map(|((item, of), at)| read(item, of, extra, &path.index(at)));
+            let items = items.map(|((item, of), at)| decode_at_path(item, of, extra, &path.index(at)));
             Ok(Value::List(items.collect::<Result<_, _>>()?))
         }
         (Json::Object(entries), Type::Map(of)) => {
             let entries = entries
                 .iter()
-                .map(|(key, value)| Ok((key.clone(), read(value, of, extra, &path.key(key))?)));
+                .map(|(key, value)| Ok((key.clone(), decode_at_path(value, of, extra, &path.key(key))?)));
             Ok(Value::Map(entries.collect::<Result<_, CodecError>>()?))
         }
         (Json::Object(entries), Type::Object(of)) => {
-            if let (Extra::Refuse, Some(name)) = (extra, entries.keys().find(|name| !of.contains_key(*name))) {
+            if let (ExtraAttributes::Refuse, Some(name)) = (extra, entries.keys().find(|name| !of.contains_key(*name)))
+            {
                 return Err(CodecError::UnknownAttribute {
-                    path: Place(path.clone()),
+                    path: ErrorPath(path.clone()),
                     name: name.clone(),
                 });
             }
             let entries = of.iter().map(|(name, of)| {
                 let value = entries.get(name).unwrap_or(&Json::Null);
-                Ok((name.clone(), read(value, of, extra, &path.attribute(name))?))
+                Ok((name.clone(), decode_at_path(value, of, extra, &path.attribute(name))?))
             });
             Ok(Value::Map(entries.collect::<Result<_, CodecError>>()?))
         }
@@ -99,7 +102,7 @@ fn read(json: &Json, r#type: &Type, extra: Extra, path: &Path) -> Result<Value, 
     }
 }
 
-fn json_form(json: &Json) -> &'static str {
+fn describe_json_kind(json: &Json) -> &'static str {
     match json {
         Json::Null => "null",
         Json::Bool(_) => "a bool",

@@ -22,8 +22,8 @@ use super::value::Value;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     #[error("{path}: {expected} was expected, but there is {actual}")]
-    Mismatch {
-        path: Place,
+    TypeMismatch {
+        path: ErrorPath,
         /// The kind of value that the type requires.
         expected: &'static str,
         /// The kind of value that was found.
@@ -33,25 +33,25 @@ pub enum CodecError {
     #[error("{path}: there is no attribute {name:?}")]
     UnknownAttribute {
         /// The object that it is in.
-        path: Place,
+        path: ErrorPath,
         name: String,
     },
     /// A number that is none.
     #[error("{0}: not a number")]
-    Number(Place),
+    InvalidNumber(ErrorPath),
     /// A type constraint that go-cty doesn't know.
     #[error("{0}: not a type constraint")]
-    Type(Place),
+    InvalidType(ErrorPath),
     /// The bytes are not msgpack, or not JSON.
     #[error("not {0}")]
-    Encoding(&'static str),
+    InvalidEncoding(&'static str),
 }
 
 /// Where in a value; the value itself where the path is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Place(pub Path);
+pub struct ErrorPath(pub Path);
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for ErrorPath {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.0.steps().is_empty() {
             f.write_str("value")
@@ -69,8 +69,8 @@ pub fn decode(message: &DynamicValue, r#type: &Type) -> Result<Value, CodecError
     if !message.msgpack.is_empty() {
         msgpack::decode(&message.msgpack, r#type)
     } else if !message.json.is_empty() {
-        let json = serde_json::from_slice(&message.json).map_err(|_| CodecError::Encoding("JSON"))?;
-        from_json(&json, r#type, json::Extra::Refuse)
+        let json = serde_json::from_slice(&message.json).map_err(|_| CodecError::InvalidEncoding("JSON"))?;
+        from_json(&json, r#type, json::ExtraAttributes::Refuse)
     } else {
         Ok(Value::Null)
     }
@@ -90,15 +90,15 @@ pub fn decode_optional(message: Option<&DynamicValue>, r#type: &Type) -> Result<
 /// # Errors
 /// If an attribute is there but of another type.
 pub fn decode_state(json: &serde_json::Value, r#type: &Type) -> Result<Value, CodecError> {
-    from_json(json, r#type, json::Extra::Drop)
+    from_json(json, r#type, json::ExtraAttributes::Drop)
 }
 
 /// Reads a user's JSON. Missing attributes become null, and unknown attributes are an error.
 ///
 /// # Errors
 /// If it is not of the type.
-pub fn decode_given(json: &serde_json::Value, r#type: &Type) -> Result<Value, CodecError> {
-    from_json(json, r#type, json::Extra::Refuse)
+pub fn decode_user_json(json: &serde_json::Value, r#type: &Type) -> Result<Value, CodecError> {
+    from_json(json, r#type, json::ExtraAttributes::Refuse)
 }
 
 /// Writes a value of a type, as msgpack.
@@ -113,7 +113,7 @@ pub fn encode(value: &Value, r#type: &Type) -> Result<DynamicValue, CodecError> 
 }
 
 /// Names the kind of a value, for error messages.
-fn form(value: &Value) -> &'static str {
+fn describe_value_kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Unknown => "an unknown value",
@@ -126,7 +126,7 @@ fn form(value: &Value) -> &'static str {
 }
 
 /// Names the kind of value that a type requires, for error messages.
-fn expectation(r#type: &Type) -> &'static str {
+fn describe_expected_kind(r#type: &Type) -> &'static str {
     match r#type {
         Type::Bool => "a bool",
         Type::Number => "a number",

@@ -4,29 +4,29 @@ use std::collections::BTreeMap;
 
 use rmpv::ValueRef;
 
-use super::number::{as_integer, from_double, from_text, is_exact};
-use super::{CodecError, Place, expectation, form, type_from_json, type_to_json};
+use super::number::{as_integer, from_double, from_text, shortest_text_is_exact};
+use super::{CodecError, ErrorPath, describe_expected_kind, describe_value_kind, type_from_json, type_to_json};
 use crate::plugin::path::Path;
 use crate::plugin::schema::Type;
 use crate::plugin::value::{Number, Value};
 
 /// go-cty's "unknown, and nothing more is known of it": extension type 0 of one zero byte.
-const UNKNOWN: [u8; 3] = [0xd4, 0, 0];
+const UNKNOWN_VALUE_BYTES: [u8; 3] = [0xd4, 0, 0];
 
-const MSGPACK: CodecError = CodecError::Encoding("msgpack");
+const INVALID_MSGPACK: CodecError = CodecError::InvalidEncoding("msgpack");
 
 pub(super) fn decode(mut bytes: &[u8], r#type: &Type) -> Result<Value, CodecError> {
-    let raw = rmpv::decode::read_value_ref(&mut bytes).map_err(|_| MSGPACK)?;
+    let raw = rmpv::decode::read_value_ref(&mut bytes).map_err(|_| INVALID_MSGPACK)?;
     if !bytes.is_empty() {
-        return Err(MSGPACK);
+        return Err(INVALID_MSGPACK);
     }
-    read(&raw, r#type, &Path::root())
+    decode_at_path(&raw, r#type, &Path::root())
 }
 
-fn read(raw: &ValueRef<'_>, r#type: &Type, path: &Path) -> Result<Value, CodecError> {
-    let mismatch = |actual| CodecError::Mismatch {
-        path: Place(path.clone()),
-        expected: expectation(r#type),
+fn decode_at_path(raw: &ValueRef<'_>, r#type: &Type, path: &Path) -> Result<Value, CodecError> {
+    let mismatch = |actual| CodecError::TypeMismatch {
+        path: ErrorPath(path.clone()),
+        expected: describe_expected_kind(r#type),
         actual,
     };
     match (raw, r#type) {
@@ -35,14 +35,18 @@ fn read(raw: &ValueRef<'_>, r#type: &Type, path: &Path) -> Result<Value, CodecEr
         (ValueRef::Ext(_, _), _) => Ok(Value::Unknown),
         (_, Type::Dynamic) => read_dynamic(raw, path),
         (ValueRef::Boolean(truth), Type::Bool) => Ok(Value::Bool(*truth)),
-        (ValueRef::String(text), Type::String) => {
-            text.as_str().map(|text| Value::String(text.to_owned())).ok_or(MSGPACK)
-        }
+        (ValueRef::String(text), Type::String) => text
+            .as_str()
+            .map(|text| Value::String(text.to_owned()))
+            .ok_or(INVALID_MSGPACK),
         (_, Type::Number) => read_number(raw, path)?
             .map(Value::Number)
-            .ok_or_else(|| mismatch(raw_form(raw))),
+            .ok_or_else(|| mismatch(describe_msgpack_kind(raw))),
         (ValueRef::Array(items), Type::List(of) | Type::Set(of)) => {
-            let items = items.iter().zip(0..).map(|(item, at)| read(item, of, &path.index(at)));
+            let items = items
+                .iter()
+                .zip(0..)
+                .map(|(item, at)| decode_at_path(item, of, &path.index(at)));
             Ok(Value::List(items.collect::<Result<_, _>>()?))
         }
         (ValueRef::Array(items), Type::Tuple(of)) if items.len() == of.len() => {
@@ -50,34 +54,34 @@ fn read(raw: &ValueRef<'_>, r#type: &Type, path: &Path) -> Result<Value, CodecEr
                 .iter()
                 .zip(of)
                 .zip(0..)
-                .map(|((item, of), at)| read(item, of, &path.index(at)));
+                .map(|((item, of), at)| decode_at_path(item, of, &path.index(at)));
             Ok(Value::List(items.collect::<Result<_, _>>()?))
         }
         (ValueRef::Map(entries), Type::Map(of)) => {
             let entries = entries.iter().map(|(key, value)| {
-                let key = text(key)?;
-                Ok((key.to_owned(), read(value, of, &path.key(key))?))
+                let key = expect_string(key)?;
+                Ok((key.to_owned(), decode_at_path(value, of, &path.key(key))?))
             });
             Ok(Value::Map(entries.collect::<Result<_, CodecError>>()?))
         }
         (ValueRef::Map(entries), Type::Object(of)) => {
             let mut object: BTreeMap<_, _> = of.keys().map(|name| (name.clone(), Value::Null)).collect();
             for (name, value) in entries {
-                let name = text(name)?;
+                let name = expect_string(name)?;
                 let of = of.get(name).ok_or_else(|| CodecError::UnknownAttribute {
-                    path: Place(path.clone()),
+                    path: ErrorPath(path.clone()),
                     name: name.to_owned(),
                 })?;
-                object.insert(name.to_owned(), read(value, of, &path.attribute(name))?);
+                object.insert(name.to_owned(), decode_at_path(value, of, &path.attribute(name))?);
             }
             Ok(Value::Map(object))
         }
-        _ => Err(mismatch(raw_form(raw))),
+        _ => Err(mismatch(describe_msgpack_kind(raw))),
     }
 }
 
 fn read_dynamic(raw: &ValueRef<'_>, path: &Path) -> Result<Value, CodecError> {
-    let wrong = || CodecError::Type(Place(path.clone()));
+    let wrong = || CodecError::InvalidType(ErrorPath(path.clone()));
     let ValueRef::Array(pair) = raw else {
         return Err(wrong());
     };
@@ -90,7 +94,7 @@ fn read_dynamic(raw: &ValueRef<'_>, path: &Path) -> Result<Value, CodecError> {
         _ => return Err(wrong()),
     };
     let json = serde_json::from_slice(json).map_err(|_| wrong())?;
-    read(value, &type_from_json(&json)?, path)
+    decode_at_path(value, &type_from_json(&json)?, path)
 }
 
 fn read_number(raw: &ValueRef<'_>, path: &Path) -> Result<Option<Number>, CodecError> {
@@ -104,17 +108,19 @@ fn read_number(raw: &ValueRef<'_>, path: &Path) -> Result<Option<Number>, CodecE
         ValueRef::String(digits) => digits.as_str().and_then(from_text),
         _ => return Ok(None),
     };
-    number.map(Some).ok_or_else(|| CodecError::Number(Place(path.clone())))
+    number
+        .map(Some)
+        .ok_or_else(|| CodecError::InvalidNumber(ErrorPath(path.clone())))
 }
 
-fn text<'a>(raw: &'a ValueRef<'_>) -> Result<&'a str, CodecError> {
+fn expect_string<'a>(raw: &'a ValueRef<'_>) -> Result<&'a str, CodecError> {
     let ValueRef::String(text) = raw else {
-        return Err(MSGPACK);
+        return Err(INVALID_MSGPACK);
     };
-    text.as_str().ok_or(MSGPACK)
+    text.as_str().ok_or(INVALID_MSGPACK)
 }
 
-fn raw_form(raw: &ValueRef<'_>) -> &'static str {
+fn describe_msgpack_kind(raw: &ValueRef<'_>) -> &'static str {
     match raw {
         ValueRef::Nil => "null",
         ValueRef::Ext(_, _) => "an unknown value",
@@ -129,56 +135,56 @@ fn raw_form(raw: &ValueRef<'_>) -> &'static str {
 
 pub(super) fn encode(value: &Value, r#type: &Type) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::new();
-    write(&mut out, value, r#type, &Path::root())?;
+    encode_at_path(&mut out, value, r#type, &Path::root())?;
     Ok(out)
 }
 
-fn write(out: &mut Vec<u8>, value: &Value, r#type: &Type, path: &Path) -> Result<(), CodecError> {
+fn encode_at_path(out: &mut Vec<u8>, value: &Value, r#type: &Type, path: &Path) -> Result<(), CodecError> {
     match (value, r#type) {
-        (Value::Null, _) => rmp::encode::write_nil(out).map_err(|_| MSGPACK),
+        (Value::Null, _) => rmp::encode::write_nil(out).map_err(|_| INVALID_MSGPACK),
         (Value::Unknown, _) => {
-            out.extend(UNKNOWN);
+            out.extend(UNKNOWN_VALUE_BYTES);
             Ok(())
         }
         (_, Type::Dynamic) => {
-            let told = own_type(value);
-            rmp::encode::write_array_len(out, 2).map_err(|_| MSGPACK)?;
-            rmp::encode::write_bin(out, type_to_json(&told).to_string().as_bytes()).map_err(|_| MSGPACK)?;
-            write(out, value, &told, path)
+            let told = infer_type(value);
+            rmp::encode::write_array_len(out, 2).map_err(|_| INVALID_MSGPACK)?;
+            rmp::encode::write_bin(out, type_to_json(&told).to_string().as_bytes()).map_err(|_| INVALID_MSGPACK)?;
+            encode_at_path(out, value, &told, path)
         }
-        (Value::Bool(truth), Type::Bool) => rmp::encode::write_bool(out, *truth).map_err(|_| MSGPACK),
-        (Value::String(text), Type::String) => rmp::encode::write_str(out, text).map_err(|_| MSGPACK),
+        (Value::Bool(truth), Type::Bool) => rmp::encode::write_bool(out, *truth).map_err(|_| INVALID_MSGPACK),
+        (Value::String(text), Type::String) => rmp::encode::write_str(out, text).map_err(|_| INVALID_MSGPACK),
         (Value::Number(number), Type::Number) => write_number(out, number, path),
         (Value::List(items), Type::List(of) | Type::Set(of)) => {
-            rmp::encode::write_array_len(out, length(items.len())?).map_err(|_| MSGPACK)?;
+            rmp::encode::write_array_len(out, length_as_u32(items.len())?).map_err(|_| INVALID_MSGPACK)?;
             items
                 .iter()
                 .zip(0..)
-                .try_for_each(|(item, at)| write(out, item, of, &path.index(at)))
+                .try_for_each(|(item, at)| encode_at_path(out, item, of, &path.index(at)))
         }
         (Value::List(items), Type::Tuple(of)) if items.len() == of.len() => {
-            rmp::encode::write_array_len(out, length(items.len())?).map_err(|_| MSGPACK)?;
+            rmp::encode::write_array_len(out, length_as_u32(items.len())?).map_err(|_| INVALID_MSGPACK)?;
             let mut items = items.iter().zip(of).zip(0..);
-            items.try_for_each(|((item, of), at)| write(out, item, of, &path.index(at)))
+            items.try_for_each(|((item, of), at)| encode_at_path(out, item, of, &path.index(at)))
         }
         (Value::Map(entries), Type::Map(of)) => {
-            rmp::encode::write_map_len(out, length(entries.len())?).map_err(|_| MSGPACK)?;
+            rmp::encode::write_map_len(out, length_as_u32(entries.len())?).map_err(|_| INVALID_MSGPACK)?;
             entries.iter().try_for_each(|(key, value)| {
-                rmp::encode::write_str(out, key).map_err(|_| MSGPACK)?;
-                write(out, value, of, &path.key(key))
+                rmp::encode::write_str(out, key).map_err(|_| INVALID_MSGPACK)?;
+                encode_at_path(out, value, of, &path.key(key))
             })
         }
         (Value::Map(entries), Type::Object(of)) => {
             if let Some(name) = entries.keys().find(|name| !of.contains_key(*name)) {
                 return Err(CodecError::UnknownAttribute {
-                    path: Place(path.clone()),
+                    path: ErrorPath(path.clone()),
                     name: name.clone(),
                 });
             }
-            rmp::encode::write_map_len(out, length(of.len())?).map_err(|_| MSGPACK)?;
+            rmp::encode::write_map_len(out, length_as_u32(of.len())?).map_err(|_| INVALID_MSGPACK)?;
             of.iter().try_for_each(|(name, of)| {
-                rmp::encode::write_str(out, name).map_err(|_| MSGPACK)?;
-                write(
+                rmp::encode::write_str(out, name).map_err(|_| INVALID_MSGPACK)?;
+                encode_at_path(
                     out,
                     entries.get(name).unwrap_or(&Value::Null),
                     of,
@@ -186,44 +192,50 @@ fn write(out: &mut Vec<u8>, value: &Value, r#type: &Type, path: &Path) -> Result
                 )
             })
         }
-        _ => Err(CodecError::Mismatch {
-            path: Place(path.clone()),
-            expected: expectation(r#type),
-            actual: form(value),
+        _ => Err(CodecError::TypeMismatch {
+            path: ErrorPath(path.clone()),
+            expected: describe_expected_kind(r#type),
+            actual: describe_value_kind(value),
         }),
     }
 }
 
-fn length(length: usize) -> Result<u32, CodecError> {
-    u32::try_from(length).map_err(|_| MSGPACK)
+fn length_as_u32(length: usize) -> Result<u32, CodecError> {
+    u32::try_from(length).map_err(|_| INVALID_MSGPACK)
 }
 
 fn write_number(out: &mut Vec<u8>, number: &Number, path: &Path) -> Result<(), CodecError> {
     match number {
-        Number::Int(integer) => rmp::encode::write_sint(out, *integer).map(drop).map_err(|_| MSGPACK),
-        Number::Float(double) if !double.is_finite() => Err(CodecError::Number(Place(path.clone()))),
+        Number::Int(integer) => rmp::encode::write_sint(out, *integer)
+            .map(drop)
+            .map_err(|_| INVALID_MSGPACK),
+        Number::Float(double) if !double.is_finite() => Err(CodecError::InvalidNumber(ErrorPath(path.clone()))),
         Number::Float(double) => match as_integer(*double) {
-            Some(integer) => rmp::encode::write_sint(out, integer).map(drop).map_err(|_| MSGPACK),
-            None if is_exact(*double) => rmp::encode::write_f64(out, *double).map_err(|_| MSGPACK),
+            Some(integer) => rmp::encode::write_sint(out, integer)
+                .map(drop)
+                .map_err(|_| INVALID_MSGPACK),
+            None if shortest_text_is_exact(*double) => {
+                rmp::encode::write_f64(out, *double).map_err(|_| INVALID_MSGPACK)
+            }
             // A number written as 0.1 has to come back as 0.1, not as the double next to it.
-            None => rmp::encode::write_str(out, &double.to_string()).map_err(|_| MSGPACK),
+            None => rmp::encode::write_str(out, &double.to_string()).map_err(|_| INVALID_MSGPACK),
         },
-        Number::Decimal(digits) => rmp::encode::write_str(out, digits).map_err(|_| MSGPACK),
+        Number::Decimal(digits) => rmp::encode::write_str(out, digits).map_err(|_| INVALID_MSGPACK),
     }
 }
 
 /// The type that a value has by itself: an object rather than a map, a tuple rather than a list.
-fn own_type(value: &Value) -> Type {
+fn infer_type(value: &Value) -> Type {
     match value {
         Value::Null | Value::Unknown => Type::Dynamic,
         Value::Bool(_) => Type::Bool,
         Value::Number(_) => Type::Number,
         Value::String(_) => Type::String,
-        Value::List(items) => Type::Tuple(items.iter().map(own_type).collect()),
+        Value::List(items) => Type::Tuple(items.iter().map(infer_type).collect()),
         Value::Map(entries) => Type::Object(
             entries
                 .iter()
-                .map(|(name, value)| (name.clone(), own_type(value)))
+                .map(|(name, value)| (name.clone(), infer_type(value)))
                 .collect(),
         ),
     }

@@ -23,27 +23,27 @@ pub(super) fn from_double(double: f64) -> Option<Number> {
         None
     } else if let Some(integer) = as_integer(double) {
         Some(Number::Int(integer))
-    } else if is_exact(double) {
+    } else if shortest_text_is_exact(double) {
         Some(Number::Float(double))
     } else {
-        Some(Number::Decimal(exact_text(double)))
+        Some(Number::Decimal(exact_decimal_text(double)))
     }
 }
 
 /// The whole number that a double is, if it fits.
 pub(super) fn as_integer(double: f64) -> Option<i64> {
     // 2^63 itself is a double, and the first that doesn't fit.
-    const LIMIT: f64 = 9_223_372_036_854_775_808.0;
+    const I64_LIMIT: f64 = 9_223_372_036_854_775_808.0;
     #[allow(clippy::cast_possible_truncation)] // within the limits, and without a fraction
-    (double.fract() == 0.0 && (-LIMIT..LIMIT).contains(&double)).then_some(double as i64)
+    (double.fract() == 0.0 && (-I64_LIMIT..I64_LIMIT).contains(&double)).then_some(double as i64)
 }
 
 /// Whether the shortest decimal text of a double is its whole truth (0.5 is, 0.1 isn't).
-pub(super) fn is_exact(double: f64) -> bool {
-    exact_text(double) == double.to_string()
+pub(super) fn shortest_text_is_exact(double: f64) -> bool {
+    exact_decimal_text(double) == double.to_string()
 }
 
-fn exact_text(double: f64) -> String {
+fn exact_decimal_text(double: f64) -> String {
     // No double has more binary, and so decimal, places than this.
     let text = format!("{double:.1074}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

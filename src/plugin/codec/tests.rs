@@ -8,7 +8,7 @@ use serde_json::json;
 use super::*;
 use crate::plugin::value::Number;
 
-fn object(attributes: &[(&str, Type)]) -> Type {
+fn object_type(attributes: &[(&str, Type)]) -> Type {
     Type::Object(
         attributes
             .iter()
@@ -17,7 +17,7 @@ fn object(attributes: &[(&str, Type)]) -> Type {
     )
 }
 
-fn message(msgpack: &[u8]) -> DynamicValue {
+fn dynamic_value(msgpack: &[u8]) -> DynamicValue {
     DynamicValue {
         msgpack: Bytes::copy_from_slice(msgpack),
         json: Bytes::new(),
@@ -26,11 +26,11 @@ fn message(msgpack: &[u8]) -> DynamicValue {
 
 #[test]
 fn bytes_are_those_of_go_cty() {
-    let r#type = object(&[("id", Type::String), ("size", Type::Number)]);
+    let r#type = object_type(&[("id", Type::String), ("size", Type::Number)]);
     let value = Value::object([("id", Value::Unknown), ("size", 3.into())]);
     let bytes = b"\x82\xa2id\xd4\x00\x00\xa4size\x03";
     assert_eq!(encode(&value, &r#type).unwrap().msgpack[..], bytes[..]);
-    assert_eq!(decode(&message(bytes), &r#type).unwrap(), value);
+    assert_eq!(decode(&dynamic_value(bytes), &r#type).unwrap(), value);
 }
 
 #[test]
@@ -50,15 +50,15 @@ fn numbers_are_whole_or_double_or_text() {
 fn refined_unknowns_are_unknown() {
     // Extension 12 of 3 bytes: a map that says "not null".
     let refined = b"\xc7\x03\x0c\x81\x01\xc2";
-    assert_eq!(decode(&message(refined), &Type::String).unwrap(), Value::Unknown);
-    assert_eq!(decode(&message(refined), &Type::Dynamic).unwrap(), Value::Unknown);
+    assert_eq!(decode(&dynamic_value(refined), &Type::String).unwrap(), Value::Unknown);
+    assert_eq!(decode(&dynamic_value(refined), &Type::Dynamic).unwrap(), Value::Unknown);
 }
 
 #[test]
-fn a_dynamic_value_brings_its_type() {
+fn a_dynamic_value_is_encoded_with_its_type() {
     let bytes = b"\x92\xc4\x11[\"list\",\"string\"]\x91\xa1a";
     let value = Value::List(vec!["a".into()]);
-    assert_eq!(decode(&message(bytes), &Type::Dynamic).unwrap(), value);
+    assert_eq!(decode(&dynamic_value(bytes), &Type::Dynamic).unwrap(), value);
     let told = encode(&value, &Type::Dynamic).unwrap();
     assert_eq!(told.msgpack[..], b"\x92\xc4\x14[\"tuple\",[\"string\"]]\x91\xa1a"[..]);
     let json = DynamicValue {
@@ -70,8 +70,8 @@ fn a_dynamic_value_brings_its_type() {
 
 #[test]
 fn a_mismatch_is_named_without_its_value() {
-    let r#type = object(&[("servers", Type::Map(Box::new(object(&[("port", Type::Number)]))))]);
-    let bad = object(&[("servers", Type::Map(Box::new(object(&[("port", Type::String)]))))]);
+    let r#type = object_type(&[("servers", Type::Map(Box::new(object_type(&[("port", Type::Number)]))))]);
+    let bad = object_type(&[("servers", Type::Map(Box::new(object_type(&[("port", Type::String)]))))]);
     let server = Value::object([("port", "secret".into())]);
     let value = Value::object([("servers", Value::object([("a1", server)]))]);
     let error = encode(&value, &r#type).unwrap_err();
@@ -91,14 +91,14 @@ fn a_mismatch_is_named_without_its_value() {
 #[test]
 fn broken_bytes_are_an_error() {
     for bytes in [&b"\xd9"[..], b"\x92\x01", b"\x91\xa1a", b"\xa1a\xa1b"] {
-        assert!(decode(&message(bytes), &Type::String).is_err(), "{bytes:?}");
+        assert!(decode(&dynamic_value(bytes), &Type::String).is_err(), "{bytes:?}");
     }
-    assert_eq!(decode(&message(b""), &Type::String).unwrap(), Value::Null);
+    assert_eq!(decode(&dynamic_value(b""), &Type::String).unwrap(), Value::Null);
 }
 
 #[test]
 fn stored_state_may_have_an_older_schema() {
-    let r#type = object(&[("name", Type::String), ("size", Type::Number), ("on", Type::Bool)]);
+    let r#type = object_type(&[("name", Type::String), ("size", Type::Number), ("on", Type::Bool)]);
     let state = json!({ "name": 5, "size": "2.5", "gone": [] });
     let value = Value::object([
         ("name", "5".into()),
@@ -113,7 +113,7 @@ fn stored_state_may_have_an_older_schema() {
     assert!(decode(&strict, &r#type).is_err());
 }
 
-fn types() -> impl Strategy<Value = Type> {
+fn arbitrary_types() -> impl Strategy<Value = Type> {
     let leaf = prop_oneof![Just(Type::Bool), Just(Type::Number), Just(Type::String)];
     leaf.prop_recursive(3, 16, 3, |inner| {
         prop_oneof![
@@ -126,7 +126,7 @@ fn types() -> impl Strategy<Value = Type> {
     })
 }
 
-fn numbers() -> impl Strategy<Value = Number> {
+fn arbitrary_numbers() -> impl Strategy<Value = Number> {
     prop_oneof![
         any::<i64>().prop_map(Number::Int),
         any::<f64>()
@@ -136,22 +136,30 @@ fn numbers() -> impl Strategy<Value = Number> {
     ]
 }
 
-fn values(r#type: &Type) -> BoxedStrategy<Value> {
+fn arbitrary_values(r#type: &Type) -> BoxedStrategy<Value> {
     let known = match r#type {
         Type::Bool => any::<bool>().prop_map(Value::Bool).boxed(),
-        Type::Number => numbers().prop_map(Value::Number).boxed(),
+        Type::Number => arbitrary_numbers().prop_map(Value::Number).boxed(),
         Type::String => any::<String>().prop_map(Value::String).boxed(),
         Type::Dynamic => Just(Value::Null).boxed(),
-        Type::List(of) | Type::Set(of) => prop::collection::vec(values(of), 0..4).prop_map(Value::List).boxed(),
-        Type::Map(of) => prop::collection::btree_map(any::<String>(), values(of), 0..4)
+        Type::List(of) | Type::Set(of) => prop::collection::vec(arbitrary_values(of), 0..4)
+            .prop_map(Value::List)
+            .boxed(),
+        Type::Map(of) => prop::collection::btree_map(any::<String>(), arbitrary_values(of), 0..4)
             .prop_map(Value::Map)
             .boxed(),
         Type::Object(of) => {
-            let (names, of): (Vec<_>, Vec<_>) = of.iter().map(|(name, of)| (name.clone(), values(of))).unzip();
+            let (names, of): (Vec<_>, Vec<_>) =
+                of.iter().map(|(name, of)| (name.clone(), arbitrary_values(of))).unzip();
             of.prop_map(move |values| Value::Map(names.iter().cloned().zip(values).collect::<BTreeMap<_, _>>()))
                 .boxed()
         }
-        Type::Tuple(of) => of.iter().map(values).collect::<Vec<_>>().prop_map(Value::List).boxed(),
+        Type::Tuple(of) => of
+            .iter()
+            .map(arbitrary_values)
+            .collect::<Vec<_>>()
+            .prop_map(Value::List)
+            .boxed(),
     };
     prop_oneof![8 => known, 1 => Just(Value::Null), 1 => Just(Value::Unknown)].boxed()
 }
@@ -160,18 +168,18 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn every_value_survives_msgpack((r#type, value) in types().prop_flat_map(|of| (Just(of.clone()), values(&of)))) {
+    fn every_value_survives_msgpack((r#type, value) in arbitrary_types().prop_flat_map(|of| (Just(of.clone()), arbitrary_values(&of)))) {
         let message = encode(&value, &r#type).unwrap();
         prop_assert_eq!(decode(&message, &r#type).unwrap(), value);
     }
 
     #[test]
-    fn every_type_survives_json(r#type in types()) {
+    fn every_type_survives_json(r#type in arbitrary_types()) {
         prop_assert_eq!(type_from_json(&type_to_json(&r#type)).unwrap(), r#type);
     }
 
     #[test]
-    fn no_bytes_make_it_panic(r#type in types(), bytes in prop::collection::vec(any::<u8>(), 0..64)) {
-        let _ = decode(&message(&bytes), &r#type);
+    fn no_bytes_make_it_panic(r#type in arbitrary_types(), bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+        let _ = decode(&dynamic_value(&bytes), &r#type);
     }
 }

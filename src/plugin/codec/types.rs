@@ -2,8 +2,8 @@
 
 use serde_json::{Value as Json, json};
 
-use super::{CodecError, Place};
-use crate::plugin::schema::{Attribute, Kind, Type};
+use super::{CodecError, ErrorPath};
+use crate::plugin::schema::{Attribute, AttributeKind, Type};
 
 /// The object type of a block with these attributes.
 #[must_use]
@@ -16,13 +16,13 @@ pub fn attributes_type(attributes: &[Attribute]) -> Type {
     )
 }
 
-fn attribute_value_type(kind: &Kind) -> Type {
+fn attribute_value_type(kind: &AttributeKind) -> Type {
     match kind {
-        Kind::Plain(r#type) => r#type.clone(),
-        Kind::Single(attributes) => attributes_type(attributes),
-        Kind::List(attributes) => Type::List(Box::new(attributes_type(attributes))),
-        Kind::Set(attributes) => Type::Set(Box::new(attributes_type(attributes))),
-        Kind::Map(attributes) => Type::Map(Box::new(attributes_type(attributes))),
+        AttributeKind::Plain(r#type) => r#type.clone(),
+        AttributeKind::SingleNested(attributes) => attributes_type(attributes),
+        AttributeKind::ListNested(attributes) => Type::List(Box::new(attributes_type(attributes))),
+        AttributeKind::SetNested(attributes) => Type::Set(Box::new(attributes_type(attributes))),
+        AttributeKind::MapNested(attributes) => Type::Map(Box::new(attributes_type(attributes))),
     }
 }
 
@@ -52,7 +52,7 @@ pub fn type_to_json(r#type: &Type) -> Json {
 /// # Errors
 /// If it is none.
 pub fn type_from_json(json: &Json) -> Result<Type, CodecError> {
-    let wrong = || CodecError::Type(Place::default());
+    let wrong = || CodecError::InvalidType(ErrorPath::default());
     match json {
         Json::String(name) => match name.as_str() {
             "bool" => Ok(Type::Bool),

@@ -4,7 +4,7 @@ use super::*;
 
 fn nested_set_attribute(name: &'static str, attributes: Vec<Attribute>) -> Attribute {
     Attribute {
-        kind: Kind::Set(attributes),
+        kind: AttributeKind::SetNested(attributes),
         ..Attribute::string(name)
     }
 }
@@ -16,43 +16,43 @@ fn schema(attributes: Vec<Attribute>) -> Schema {
     }
 }
 
-fn pair(key: &str, value: impl Into<Value>) -> Value {
+fn key_value_object(key: &str, value: impl Into<Value>) -> Value {
     Value::object([("key", key.into()), ("value", value.into())])
 }
 
-fn tags(items: Vec<Value>) -> Value {
+fn object_with_tags(items: Vec<Value>) -> Value {
     Value::object([("tags", items.into())])
 }
 
 #[test]
 fn set_elements_are_matched_by_their_configured_values() {
-    let value = || Attribute::string("value").or_computed().use_state();
+    let value = || Attribute::string("value").optional_computed().use_state_for_unknown();
     let schema = schema(vec![
         nested_set_attribute("tags", vec![Attribute::string("key").required(), value()]),
         Attribute::string("note"),
     ]);
-    let config = tags(vec![pair("a", Value::Null), pair("b", "given")]);
-    let created = propose(&schema, &Value::Null, config.clone(), &config);
+    let config = object_with_tags(vec![key_value_object("a", Value::Null), key_value_object("b", "given")]);
+    let created = plan_from_schema(&schema, &Value::Null, config.clone(), &config);
     assert_eq!(
         created.get("tags").as_list().unwrap(),
-        [pair("a", Value::Unknown), pair("b", "given")]
+        [key_value_object("a", Value::Unknown), key_value_object("b", "given")]
     );
-    let prior = tags(vec![pair("b", "given"), pair("a", "made")]);
+    let prior = object_with_tags(vec![key_value_object("b", "given"), key_value_object("a", "made")]);
     assert_eq!(
-        propose(
+        plan_from_schema(
             &schema,
             &prior,
-            tags(vec![pair("a", "made"), pair("b", "given")]),
+            object_with_tags(vec![key_value_object("a", "made"), key_value_object("b", "given")]),
             &config
         ),
         prior
     );
-    let mut changed = tags(vec![pair("a", Value::Null), pair("b", "given")]);
+    let mut changed = object_with_tags(vec![key_value_object("a", Value::Null), key_value_object("b", "given")]);
     changed.set("note", "new");
-    let planned = propose(&schema, &prior, changed.clone(), &changed);
+    let planned = plan_from_schema(&schema, &prior, changed.clone(), &changed);
     assert_eq!(
         planned.get("tags").as_list().unwrap(),
-        [pair("a", "made"), pair("b", "given")]
+        [key_value_object("a", "made"), key_value_object("b", "given")]
     );
 }
 
@@ -60,9 +60,9 @@ fn set_elements_are_matched_by_their_configured_values() {
 fn the_order_in_sets_is_no_change() {
     let of = Type::Set(Box::new(Type::String));
     let set = |items: [&str; 2]| Value::List(items.map(Value::from).to_vec());
-    assert!(same(&of, &set(["a", "b"]), &set(["b", "a"])));
-    assert!(!same(&of, &set(["a", "a"]), &set(["a", "b"])));
-    assert!(!same(
+    assert!(values_equal(&of, &set(["a", "b"]), &set(["b", "a"])));
+    assert!(!values_equal(&of, &set(["a", "a"]), &set(["a", "b"])));
+    assert!(!values_equal(
         &Type::List(Box::new(Type::String)),
         &set(["a", "b"]),
         &set(["b", "a"])
@@ -78,7 +78,7 @@ fn a_default_of_an_object_is_completed() {
     let mut ssh = Attribute::object("ssh", inner);
     ssh = ssh.default(Value::object([]));
     let config = Value::object([("ssh", Value::Null)]);
-    let planned = propose(&schema(vec![ssh]), &Value::Null, config.clone(), &config);
+    let planned = plan_from_schema(&schema(vec![ssh]), &Value::Null, config.clone(), &config);
     let expected = Value::object([("port", 22.into()), ("made", Value::Unknown)]);
     assert_eq!(planned.get("ssh"), &expected);
 }
@@ -87,21 +87,21 @@ fn a_default_of_an_object_is_completed() {
 fn unknown_values_are_left_alone() {
     let schema = schema(vec![Attribute::new(
         "servers",
-        Kind::Map(vec![Attribute::number("port").default(22)]),
+        AttributeKind::MapNested(vec![Attribute::number("port").default(22)]),
     )]);
     let config = Value::object([("servers", Value::Unknown)]);
-    assert_eq!(propose(&schema, &Value::Null, config.clone(), &config), config);
+    assert_eq!(plan_from_schema(&schema, &Value::Null, config.clone(), &config), config);
     let config = Value::object([("servers", Value::object([("a1", Value::Unknown)]))]);
-    assert_eq!(propose(&schema, &Value::Null, config.clone(), &config), config);
+    assert_eq!(plan_from_schema(&schema, &Value::Null, config.clone(), &config), config);
 }
 
 #[test]
 fn replacement_is_detected_in_collections_and_added_or_removed_items() {
     let key = || Attribute::string("key").requires_replace();
     let schema = schema(vec![
-        Attribute::new("list", Kind::List(vec![key()])),
+        Attribute::new("list", AttributeKind::ListNested(vec![key()])),
         nested_set_attribute("tags", vec![key(), Attribute::string("value")]),
-        Attribute::new("map", Kind::Map(vec![key()])),
+        Attribute::new("map", AttributeKind::MapNested(vec![key()])),
     ]);
     let one = |key: &str| Value::object([("key", key.into())]);
     let prior = Value::object([
@@ -114,7 +114,7 @@ fn replacement_is_detected_in_collections_and_added_or_removed_items() {
         ("tags", vec![one("b")].into()),
         ("map", Value::object([("new", one("a")), ("same", one("a"))])),
     ]);
-    let paths: Vec<String> = replacements(&schema, &prior, &planned)
+    let paths: Vec<String> = paths_requiring_replace(&schema, &prior, &planned)
         .iter()
         .map(ToString::to_string)
         .collect();
@@ -128,8 +128,8 @@ fn replacement_is_detected_in_collections_and_added_or_removed_items() {
             "map[\"new\"].key"
         ]
     );
-    assert_eq!(replacements(&schema, &prior, &prior), []);
-    assert_eq!(replacements(&schema, &Value::Null, &planned), []);
+    assert_eq!(paths_requiring_replace(&schema, &prior, &prior), []);
+    assert_eq!(paths_requiring_replace(&schema, &Value::Null, &planned), []);
 }
 
 #[test]
@@ -138,8 +138,8 @@ fn write_only_values_are_found_and_taken_out_at_any_depth() {
     let schema = schema(vec![
         secret(),
         Attribute::object("one", vec![secret()]),
-        Attribute::new("many", Kind::Map(vec![secret()])),
-        Attribute::new("list", Kind::List(vec![secret()])),
+        Attribute::new("many", AttributeKind::MapNested(vec![secret()])),
+        Attribute::new("list", AttributeKind::ListNested(vec![secret()])),
     ]);
     let hush = || Value::object([("secret", "hush".into())]);
     let mut config = Value::object([
@@ -154,6 +154,6 @@ fn write_only_values_are_found_and_taken_out_at_any_depth() {
         .filter_map(|one| one.path.as_ref().map(ToString::to_string))
         .collect();
     assert_eq!(paths, ["secret", "one.secret", "many[\"a\"].secret", "list[0].secret"]);
-    null_write_only(&schema.attributes, &mut config);
+    set_write_only_to_null(&schema.attributes, &mut config);
     assert!(refuse_write_only(&schema, &config).is_empty());
 }

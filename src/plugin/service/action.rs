@@ -5,14 +5,14 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use tokio::sync::mpsc;
 
-use super::streaming::Events;
-use super::{Service, deferred};
-use crate::plugin::block::{Progress, Provider};
+use super::streaming::EventStream;
+use super::{Service, encode_deferral};
+use crate::plugin::block::{ProgressReporter, Provider};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::plan;
 use crate::plugin::proto::tfplugin6::invoke_action::event::{self, Completed};
 use crate::plugin::proto::tfplugin6::{invoke_action, plan_action, validate_action_config};
-use crate::plugin::schema::check;
+use crate::plugin::schema::run_validators;
 use crate::plugin::{text, wire};
 
 impl Service {
@@ -21,26 +21,28 @@ impl Service {
         request: validate_action_config::Request,
     ) -> Result<Diagnostics, Diagnostics> {
         let entry = self.catalog.action(&request.action_type)?;
-        let config = entry.config(request.config.as_ref())?;
+        let config = entry.decode_config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
             async move {
-                let mut found = check(&entry.schema.attributes, &config);
+                let mut found = run_validators(&entry.schema.attributes, &config);
                 found.append(entry.block(&*provider).validate(&config).await);
                 found
             }
             .boxed()
         };
-        Ok(self.run("ValidateActionConfig", &request.action_type, task).await?)
+        Ok(self
+            .run_in_task("ValidateActionConfig", &request.action_type, task)
+            .await?)
     }
 
-    pub(super) async fn plan_an_action(
+    pub(super) async fn handle_plan_action(
         &self,
         request: plan_action::Request,
     ) -> Result<plan_action::Response, Diagnostics> {
         let entry = self.catalog.action(&request.action_type)?;
-        let config = plan::with_defaults(&entry.schema, &entry.config(request.config.as_ref())?);
-        let defers = entry.block(&*self.provider).defers(&config);
-        if let Some(deferred) = deferred(request.client_capabilities.as_ref(), defers) {
+        let config = plan::with_defaults(&entry.schema, &entry.decode_config(request.config.as_ref())?);
+        let defers = entry.block(&*self.provider).deferral(&config);
+        if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), defers) {
             return Ok(plan_action::Response {
                 deferred: Some(deferred),
                 ..Default::default()
@@ -57,28 +59,28 @@ impl Service {
             }
             .boxed()
         };
-        let diagnostics = self.run("PlanAction", &request.action_type, task).await?;
+        let diagnostics = self.run_in_task("PlanAction", &request.action_type, task).await?;
         Ok(plan_action::Response {
-            diagnostics: wire::diagnostics(diagnostics),
+            diagnostics: wire::encode_diagnostics(diagnostics),
             deferred: None,
         })
     }
 
-    pub(super) fn invoke(&self, request: invoke_action::Request) -> Events<invoke_action::Event> {
+    pub(super) fn stream_action_events(&self, request: invoke_action::Request) -> EventStream<invoke_action::Event> {
         let service = self.clone();
         let (says, lines) = mpsc::unbounded_channel();
-        let work = async move { service.invoked(request, Progress::new(says)).await };
+        let work = async move { service.run_action(request, ProgressReporter::new(says)).await };
         let line = |said: String| {
             event::Type::Progress(event::Progress {
-                message: text::line(&said),
+                message: text::sanitize_line(&said),
             })
         };
         let completed = |diagnostics| {
             event::Type::Completed(Completed {
-                diagnostics: wire::diagnostics(diagnostics),
+                diagnostics: wire::encode_diagnostics(diagnostics),
             })
         };
-        super::streaming::events(
+        super::streaming::stream_events(
             work,
             lines,
             move |said| invoke_action::Event {
@@ -92,10 +94,10 @@ impl Service {
         )
     }
 
-    async fn invoked(&self, request: invoke_action::Request, progress: Progress) -> Diagnostics {
+    async fn run_action(&self, request: invoke_action::Request, progress: ProgressReporter) -> Diagnostics {
         let name = request.action_type;
         let config = self.catalog.action(&name).and_then(|entry| {
-            let config = plan::with_defaults(&entry.schema, &entry.config(request.config.as_ref())?);
+            let config = plan::with_defaults(&entry.schema, &entry.decode_config(request.config.as_ref())?);
             if config.is_wholly_known() {
                 return Ok((entry, config));
             }
@@ -112,6 +114,8 @@ impl Service {
         let task = move |provider: Arc<dyn Provider>, context| {
             async move { entry.block(&*provider).invoke(&context, config, &progress).await }.boxed()
         };
-        self.run("InvokeAction", &name, task).await.unwrap_or_else(Into::into)
+        self.run_in_task("InvokeAction", &name, task)
+            .await
+            .unwrap_or_else(Into::into)
     }
 }

@@ -3,43 +3,43 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::plugin::block::{Action, DataSource, Ephemeral, Function, List, Provider, Resource};
+use crate::plugin::block::{Action, DataSource, EphemeralResource, Function, ListResource, Provider, Resource};
 use crate::plugin::codec::{attributes_type, decode_optional};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::proto::tfplugin6 as pb;
-use crate::plugin::schema::{Attribute, Kind, Presence, Schema, Type};
+use crate::plugin::schema::{Attribute, AttributeKind, Presence, Schema, Type};
 use crate::plugin::value::Value;
 
-use super::misfit;
+use super::schema_mismatch_error;
 
 /// The blocks of a kind by their names.
-pub(super) type ByName<B> = HashMap<&'static str, Arc<Entry<B>>>;
+pub(super) type EntriesByName<B> = HashMap<&'static str, Arc<Entry<B>>>;
 
 pub(super) struct Catalog {
-    pub(super) provider: Schema,
+    pub(super) provider_schema: Schema,
     pub(super) provider_type: Type,
     pub(super) resources: HashMap<&'static str, Arc<ResourceEntry>>,
-    pub(super) data_sources: ByName<dyn DataSource>,
-    pub(super) actions: ByName<dyn Action>,
-    pub(super) ephemerals: ByName<dyn Ephemeral>,
-    pub(super) lists: ByName<dyn List>,
+    pub(super) data_sources: EntriesByName<dyn DataSource>,
+    pub(super) actions: EntriesByName<dyn Action>,
+    pub(super) ephemeral_resources: EntriesByName<dyn EphemeralResource>,
+    pub(super) list_resources: EntriesByName<dyn ListResource>,
     pub(super) functions: HashMap<&'static str, FunctionEntry>,
 }
 
 pub(super) struct ResourceEntry {
-    position: usize,
+    index_in_provider: usize,
     pub(super) name: &'static str,
     pub(super) schema: Schema,
     pub(super) r#type: Type,
-    pub(super) identity: Vec<Attribute>,
+    pub(super) identity_attributes: Vec<Attribute>,
     pub(super) identity_type: Type,
 }
 
 /// A block of which the protocol wants nothing but a name and a schema: a data source, an action, an ephemeral resource,
 /// a list resource.
 pub(super) struct Entry<B: ?Sized + 'static> {
-    position: usize,
-    all: fn(&dyn Provider) -> &[Box<B>],
+    index_in_provider: usize,
+    get_blocks: fn(&dyn Provider) -> &[Box<B>],
     pub(super) name: &'static str,
     pub(super) schema: Schema,
     pub(super) r#type: Type,
@@ -47,10 +47,10 @@ pub(super) struct Entry<B: ?Sized + 'static> {
 
 #[derive(Clone)]
 pub(super) struct FunctionEntry {
-    position: usize,
-    pub(super) parameters: Vec<Type>,
-    pub(super) optional: Option<Type>,
-    pub(super) returns: Type,
+    index_in_provider: usize,
+    pub(super) parameter_types: Vec<Type>,
+    pub(super) optional_parameter_type: Option<Type>,
+    pub(super) return_type: Type,
 }
 
 impl Catalog {
@@ -60,18 +60,26 @@ impl Catalog {
         let functions = provider.functions().iter().enumerate();
         Self {
             provider_type: attributes_type(&schema.attributes),
-            provider: schema,
+            provider_schema: schema,
             resources: resources
                 .map(|(at, one)| (one.name(), Arc::new(ResourceEntry::new(at, &**one))))
                 .collect(),
-            data_sources: by_name(provider, |all| all.data_sources(), |one| (one.name(), one.schema())),
-            actions: by_name(
+            data_sources: index_by_name(provider, |all| all.data_sources(), |one| (one.name(), one.schema())),
+            actions: index_by_name(
                 provider,
                 |all| all.actions(),
-                |one| (one.name(), optional(one.schema())),
+                |one| (one.name(), without_computed(one.schema())),
             ),
-            ephemerals: by_name(provider, |all| all.ephemerals(), |one| (one.name(), one.schema())),
-            lists: by_name(provider, |all| all.lists(), |one| (one.name(), optional(one.schema()))),
+            ephemeral_resources: index_by_name(
+                provider,
+                |all| all.ephemeral_resources(),
+                |one| (one.name(), one.schema()),
+            ),
+            list_resources: index_by_name(
+                provider,
+                |all| all.list_resources(),
+                |one| (one.name(), without_computed(one.schema())),
+            ),
             functions: functions
                 .map(|(at, one)| (one.name(), FunctionEntry::new(at, &**one)))
                 .collect(),
@@ -82,40 +90,42 @@ impl Catalog {
         self.resources
             .get(name)
             .cloned()
-            .ok_or_else(|| absent("resource", name))
+            .ok_or_else(|| unknown_block_type_error("resource", name))
     }
 
     pub(super) fn data_source(&self, name: &str) -> Result<Arc<Entry<dyn DataSource>>, Diagnostics> {
-        find(&self.data_sources, "data source", name)
+        find_entry(&self.data_sources, "data source", name)
     }
 
     pub(super) fn action(&self, name: &str) -> Result<Arc<Entry<dyn Action>>, Diagnostics> {
-        find(&self.actions, "action", name)
+        find_entry(&self.actions, "action", name)
     }
 
-    pub(super) fn ephemeral(&self, name: &str) -> Result<Arc<Entry<dyn Ephemeral>>, Diagnostics> {
-        find(&self.ephemerals, "ephemeral resource", name)
+    pub(super) fn ephemeral(&self, name: &str) -> Result<Arc<Entry<dyn EphemeralResource>>, Diagnostics> {
+        find_entry(&self.ephemeral_resources, "ephemeral resource", name)
     }
 
-    pub(super) fn list(&self, name: &str) -> Result<Arc<Entry<dyn List>>, Diagnostics> {
-        find(&self.lists, "list resource", name)
+    pub(super) fn list(&self, name: &str) -> Result<Arc<Entry<dyn ListResource>>, Diagnostics> {
+        find_entry(&self.list_resources, "list resource", name)
     }
 }
 
-fn find<B: ?Sized>(all: &ByName<B>, kind: &str, name: &str) -> Result<Arc<Entry<B>>, Diagnostics> {
-    all.get(name).cloned().ok_or_else(|| absent(kind, name))
+fn find_entry<B: ?Sized>(all: &EntriesByName<B>, kind: &str, name: &str) -> Result<Arc<Entry<B>>, Diagnostics> {
+    all.get(name)
+        .cloned()
+        .ok_or_else(|| unknown_block_type_error(kind, name))
 }
 
-fn by_name<B: ?Sized>(
+fn index_by_name<B: ?Sized>(
     provider: &dyn Provider,
-    all: fn(&dyn Provider) -> &[Box<B>],
+    get_blocks: fn(&dyn Provider) -> &[Box<B>],
     facts: impl Fn(&B) -> (&'static str, Schema),
-) -> ByName<B> {
-    let entries = all(provider).iter().enumerate().map(|(position, one)| {
+) -> EntriesByName<B> {
+    let entries = get_blocks(provider).iter().enumerate().map(|(index_in_provider, one)| {
         let (name, schema) = facts(one);
         let entry = Entry {
-            position,
-            all,
+            index_in_provider,
+            get_blocks,
             name,
             r#type: attributes_type(&schema.attributes),
             schema,
@@ -126,75 +136,76 @@ fn by_name<B: ?Sized>(
 }
 
 /// A schema of what computes nothing: a default is the provider's own business there.
-fn optional(schema: Schema) -> Schema {
-    fn all(attributes: Vec<Attribute>) -> Vec<Attribute> {
-        attributes.into_iter().map(one).collect()
+fn without_computed(schema: Schema) -> Schema {
+    fn convert_attributes(attributes: Vec<Attribute>) -> Vec<Attribute> {
+        attributes.into_iter().map(convert_attribute).collect()
     }
-    fn one(mut attribute: Attribute) -> Attribute {
+    fn convert_attribute(mut attribute: Attribute) -> Attribute {
         if attribute.presence == Presence::OptionalComputed {
             attribute.presence = Presence::Optional;
         }
         attribute.kind = match attribute.kind {
-            Kind::Plain(r#type) => Kind::Plain(r#type),
-            Kind::Single(nested) => Kind::Single(all(nested)),
-            Kind::List(nested) => Kind::List(all(nested)),
-            Kind::Set(nested) => Kind::Set(all(nested)),
-            Kind::Map(nested) => Kind::Map(all(nested)),
+            AttributeKind::Plain(r#type) => AttributeKind::Plain(r#type),
+            AttributeKind::SingleNested(nested) => AttributeKind::SingleNested(convert_attributes(nested)),
+            AttributeKind::ListNested(nested) => AttributeKind::ListNested(convert_attributes(nested)),
+            AttributeKind::SetNested(nested) => AttributeKind::SetNested(convert_attributes(nested)),
+            AttributeKind::MapNested(nested) => AttributeKind::MapNested(convert_attributes(nested)),
         };
         attribute
     }
     Schema {
-        attributes: all(schema.attributes),
+        attributes: convert_attributes(schema.attributes),
         ..schema
     }
 }
 
 impl ResourceEntry {
-    fn new(position: usize, resource: &dyn Resource) -> Self {
-        let (schema, identity) = (resource.schema(), resource.identity());
+    fn new(index_in_provider: usize, resource: &dyn Resource) -> Self {
+        let (schema, identity_attributes) = (resource.schema(), resource.identity_attributes());
         Self {
-            position,
+            index_in_provider,
             name: resource.name(),
             r#type: attributes_type(&schema.attributes),
-            identity_type: attributes_type(&identity),
+            identity_type: attributes_type(&identity_attributes),
             schema,
-            identity,
+            identity_attributes,
         }
     }
 
     pub(super) fn block<'a>(&self, provider: &'a dyn Provider) -> &'a dyn Resource {
-        &*provider.resources()[self.position]
+        &*provider.resources()[self.index_in_provider]
     }
 }
 
 impl<B: ?Sized> Entry<B> {
     pub(super) fn block<'a>(&self, provider: &'a dyn Provider) -> &'a B {
-        &(self.all)(provider)[self.position]
+        &(self.get_blocks)(provider)[self.index_in_provider]
     }
 
     /// A configuration as it came.
-    pub(super) fn config(&self, message: Option<&pb::DynamicValue>) -> Result<Value, Diagnostics> {
-        decode_optional(message, &self.r#type).map_err(|error| misfit(self.name, "configuration", &error))
+    pub(super) fn decode_config(&self, message: Option<&pb::DynamicValue>) -> Result<Value, Diagnostics> {
+        decode_optional(message, &self.r#type)
+            .map_err(|error| schema_mismatch_error(self.name, "configuration", &error))
     }
 }
 
 impl FunctionEntry {
-    fn new(position: usize, function: &dyn Function) -> Self {
+    fn new(index_in_provider: usize, function: &dyn Function) -> Self {
         Self {
-            position,
-            parameters: function.parameters().into_iter().map(|one| one.r#type).collect(),
-            optional: function.optional_parameter().map(|one| one.r#type),
-            returns: function.returns(),
+            index_in_provider,
+            parameter_types: function.parameters().into_iter().map(|one| one.r#type).collect(),
+            optional_parameter_type: function.optional_parameter().map(|one| one.r#type),
+            return_type: function.return_type(),
         }
     }
 
     pub(super) fn block<'a>(&self, provider: &'a dyn Provider) -> &'a dyn Function {
-        &*provider.functions()[self.position]
+        &*provider.functions()[self.index_in_provider]
     }
 }
 
 /// The error for a block that the provider doesn't have.
-pub(super) fn absent(kind: &str, name: &str) -> Diagnostics {
+pub(super) fn unknown_block_type_error(kind: &str, name: &str) -> Diagnostics {
     Diagnostic::error(
         format!("Unknown {kind} type {name:?}"),
         format!("This version of the provider has no {kind} of this name. A newer version may have one: see its documentation."),

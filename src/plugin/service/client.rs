@@ -12,78 +12,87 @@ use crate::plugin::value::Value;
 
 /// Terraform, as this process knows it.
 #[derive(Default)]
-pub(super) struct Client {
-    stores: AtomicBool,
+pub(super) struct TerraformClient {
+    lacks_write_only_support: AtomicBool,
     remembered_values_by_revision: Mutex<HashMap<(&'static str, String), Value>>,
 }
 
-impl Client {
+impl TerraformClient {
     /// Notes what Terraform can do, as it says with the provider's configuration.
-    pub(super) fn begins(&self, capabilities: Option<pb::ClientCapabilities>) {
+    pub(super) fn record_capabilities(&self, capabilities: Option<pb::ClientCapabilities>) {
         let can = capabilities.is_some_and(|client| client.write_only_attributes_allowed);
-        self.stores.store(!can, Ordering::Relaxed);
+        self.lacks_write_only_support.store(!can, Ordering::Relaxed);
     }
 
     /// Notes what a later request says or shows.
-    pub(super) fn leaves_out(&self, whether: bool) {
+    pub(super) fn note_write_only_support(&self, whether: bool) {
         if whether {
-            self.stores.store(false, Ordering::Relaxed);
+            self.lacks_write_only_support.store(false, Ordering::Relaxed);
         }
     }
 
     /// Gives a state the form that this Terraform stores, and private state what belongs to it.
-    pub(super) fn store(&self, entry: &ResourceEntry, state: &mut Value, own: Vec<u8>, before: &[&Value]) -> Vec<u8> {
+    pub(super) fn prepare_state_for_storage(
+        &self,
+        entry: &ResourceEntry,
+        state: &mut Value,
+        own: Vec<u8>,
+        before: &[&Value],
+    ) -> Vec<u8> {
         let schema = &entry.schema;
-        if !remembered::has_any(schema) || state.is_null() {
+        if !remembered::has_remembered_attributes(schema) || state.is_null() {
             return own;
         }
-        remembered::revise(schema, state, before);
+        remembered::update_revisions(schema, state, before);
         if let Some(revision) = remembered::joined_revisions(schema, state) {
             let mut seen = self
                 .remembered_values_by_revision
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            seen.insert((entry.name, revision), remembered::only(schema, state));
+            seen.insert(
+                (entry.name, revision),
+                remembered::select_remembered_values(schema, state),
+            );
         }
-        if self.stores.load(Ordering::Relaxed) {
+        if self.lacks_write_only_support.load(Ordering::Relaxed) {
             return own;
         }
-        remembered::seal(&remembered::hide(schema, state), &own)
+        remembered::encode_private_state(&remembered::extract_values(schema, state), &own)
     }
 
     /// The same for a plan, whose values the configuration has.
-    pub(super) fn show(&self, entry: &ResourceEntry, planned: &mut Value, before: &Value) {
-        remembered::revise(&entry.schema, planned, &[before]);
-        if !self.stores.load(Ordering::Relaxed) {
-            remembered::hide(&entry.schema, planned);
+    pub(super) fn prepare_planned_state(&self, entry: &ResourceEntry, planned: &mut Value, before: &Value) {
+        remembered::update_revisions(&entry.schema, planned, &[before]);
+        if !self.lacks_write_only_support.load(Ordering::Relaxed) {
+            remembered::extract_values(&entry.schema, planned);
         }
     }
 
     /// Where this Terraform sees what is at a path.
-    pub(super) fn visible(&self, entry: &ResourceEntry, path: Path) -> Path {
-        if self.stores.load(Ordering::Relaxed) {
+    pub(super) fn path_visible_to_terraform(&self, entry: &ResourceEntry, path: Path) -> Path {
+        if self.lacks_write_only_support.load(Ordering::Relaxed) {
             path
         } else {
-            remembered::visible(&entry.schema, path)
+            remembered::path_visible_to_terraform(&entry.schema, path)
         }
     }
 
     /// The same for a state of another version of the provider.
-    pub(super) fn upgrade(&self, entry: &ResourceEntry, state: &mut Value) {
-        if !self.stores.load(Ordering::Relaxed) {
-            remembered::carry(&entry.schema, state);
+    pub(super) fn prepare_upgraded_state(&self, entry: &ResourceEntry, state: &mut Value) {
+        if !self.lacks_write_only_support.load(Ordering::Relaxed) {
+            remembered::carry_over_values(&entry.schema, state);
         }
     }
 
     /// A state that this process has stored, with the values: Terraform asks for the configuration of what it has just imported.
-    pub(super) fn recall(&self, entry: &ResourceEntry, state: Value) -> Value {
+    pub(super) fn restore_cached_values(&self, entry: &ResourceEntry, state: Value) -> Value {
         let revision = remembered::joined_revisions(&entry.schema, &state);
         let seen = self
             .remembered_values_by_revision
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         match revision.and_then(|revision| seen.get(&(entry.name, revision))) {
-            Some(values) => remembered::with(&entry.schema, state, values),
+            Some(values) => remembered::with_missing_values_from(&entry.schema, state, values),
             None => state,
         }
     }

@@ -7,12 +7,12 @@ use tokio::sync::mpsc;
 
 use super::Service;
 use super::catalog::ResourceEntry;
-use super::streaming::{self, Events};
-use crate::plugin::block::{Findings, ListRequest, ListResult, Provider};
+use super::streaming::{self, EventStream};
+use crate::plugin::block::{ListRequest, ListResult, ListResultSender, Provider};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::plan;
 use crate::plugin::proto::tfplugin6::{list_resource, validate_list_resource_config};
-use crate::plugin::schema::check;
+use crate::plugin::schema::run_validators;
 use crate::plugin::value::Value;
 use crate::plugin::{text, verbatim, wire};
 
@@ -22,37 +22,39 @@ impl Service {
         request: validate_list_resource_config::Request,
     ) -> Result<Diagnostics, Diagnostics> {
         let entry = self.catalog.list(&request.type_name)?;
-        let config = entry.config(request.config.as_ref())?;
+        let config = entry.decode_config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
             async move {
-                let mut found = check(&entry.schema.attributes, &config);
+                let mut found = run_validators(&entry.schema.attributes, &config);
                 found.append(entry.block(&*provider).validate(&config).await);
                 found
             }
             .boxed()
         };
-        Ok(self.run("ValidateListResourceConfig", &request.type_name, task).await?)
+        Ok(self
+            .run_in_task("ValidateListResourceConfig", &request.type_name, task)
+            .await?)
     }
 
-    pub(super) fn list(&self, request: list_resource::Request) -> Events<list_resource::Event> {
+    pub(super) fn stream_list_events(&self, request: list_resource::Request) -> EventStream<list_resource::Event> {
         let (service, shows) = (self.clone(), self.clone());
         let (adds, coming) = mpsc::unbounded_channel();
         let resource = self.catalog.resource(&request.type_name).ok();
-        let work = async move { service.listed(request, Findings::new(adds)).await };
+        let work = async move { service.run_list(request, ListResultSender::new(adds)).await };
         let event = move |found| {
             shows
                 .encode_list_result(resource.as_deref(), found)
-                .unwrap_or_else(only)
+                .unwrap_or_else(diagnostics_event)
         };
-        streaming::events(work, coming, event, |diagnostics| {
-            (!diagnostics.is_empty()).then(|| only(diagnostics))
+        streaming::stream_events(work, coming, event, |diagnostics| {
+            (!diagnostics.is_empty()).then(|| diagnostics_event(diagnostics))
         })
     }
 
-    async fn listed(&self, request: list_resource::Request, findings: Findings) -> Diagnostics {
+    async fn run_list(&self, request: list_resource::Request, findings: ListResultSender) -> Diagnostics {
         let name = request.type_name;
         let ready = self.catalog.list(&name).and_then(|entry| {
-            let config = entry.config(request.config.as_ref())?;
+            let config = entry.decode_config(request.config.as_ref())?;
             let config = plan::with_defaults(&entry.schema, &config);
             Ok((entry, config))
         });
@@ -62,13 +64,15 @@ impl Service {
         };
         let query = ListRequest {
             config,
-            with_resource: request.include_resource_object,
+            includes_resource_state: request.include_resource_object,
             limit: usize::try_from(request.limit).ok().filter(|limit| *limit > 0),
         };
         let task = move |provider: Arc<dyn Provider>, context| {
             async move { entry.block(&*provider).list(&context, query, &findings).await }.boxed()
         };
-        self.run("ListResource", &name, task).await.unwrap_or_else(Into::into)
+        self.run_in_task("ListResource", &name, task)
+            .await
+            .unwrap_or_else(Into::into)
     }
 
     fn encode_list_result(
@@ -84,25 +88,30 @@ impl Service {
             .into());
         };
         let mut diagnostics = found.diagnostics;
-        let resource = found.resource.map(|mut state| {
-            diagnostics.append(verbatim::withhold(&entry.schema.attributes, &mut state, &Value::Null));
-            entry.clean_state(&mut state);
-            self.client.store(entry, &mut state, Vec::new(), &[]);
+        let resource = found.resource_state.map(|mut state| {
+            diagnostics.append(verbatim::withhold_unsafe_strings(
+                &entry.schema.attributes,
+                &mut state,
+                &Value::Null,
+            ));
+            entry.sanitize_state(&mut state);
+            self.client
+                .prepare_state_for_storage(entry, &mut state, Vec::new(), &[]);
             entry.encode("resource that was found", &state)
         });
         Ok(list_resource::Event {
-            identity: Some(entry.identity_data(&found.identity)?),
-            display_name: text::line(&found.display_name),
+            identity: Some(entry.encode_identity(&found.identity)?),
+            display_name: text::sanitize_line(&found.display_name),
             resource_object: resource.transpose()?,
-            diagnostic: wire::diagnostics(diagnostics),
+            diagnostic: wire::encode_diagnostics(diagnostics),
         })
     }
 }
 
 /// An event that has nothing but something to say.
-fn only(diagnostics: Diagnostics) -> list_resource::Event {
+fn diagnostics_event(diagnostics: Diagnostics) -> list_resource::Event {
     list_resource::Event {
-        diagnostic: wire::diagnostics(diagnostics),
+        diagnostic: wire::encode_diagnostics(diagnostics),
         ..Default::default()
     }
 }

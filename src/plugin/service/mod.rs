@@ -1,18 +1,18 @@
 //! The RPCs of the provider. Each decodes, lets a block do its part, and encodes; a block that panics becomes an
 //! error that names it.
 
-mod absent;
 mod action;
+mod apply_tracker;
 mod catalog;
-mod changes;
 mod client;
 mod data_source;
 mod ephemeral;
 mod list;
-mod own;
+mod provider_rpcs;
 mod resource;
 mod rpc;
 mod streaming;
+mod unsupported;
 
 use std::any::Any;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
+use apply_tracker::ApplyTracker;
 use catalog::Catalog;
-use changes::Changes;
-use client::Client;
+use client::TerraformClient;
 
 use super::block::{Context, Deferral, Provider};
 use super::codec::CodecError;
@@ -34,11 +34,11 @@ use super::proto::tfplugin6 as pb;
 #[derive(Clone)]
 pub struct Service {
     provider: Arc<dyn Provider>,
-    changes: Arc<Changes>,
-    client: Arc<Client>,
+    apply_tracker: Arc<ApplyTracker>,
+    client: Arc<TerraformClient>,
     catalog: Arc<Catalog>,
     stop: CancellationToken,
-    requests: Arc<AtomicU64>,
+    request_counter: Arc<AtomicU64>,
 }
 
 impl Service {
@@ -47,10 +47,10 @@ impl Service {
         Self {
             catalog: Arc::new(Catalog::from_provider(&*provider)),
             provider,
-            changes: Arc::default(),
+            apply_tracker: Arc::default(),
             client: Arc::default(),
             stop: CancellationToken::new(),
-            requests: Arc::default(),
+            request_counter: Arc::default(),
         }
     }
 
@@ -63,7 +63,7 @@ impl Service {
     /// Runs one request in a task of its own, with what is needed to find its log lines.
     ///
     /// The task outlives a connection that breaks, so that it can end at a safe point: it is told to stop then.
-    async fn run<T: Send + 'static>(
+    async fn run_in_task<T: Send + 'static>(
         &self,
         rpc: &'static str,
         block: &str,
@@ -71,7 +71,7 @@ impl Service {
     ) -> Result<T, Diagnostic> {
         let stop = self.stop.child_token();
         let abandoned = stop.clone().drop_guard();
-        let number = self.requests.fetch_add(1, Ordering::Relaxed);
+        let number = self.request_counter.fetch_add(1, Ordering::Relaxed);
         let span = tracing::info_span!("rpc", tf_rpc = rpc, tf_resource_type = block, tf_req_id = number);
         let work = task(Arc::clone(&self.provider), Context { stop }).instrument(span.clone());
         span.in_scope(|| tracing::trace!("begins"));
@@ -79,7 +79,7 @@ impl Service {
         span.in_scope(|| tracing::trace!("ends"));
         abandoned.disarm();
         result.map_err(|error| match error.try_into_panic() {
-            Ok(panic) => panicked(rpc, block, &*panic),
+            Ok(panic) => panic_diagnostic(rpc, block, &*panic),
             Err(_) => Diagnostic::error(
                 format!("{block}: {rpc} was interrupted"),
                 "The provider process is shutting down.",
@@ -88,7 +88,7 @@ impl Service {
     }
 }
 
-fn panicked(rpc: &str, block: &str, panic: &(dyn Any + Send)) -> Diagnostic {
+fn panic_diagnostic(rpc: &str, block: &str, panic: &(dyn Any + Send)) -> Diagnostic {
     let message = panic
         .downcast_ref::<&str>()
         .copied()
@@ -105,19 +105,19 @@ fn panicked(rpc: &str, block: &str, panic: &(dyn Any + Send)) -> Diagnostic {
 }
 
 /// An error diagnostic for a value that doesn't fit, which only a bug on either side of the protocol can cause.
-fn misfit(block: &str, what: &str, error: &CodecError) -> Diagnostics {
+fn schema_mismatch_error(block: &str, what: &str, error: &CodecError) -> Diagnostics {
     let mut diagnostic = Diagnostic::error(
         format!("{block}: the {what} doesn't fit the schema"),
         format!("{error}. This is a bug in the provider; please report it."),
     );
-    if let CodecError::Mismatch { path, .. } | CodecError::UnknownAttribute { path, .. } = error {
+    if let CodecError::TypeMismatch { path, .. } | CodecError::UnknownAttribute { path, .. } = error {
         diagnostic = diagnostic.at(path.0.clone());
     }
     diagnostic.into()
 }
 
 /// The message of a deferral, where Terraform can wait.
-fn deferred(client: Option<&pb::ClientCapabilities>, deferral: Option<Deferral>) -> Option<pb::Deferred> {
+fn encode_deferral(client: Option<&pb::ClientCapabilities>, deferral: Option<Deferral>) -> Option<pb::Deferred> {
     let reason = match deferral? {
         Deferral::ConfigurationUnknown => pb::deferred::Reason::ResourceConfigUnknown,
         Deferral::ProviderUnknown => pb::deferred::Reason::ProviderConfigUnknown,

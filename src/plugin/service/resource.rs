@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 
 use super::catalog::ResourceEntry;
-use super::{Service, deferred, misfit};
+use super::{Service, encode_deferral, schema_mismatch_error};
 use crate::plugin::block::{ApplyRequest, ApplyResponse, ImportRequest, PlanRequest, Provider, ReadRequest};
 use crate::plugin::codec::{decode_optional, decode_state, encode};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
@@ -17,28 +17,28 @@ use crate::plugin::proto::tfplugin6::{
     upgrade_resource_identity, upgrade_resource_state, validate_resource_config,
 };
 use crate::plugin::schema::Presence;
-use crate::plugin::schema::check;
+use crate::plugin::schema::run_validators;
 use crate::plugin::value::{Value, to_value};
 use crate::plugin::{remembered, text, verbatim, wire};
 
 impl ResourceEntry {
     fn decode(&self, what: &str, message: Option<&pb::DynamicValue>) -> Result<Value, Diagnostics> {
-        decode_optional(message, &self.r#type).map_err(|error| misfit(self.name, what, &error))
+        decode_optional(message, &self.r#type).map_err(|error| schema_mismatch_error(self.name, what, &error))
     }
 
     pub(super) fn encode(&self, what: &str, value: &Value) -> Result<pb::DynamicValue, Diagnostics> {
-        encode(value, &self.r#type).map_err(|error| misfit(self.name, what, &error))
+        encode(value, &self.r#type).map_err(|error| schema_mismatch_error(self.name, what, &error))
     }
 
     /// State has no write-only values and no unknowns. Returns the paths that were unknown.
-    pub(super) fn clean_state(&self, state: &mut Value) -> Vec<Path> {
-        plan::null_write_only(&self.schema.attributes, state);
-        text::clean_computed(&self.schema.attributes, state);
-        plan::null_unknowns(state, &Path::root())
+    pub(super) fn sanitize_state(&self, state: &mut Value) -> Vec<Path> {
+        plan::set_write_only_to_null(&self.schema.attributes, state);
+        text::sanitize_computed(&self.schema.attributes, state);
+        plan::set_unknowns_to_null(state, &Path::root())
     }
 
     /// A value that is in no state and in no private state: it was lost outside of the provider.
-    fn not_remembered(&self, attribute: &str) -> Diagnostic {
+    fn missing_remembered_value_error(&self, attribute: &str) -> Diagnostic {
         Diagnostic::error(
             format!("{}: the state lacks {attribute}", self.name),
             format!(
@@ -47,51 +47,52 @@ impl ResourceEntry {
             ),
         )
         .at(Path::from_attribute(attribute))
-        .coded(Some(ProtocolCode::NotRemembered.into()))
+        .with_default_code(Some(ProtocolCode::RememberedValueMissing.into()))
     }
 
     /// The answer to a refresh that can't look, with a state that makes the next plan a change.
-    fn read_without(
+    fn skipped_refresh_response(
         &self,
         mut state: Value,
         request: read_resource::Request,
         attribute: &str,
     ) -> Result<read_resource::Response, Diagnostics> {
-        remembered::revise(&self.schema, &mut state, &[]);
+        remembered::update_revisions(&self.schema, &mut state, &[]);
         let warning = self
-            .not_remembered(attribute)
-            .into_warning(ProtocolCode::NotRemembered.into());
+            .missing_remembered_value_error(attribute)
+            .into_warning(ProtocolCode::RememberedValueMissing.into());
         Ok(read_resource::Response {
             new_state: Some(self.encode("state", &state)?),
             private: request.private,
             new_identity: request.current_identity,
-            diagnostics: wire::diagnostics(warning.into()),
+            diagnostics: wire::encode_diagnostics(warning.into()),
             deferred: None,
         })
     }
 
     /// The identity of a state or plan; none where the resource has none, or none yet.
-    fn identity(
+    fn identity_from_state(
         &self,
         provider: &dyn Provider,
         state: &Value,
     ) -> Result<Option<pb::ResourceIdentityData>, Diagnostics> {
-        if self.identity.is_empty() || state.is_null() {
+        if self.identity_attributes.is_empty() || state.is_null() {
             return Ok(None);
         }
         let identity = self.block(provider).identity_from_state(state);
-        let complete = self.identity.iter().all(|one| {
+        let complete = self.identity_attributes.iter().all(|one| {
             let part = identity.entry(one.name);
             part.is_wholly_known() && (one.presence != Presence::Required || !part.is_null())
         });
         if !complete {
             return Ok(None);
         }
-        self.identity_data(&identity).map(Some)
+        self.encode_identity(&identity).map(Some)
     }
 
-    pub(super) fn identity_data(&self, identity: &Value) -> Result<pb::ResourceIdentityData, Diagnostics> {
-        let data = encode(identity, &self.identity_type).map_err(|error| misfit(self.name, "identity", &error))?;
+    pub(super) fn encode_identity(&self, identity: &Value) -> Result<pb::ResourceIdentityData, Diagnostics> {
+        let data = encode(identity, &self.identity_type)
+            .map_err(|error| schema_mismatch_error(self.name, "identity", &error))?;
         Ok(pb::ResourceIdentityData {
             identity_data: Some(data),
         })
@@ -99,15 +100,15 @@ impl ResourceEntry {
 }
 
 impl Service {
-    fn hears(&self, capabilities: Option<pb::ClientCapabilities>) {
+    fn note_client_capabilities(&self, capabilities: Option<pb::ClientCapabilities>) {
         let can = capabilities.is_some_and(|client| client.write_only_attributes_allowed);
-        self.client.leaves_out(can);
+        self.client.note_write_only_support(can);
     }
 
     fn notify_provider_of_new_run(&self) {
-        if self.changes.are_over() {
+        if self.apply_tracker.detect_new_run() {
             tracing::debug!("another run begins");
-            self.provider.new_run();
+            self.provider.on_new_run();
         }
     }
 
@@ -126,17 +127,23 @@ impl Service {
         }
         let task = move |provider: Arc<dyn Provider>, _| {
             async move {
-                let mut found = check(&entry.schema.attributes, &config);
+                let mut found = run_validators(&entry.schema.attributes, &config);
                 found.append(entry.block(&*provider).validate(&config).await);
                 found
             }
             .boxed()
         };
-        diagnostics.append(self.run("ValidateResourceConfig", &request.type_name, task).await?);
+        diagnostics.append(
+            self.run_in_task("ValidateResourceConfig", &request.type_name, task)
+                .await?,
+        );
         Ok(diagnostics)
     }
 
-    pub(super) fn upgrade(&self, request: upgrade_resource_state::Request) -> Result<pb::DynamicValue, Diagnostics> {
+    pub(super) fn upgrade_state(
+        &self,
+        request: upgrade_resource_state::Request,
+    ) -> Result<pb::DynamicValue, Diagnostics> {
         let entry = self.catalog.resource(&request.type_name)?;
         let name = entry.name;
         let raw = request.raw_state.unwrap_or_default();
@@ -176,11 +183,12 @@ impl Service {
             })?
         };
         if request.version < current {
-            json = entry.block(&*self.provider).upgrade(request.version, json)?;
+            json = entry.block(&*self.provider).upgrade_state(request.version, json)?;
         }
-        let mut state = decode_state(&json, &entry.r#type).map_err(|error| misfit(name, "stored state", &error))?;
-        plan::null_write_only(&entry.schema.attributes, &mut state);
-        self.client.upgrade(entry.as_ref(), &mut state);
+        let mut state =
+            decode_state(&json, &entry.r#type).map_err(|error| schema_mismatch_error(name, "stored state", &error))?;
+        plan::set_write_only_to_null(&entry.schema.attributes, &mut state);
+        self.client.prepare_upgraded_state(entry.as_ref(), &mut state);
         entry.encode("upgraded state", &state)
     }
 
@@ -191,7 +199,7 @@ impl Service {
         let entry = self.catalog.resource(&request.type_name)?;
         let raw = request.raw_identity.unwrap_or_default();
         let json = serde_json::from_slice(&raw.json).unwrap_or_default();
-        let misfit = |error| misfit(entry.name, "stored identity", &error);
+        let misfit = |error| schema_mismatch_error(entry.name, "stored identity", &error);
         let identity = decode_state(&json, &entry.identity_type).map_err(misfit)?;
         let data = encode(&identity, &entry.identity_type).map_err(misfit)?;
         Ok(pb::ResourceIdentityData {
@@ -202,32 +210,34 @@ impl Service {
     pub(super) async fn read(&self, request: read_resource::Request) -> Result<read_resource::Response, Diagnostics> {
         let entry = self.catalog.resource(&request.type_name)?;
         self.notify_provider_of_new_run();
-        self.provider.refreshes();
-        self.hears(request.client_capabilities);
+        self.provider.on_refresh();
+        self.note_client_capabilities(request.client_capabilities);
         let state = entry.decode("state", request.current_state.as_ref())?;
-        let recalled = remembered::recall(&entry.schema, state.clone(), &request.private);
-        if let Some(name) = recalled.missing {
-            return entry.read_without(state, request, name);
+        let recalled = remembered::restore_values(&entry.schema, state.clone(), &request.private);
+        if let Some(name) = recalled.missing_attribute {
+            return entry.skipped_refresh_response(state, request, name);
         }
         let (before, block) = (recalled.state.clone(), Arc::clone(&entry));
         let task = move |provider: Arc<dyn Provider>, context| {
             let request = ReadRequest {
                 state: recalled.state,
-                private: recalled.own,
+                private: recalled.block_private_state,
             };
             async move { block.block(&*provider).read(&context, request).await }.boxed()
         };
-        let mut answer = self.run("ReadResource", &request.type_name, task).await?;
-        let withheld = verbatim::withhold(&entry.schema.attributes, &mut answer.state, &before);
+        let mut answer = self.run_in_task("ReadResource", &request.type_name, task).await?;
+        let withheld = verbatim::withhold_unsafe_strings(&entry.schema.attributes, &mut answer.state, &before);
         answer.diagnostics.append(withheld);
-        entry.clean_state(&mut answer.state);
-        let new_identity = entry.identity(&*self.provider, &answer.state)?;
-        let private = self.client.store(&entry, &mut answer.state, answer.private, &[&before]);
+        entry.sanitize_state(&mut answer.state);
+        let new_identity = entry.identity_from_state(&*self.provider, &answer.state)?;
+        let private = self
+            .client
+            .prepare_state_for_storage(&entry, &mut answer.state, answer.private, &[&before]);
         Ok(read_resource::Response {
             new_state: Some(entry.encode("state that was read", &answer.state)?),
             private: private.into(),
             new_identity,
-            diagnostics: wire::diagnostics(answer.diagnostics),
+            diagnostics: wire::encode_diagnostics(answer.diagnostics),
             deferred: None,
         })
     }
@@ -237,51 +247,51 @@ impl Service {
         request: plan_resource_change::Request,
     ) -> Result<plan_resource_change::Response, Diagnostics> {
         let entry = self.catalog.resource(&request.type_name)?;
-        self.hears(request.client_capabilities);
+        self.note_client_capabilities(request.client_capabilities);
         let stored = entry.decode("prior state", request.prior_state.as_ref())?;
         let mut proposed = entry.decode("proposed state", request.proposed_new_state.as_ref())?;
         let config = entry.decode("configuration", request.config.as_ref())?;
         let schema = &entry.schema;
         self.client
-            .leaves_out(remembered::are_left_out(schema, &config, &proposed));
-        let recalled = remembered::recall(schema, stored.clone(), &request.prior_private);
-        let (mut prior, private) = (recalled.state, recalled.own);
+            .note_write_only_support(remembered::terraform_omitted_values(schema, &config, &proposed));
+        let recalled = remembered::restore_values(schema, stored.clone(), &request.prior_private);
+        let (mut prior, private) = (recalled.state, recalled.block_private_state);
         let block = Arc::clone(&entry);
         if proposed.is_null() {
             self.notify_provider_of_new_run();
-            if let Some(name) = recalled.missing {
-                return Err(entry.not_remembered(name).into());
+            if let Some(name) = recalled.missing_attribute {
+                return Err(entry.missing_remembered_value_error(name).into());
             }
-            let saved = remembered::hide(schema, &mut prior.clone());
+            let saved = remembered::extract_values(schema, &mut prior.clone());
             let task = move |provider: Arc<dyn Provider>, context| {
                 async move { block.block(&*provider).plan_destroy(&context, &prior, private).await }.boxed()
             };
-            let (private, diagnostics) = self.run("PlanResourceChange", &request.type_name, task).await?;
+            let (private, diagnostics) = self.run_in_task("PlanResourceChange", &request.type_name, task).await?;
             return Ok(plan_resource_change::Response {
                 planned_state: request.proposed_new_state,
-                planned_private: remembered::seal(&saved, &private).into(),
-                diagnostics: wire::diagnostics(self.provider.filter_plan_diagnostics(diagnostics, true)),
+                planned_private: remembered::encode_private_state(&saved, &private).into(),
+                diagnostics: wire::encode_diagnostics(self.provider.filter_plan_diagnostics(diagnostics, true)),
                 ..Default::default()
             });
         }
         // `ignore_changes` leaves the configuration with what the state has: null.
-        let config = remembered::with(schema, config, &prior);
-        remembered::take_from_configuration(schema, &mut proposed, &config);
-        if recalled.missing.is_some() {
+        let config = remembered::with_missing_values_from(schema, config, &prior);
+        remembered::fill_from_config(schema, &mut proposed, &config);
+        if recalled.missing_attribute.is_some() {
             // The text for it is null in the state, so there is something to change, and the change puts the value in its place.
-            remembered::take_from_configuration(schema, &mut prior, &config.unknown_as_null());
+            remembered::fill_from_config(schema, &mut prior, &config.unknown_as_null());
         }
-        remembered::take_incidental(schema, &mut prior, &proposed);
+        remembered::copy_ignored_attributes(schema, &mut prior, &proposed);
         // A delete that belongs to a replacement gets what the plan of the create gives.
-        let saved = match (prior.is_null(), recalled.saved.is_empty()) {
+        let saved = match (prior.is_null(), recalled.saved_values.is_empty()) {
             // Terraform brings nothing of an object that is tainted. Its delete needs the values too.
-            (true, true) if remembered::only(schema, &proposed).is_wholly_known() => {
-                remembered::hide(schema, &mut proposed.clone())
+            (true, true) if remembered::select_remembered_values(schema, &proposed).is_wholly_known() => {
+                remembered::extract_values(schema, &mut proposed.clone())
             }
-            (true, _) => recalled.saved,
-            (false, _) => remembered::hide(schema, &mut prior.clone()),
+            (true, _) => recalled.saved_values,
+            (false, _) => remembered::extract_values(schema, &mut prior.clone()),
         };
-        let planned = plan::propose(schema, &prior, proposed, &config);
+        let planned = plan::plan_from_schema(schema, &prior, proposed, &config);
         let before = prior.clone();
         let change = PlanRequest {
             prior,
@@ -289,13 +299,13 @@ impl Service {
             config,
             private,
         };
-        let defers = entry.block(&*self.provider).defers(&change);
-        if let Some(deferred) = deferred(request.client_capabilities.as_ref(), defers) {
+        let defers = entry.block(&*self.provider).deferral(&change);
+        if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), defers) {
             let (mut planned, private) = (change.planned, change.private);
-            self.client.show(&entry, &mut planned, &before);
+            self.client.prepare_planned_state(&entry, &mut planned, &before);
             return Ok(plan_resource_change::Response {
                 planned_state: Some(entry.encode("planned state", &planned)?),
-                planned_private: remembered::seal(&saved, &private).into(),
+                planned_private: remembered::encode_private_state(&saved, &private).into(),
                 deferred: Some(deferred),
                 ..Default::default()
             });
@@ -303,29 +313,29 @@ impl Service {
         let task = move |provider: Arc<dyn Provider>, context| {
             async move { block.block(&*provider).plan(&context, change).await }.boxed()
         };
-        let mut answer = self.run("PlanResourceChange", &request.type_name, task).await?;
-        plan::null_write_only(&schema.attributes, &mut answer.planned);
-        text::clean_computed(&schema.attributes, &mut answer.planned);
-        let mut requires_replace = plan::replacements(schema, &before, &answer.planned);
+        let mut answer = self.run_in_task("PlanResourceChange", &request.type_name, task).await?;
+        plan::set_write_only_to_null(&schema.attributes, &mut answer.planned);
+        text::sanitize_computed(&schema.attributes, &mut answer.planned);
+        let mut requires_replace = plan::paths_requiring_replace(schema, &before, &answer.planned);
         for path in answer.requires_replace {
             if !before.is_null() && !requires_replace.contains(&path) {
                 requires_replace.push(path);
             }
         }
-        let planned_identity = entry.identity(&*self.provider, &answer.planned)?;
-        self.client.show(&entry, &mut answer.planned, &before);
-        remembered::leave_carried(schema, &stored, &mut answer.planned);
-        let visible = |path| self.client.visible(&entry, path);
+        let planned_identity = entry.identity_from_state(&*self.provider, &answer.planned)?;
+        self.client.prepare_planned_state(&entry, &mut answer.planned, &before);
+        remembered::keep_carry_over_if_unchanged(schema, &stored, &mut answer.planned);
+        let visible = |path| self.client.path_visible_to_terraform(&entry, path);
         Ok(plan_resource_change::Response {
             planned_state: Some(entry.encode("planned state", &answer.planned)?),
             requires_replace: requires_replace
                 .into_iter()
                 .map(visible)
-                .map(|path| wire::path(&path))
+                .map(|path| wire::encode_path(&path))
                 .collect(),
-            planned_private: remembered::seal(&saved, &answer.private).into(),
+            planned_private: remembered::encode_private_state(&saved, &answer.private).into(),
             planned_identity,
-            diagnostics: wire::diagnostics(self.provider.filter_plan_diagnostics(answer.diagnostics, false)),
+            diagnostics: wire::encode_diagnostics(self.provider.filter_plan_diagnostics(answer.diagnostics, false)),
             deferred: None,
         })
     }
@@ -338,22 +348,22 @@ impl Service {
         let stored = entry.decode("prior state", request.prior_state.as_ref())?;
         let mut planned = entry.decode("planned state", request.planned_state.as_ref())?;
         let config = entry.decode("configuration", request.config.as_ref())?;
-        let left_out = remembered::are_left_out(&entry.schema, &config, &planned);
-        self.client.leaves_out(left_out);
-        let recalled = remembered::recall(&entry.schema, stored, &request.planned_private);
-        let (mut prior, private) = (recalled.state, recalled.own);
+        let left_out = remembered::terraform_omitted_values(&entry.schema, &config, &planned);
+        self.client.note_write_only_support(left_out);
+        let recalled = remembered::restore_values(&entry.schema, stored, &request.planned_private);
+        let (mut prior, private) = (recalled.state, recalled.block_private_state);
         let config = if planned.is_null() {
             config
         } else {
-            remembered::with(&entry.schema, config, &prior)
+            remembered::with_missing_values_from(&entry.schema, config, &prior)
         };
-        remembered::take_from_configuration(&entry.schema, &mut planned, &config);
-        match recalled.missing {
-            Some(name) if planned.is_null() => return Err(entry.not_remembered(name).into()),
-            Some(_) => remembered::take_from_configuration(&entry.schema, &mut prior, &config),
+        remembered::fill_from_config(&entry.schema, &mut planned, &config);
+        match recalled.missing_attribute {
+            Some(name) if planned.is_null() => return Err(entry.missing_remembered_value_error(name).into()),
+            Some(_) => remembered::fill_from_config(&entry.schema, &mut prior, &config),
             None => {}
         }
-        remembered::take_incidental(&entry.schema, &mut prior, &planned);
+        remembered::copy_ignored_attributes(&entry.schema, &mut prior, &planned);
         let (before, desired, own) = (prior.clone(), planned.clone(), private.clone());
         // The state to keep if the block panics. A create keeps the plan, since the resource may exist.
         let fallback = if prior.is_null() {
@@ -383,15 +393,15 @@ impl Service {
             }
             .boxed()
         };
-        let change = self.changes.begin();
-        let answer = self.run("ApplyResourceChange", &request.type_name, task).await;
+        let change = self.apply_tracker.begin_apply();
+        let answer = self.run_in_task("ApplyResourceChange", &request.type_name, task).await;
         drop(change);
         let mut answer = answer.unwrap_or_else(|bug| ApplyResponse {
             state: fallback,
             private: own,
             diagnostics: bug.into(),
         });
-        let unknown = entry.clean_state(&mut answer.state);
+        let unknown = entry.sanitize_state(&mut answer.state);
         if !unknown.is_empty() && !answer.diagnostics.has_errors() {
             let paths: Vec<String> = unknown.iter().map(ToString::to_string).collect();
             answer.diagnostics.push(Diagnostic::error(
@@ -402,19 +412,19 @@ impl Service {
                 ),
             ));
         }
-        let new_identity = entry.identity(&*self.provider, &answer.state)?;
-        let private = self
-            .client
-            .store(&entry, &mut answer.state, answer.private, &[&desired, &before]);
+        let new_identity = entry.identity_from_state(&*self.provider, &answer.state)?;
+        let private =
+            self.client
+                .prepare_state_for_storage(&entry, &mut answer.state, answer.private, &[&desired, &before]);
         Ok(apply_resource_change::Response {
             new_state: Some(entry.encode("new state", &answer.state)?),
             private: private.into(),
             new_identity,
-            diagnostics: wire::diagnostics(answer.diagnostics),
+            diagnostics: wire::encode_diagnostics(answer.diagnostics),
         })
     }
 
-    pub(super) fn generate(
+    pub(super) fn generate_config(
         &self,
         request: &generate_resource_config::Request,
     ) -> Result<pb::DynamicValue, Diagnostics> {
@@ -422,7 +432,7 @@ impl Service {
         let state = entry.decode("state", request.state.as_ref())?;
         let state = self
             .client
-            .recall(&entry, remembered::recall(&entry.schema, state, &[]).state);
+            .restore_cached_values(&entry, remembered::restore_values(&entry.schema, state, &[]).state);
         entry.encode("configuration", &plan::config_from_state(&entry.schema, &state))
     }
 
@@ -431,8 +441,8 @@ impl Service {
         request: import_resource_state::Request,
     ) -> Result<import_resource_state::Response, Diagnostics> {
         let entry = self.catalog.resource(&request.type_name)?;
-        self.hears(request.client_capabilities);
-        if let Some(deferred) = deferred(request.client_capabilities.as_ref(), self.provider.defers()) {
+        self.note_client_capabilities(request.client_capabilities);
+        if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), self.provider.deferral()) {
             return Ok(import_resource_state::Response {
                 deferred: Some(deferred),
                 ..Default::default()
@@ -440,7 +450,7 @@ impl Service {
         }
         let identity = request.identity.and_then(|data| data.identity_data);
         let identity = decode_optional(identity.as_ref(), &entry.identity_type)
-            .map_err(|error| misfit(entry.name, "identity", &error))?;
+            .map_err(|error| schema_mismatch_error(entry.name, "identity", &error))?;
         let id = Some(request.id).filter(|id| !id.is_empty());
         let said = id.clone().unwrap_or_else(|| "that identity".into());
         let given = match serde_json::from_str::<serde_json::Value>(&said) {
@@ -457,12 +467,16 @@ impl Service {
             }
             .boxed()
         };
-        let mut answer = self.run("ImportResourceState", &request.type_name, task).await?;
-        let withheld = verbatim::withhold(&entry.schema.attributes, &mut answer.state, &given);
+        let mut answer = self
+            .run_in_task("ImportResourceState", &request.type_name, task)
+            .await?;
+        let withheld = verbatim::withhold_unsafe_strings(&entry.schema.attributes, &mut answer.state, &given);
         answer.diagnostics.append(withheld);
-        entry.clean_state(&mut answer.state);
-        let identity = entry.identity(&*self.provider, &answer.state)?;
-        let private = self.client.store(&entry, &mut answer.state, answer.private, &[]);
+        entry.sanitize_state(&mut answer.state);
+        let identity = entry.identity_from_state(&*self.provider, &answer.state)?;
+        let private = self
+            .client
+            .prepare_state_for_storage(&entry, &mut answer.state, answer.private, &[]);
         if answer.state.is_null() && !answer.diagnostics.has_errors() {
             answer.diagnostics.push(Diagnostic::error(
                 format!("{}: nothing to import", entry.name),
@@ -481,7 +495,7 @@ impl Service {
         };
         Ok(import_resource_state::Response {
             imported_resources: imported,
-            diagnostics: wire::diagnostics(answer.diagnostics),
+            diagnostics: wire::encode_diagnostics(answer.diagnostics),
             deferred: None,
         })
     }

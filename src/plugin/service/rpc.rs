@@ -3,7 +3,7 @@
 use tonic::{Request, Response, Status};
 
 use super::Service;
-use super::streaming::Events;
+use super::streaming::EventStream;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::proto::tfplugin6::provider_server::Provider;
 use crate::plugin::proto::tfplugin6::{self as pb, *};
@@ -13,7 +13,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Both ways of a check are diagnostics.
 fn encode_validation_result(result: Result<Diagnostics, Diagnostics>) -> Vec<pb::Diagnostic> {
-    wire::diagnostics(result.unwrap_or_else(|failed| failed))
+    wire::encode_diagnostics(result.unwrap_or_else(|failed| failed))
 }
 
 fn respond<T>(response: T) -> RpcResult<T> {
@@ -48,7 +48,7 @@ impl Provider for Service {
         &self,
         request: Request<validate_provider_config::Request>,
     ) -> RpcResult<validate_provider_config::Response> {
-        let diagnostics = encode_validation_result(self.validate_own(request.into_inner()).await);
+        let diagnostics = encode_validation_result(self.validate_provider(request.into_inner()).await);
         respond(validate_provider_config::Response { diagnostics })
     }
 
@@ -78,13 +78,13 @@ impl Provider for Service {
         &self,
         request: Request<upgrade_resource_state::Request>,
     ) -> RpcResult<upgrade_resource_state::Response> {
-        respond(match self.upgrade(request.into_inner()) {
+        respond(match self.upgrade_state(request.into_inner()) {
             Ok(state) => upgrade_resource_state::Response {
                 upgraded_state: Some(state),
                 ..Default::default()
             },
             Err(failed) => upgrade_resource_state::Response {
-                diagnostics: wire::diagnostics(failed),
+                diagnostics: wire::encode_diagnostics(failed),
                 ..Default::default()
             },
         })
@@ -100,7 +100,7 @@ impl Provider for Service {
                 ..Default::default()
             },
             Err(failed) => upgrade_resource_identity::Response {
-                diagnostics: wire::diagnostics(failed),
+                diagnostics: wire::encode_diagnostics(failed),
                 ..Default::default()
             },
         })
@@ -114,7 +114,7 @@ impl Provider for Service {
             new_state: state,
             private,
             new_identity: identity,
-            diagnostics: wire::diagnostics(failed),
+            diagnostics: wire::encode_diagnostics(failed),
             deferred: None,
         }))
     }
@@ -125,7 +125,7 @@ impl Provider for Service {
     ) -> RpcResult<plan_resource_change::Response> {
         let result = self.plan(request.into_inner()).await;
         respond(result.unwrap_or_else(|failed| plan_resource_change::Response {
-            diagnostics: wire::diagnostics(failed),
+            diagnostics: wire::encode_diagnostics(failed),
             ..Default::default()
         }))
     }
@@ -142,7 +142,7 @@ impl Provider for Service {
             new_state: state,
             private,
             new_identity: identity,
-            diagnostics: wire::diagnostics(failed),
+            diagnostics: wire::encode_diagnostics(failed),
         }))
     }
 
@@ -152,7 +152,7 @@ impl Provider for Service {
     ) -> RpcResult<import_resource_state::Response> {
         let result = self.import(request.into_inner()).await;
         respond(result.unwrap_or_else(|failed| import_resource_state::Response {
-            diagnostics: wire::diagnostics(failed),
+            diagnostics: wire::encode_diagnostics(failed),
             ..Default::default()
         }))
     }
@@ -161,7 +161,7 @@ impl Provider for Service {
         &self,
         request: Request<move_resource_state::Request>,
     ) -> RpcResult<move_resource_state::Response> {
-        let diagnostics = wire::diagnostics(self.refuse_move(&request.into_inner()));
+        let diagnostics = wire::encode_diagnostics(self.refuse_move(&request.into_inner()));
         respond(move_resource_state::Response {
             diagnostics,
             ..Default::default()
@@ -172,20 +172,20 @@ impl Provider for Service {
         &self,
         request: Request<generate_resource_config::Request>,
     ) -> RpcResult<generate_resource_config::Response> {
-        respond(match self.generate(request.get_ref()) {
+        respond(match self.generate_config(request.get_ref()) {
             Ok(config) => generate_resource_config::Response {
                 config: Some(config),
                 diagnostics: Vec::new(),
             },
             Err(failed) => generate_resource_config::Response {
                 config: None,
-                diagnostics: wire::diagnostics(failed),
+                diagnostics: wire::encode_diagnostics(failed),
             },
         })
     }
 
     async fn call_function(&self, request: Request<call_function::Request>) -> RpcResult<call_function::Response> {
-        respond(match self.call(request.into_inner()).await {
+        respond(match self.handle_call_function(request.into_inner()).await {
             Ok(result) => call_function::Response {
                 result: Some(result),
                 error: None,
@@ -209,9 +209,9 @@ impl Provider for Service {
         &self,
         request: Request<read_data_source::Request>,
     ) -> RpcResult<read_data_source::Response> {
-        let result = self.read_data(request.into_inner()).await;
+        let result = self.handle_read_data_source(request.into_inner()).await;
         respond(result.unwrap_or_else(|failed| read_data_source::Response {
-            diagnostics: wire::diagnostics(failed),
+            diagnostics: wire::encode_diagnostics(failed),
             ..Default::default()
         }))
     }
@@ -228,9 +228,9 @@ impl Provider for Service {
         &self,
         request: Request<open_ephemeral_resource::Request>,
     ) -> RpcResult<open_ephemeral_resource::Response> {
-        let result = self.open(request.into_inner()).await;
+        let result = self.open_ephemeral(request.into_inner()).await;
         respond(result.unwrap_or_else(|failed| open_ephemeral_resource::Response {
-            diagnostics: wire::diagnostics(failed),
+            diagnostics: wire::encode_diagnostics(failed),
             ..Default::default()
         }))
     }
@@ -239,9 +239,9 @@ impl Provider for Service {
         &self,
         request: Request<renew_ephemeral_resource::Request>,
     ) -> RpcResult<renew_ephemeral_resource::Response> {
-        let result = self.renew(request.into_inner()).await;
+        let result = self.renew_ephemeral(request.into_inner()).await;
         respond(result.unwrap_or_else(|failed| renew_ephemeral_resource::Response {
-            diagnostics: wire::diagnostics(failed),
+            diagnostics: wire::encode_diagnostics(failed),
             ..Default::default()
         }))
     }
@@ -250,14 +250,14 @@ impl Provider for Service {
         &self,
         request: Request<close_ephemeral_resource::Request>,
     ) -> RpcResult<close_ephemeral_resource::Response> {
-        let diagnostics = encode_validation_result(self.close(request.into_inner()).await);
+        let diagnostics = encode_validation_result(self.close_ephemeral(request.into_inner()).await);
         respond(close_ephemeral_resource::Response { diagnostics })
     }
 
-    type ListResourceStream = Events<list_resource::Event>;
+    type ListResourceStream = EventStream<list_resource::Event>;
 
     async fn list_resource(&self, request: Request<list_resource::Request>) -> RpcResult<Self::ListResourceStream> {
-        respond(self.list(request.into_inner()))
+        respond(self.stream_list_events(request.into_inner()))
     }
 
     async fn validate_list_resource_config(
@@ -277,16 +277,16 @@ impl Provider for Service {
     }
 
     async fn plan_action(&self, request: Request<plan_action::Request>) -> RpcResult<plan_action::Response> {
-        let result = self.plan_an_action(request.into_inner()).await;
+        let result = self.handle_plan_action(request.into_inner()).await;
         respond(result.unwrap_or_else(|failed| plan_action::Response {
-            diagnostics: wire::diagnostics(failed),
+            diagnostics: wire::encode_diagnostics(failed),
             deferred: None,
         }))
     }
 
-    type InvokeActionStream = Events<invoke_action::Event>;
+    type InvokeActionStream = EventStream<invoke_action::Event>;
 
     async fn invoke_action(&self, request: Request<invoke_action::Request>) -> RpcResult<Self::InvokeActionStream> {
-        respond(self.invoke(request.into_inner()))
+        respond(self.stream_action_events(request.into_inner()))
     }
 }

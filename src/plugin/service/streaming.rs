@@ -9,16 +9,16 @@ use tonic::Status;
 
 use crate::plugin::diagnostics::Diagnostics;
 
-pub(super) type Events<E> = Pin<Box<dyn Stream<Item = Result<E, Status>> + Send>>;
+pub(super) type EventStream<E> = Pin<Box<dyn Stream<Item = Result<E, Status>> + Send>>;
 
 /// Sends what comes while `work` goes on, then how it ended. A client that hangs up drops the work, which tells
 /// the block to stop.
-pub(super) fn events<T, E>(
+pub(super) fn stream_events<T, E>(
     work: impl Future<Output = Diagnostics> + Send + 'static,
     mut coming: mpsc::UnboundedReceiver<T>,
     event: impl Fn(T) -> E + Send + 'static,
     end: impl FnOnce(Diagnostics) -> Option<E> + Send + 'static,
-) -> Events<E>
+) -> EventStream<E>
 where
     T: Send + 'static,
     E: Send + 'static,

@@ -13,14 +13,14 @@ use object_store::{ClientConfigKey, ClientOptions};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::PART;
-use super::ranges::{self, Rest};
+use super::PART_BYTES;
+use super::ranges::{self, RangeReader};
 
 /// The time of a request grows by a second for so many bytes.
-const SLOWEST: usize = 20_000;
+const MIN_BYTES_PER_SECOND: usize = 20_000;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Amazon may take minutes to join the parts of an upload (CompleteMultipartUpload in its API reference).
-const JOINING: Duration = Duration::from_secs(600);
+const COMPLETE_MULTIPART_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(super) struct Connector {
@@ -32,16 +32,16 @@ pub(super) struct Connector {
 struct Client {
     client: reqwest::Client,
     /// Whether it asks this machine's metadata service for a key.
-    for_key: bool,
+    is_for_instance_metadata: bool,
     stop: CancellationToken,
     /// The answer of a store that sends a whole object for each range.
-    rest: Mutex<Option<Rest>>,
+    unfinished_response: Mutex<Option<RangeReader>>,
     /// Why the given authorities are none.
-    flaw: Option<crate::input::Flaw>,
+    ca_certificate_error: Option<crate::input::KeyTextError>,
 }
 
 impl Connector {
-    fn client(&self, for_key: bool) -> reqwest::Result<reqwest::Client> {
+    fn build_client(&self, for_key: bool) -> reqwest::Result<reqwest::Client> {
         // It fails if there is one already.
         rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
         let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
@@ -50,7 +50,8 @@ impl Connector {
             false => builder.https_only(true).connect_timeout(Duration::from_secs(10)),
         };
         if let Some(authorities) = &self.ca_certificates {
-            let authorities = reqwest::Certificate::from_pem_bundle(crate::input::tidy(authorities).as_bytes())?;
+            let authorities =
+                reqwest::Certificate::from_pem_bundle(crate::input::normalize_whitespace(authorities).as_bytes())?;
             builder = authorities
                 .into_iter()
                 .fold(builder, reqwest::ClientBuilder::add_root_certificate);
@@ -61,62 +62,67 @@ impl Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let for_key = options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
-        let client = self.client(for_key).map_err(|error| object_store::Error::Generic {
-            store: "S3",
-            source: error.into(),
-        })?;
+        let is_for_instance_metadata = options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
+        let client = self
+            .build_client(is_for_instance_metadata)
+            .map_err(|error| object_store::Error::Generic {
+                store: "S3",
+                source: error.into(),
+            })?;
         let stop = self.stop.clone();
         Ok(HttpClient::new(Client {
             client,
-            for_key,
+            is_for_instance_metadata,
             stop,
-            rest: Mutex::default(),
-            flaw: self.ca_certificates.as_deref().and_then(crate::input::flaw),
+            unfinished_response: Mutex::default(),
+            ca_certificate_error: self
+                .ca_certificates
+                .as_deref()
+                .and_then(crate::input::diagnose_key_text),
         }))
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Failure {
-    #[error("{}", cause(.0))]
+enum RequestError {
+    #[error("{}", root_cause_message(.0))]
     Connection(#[from] reqwest::Error),
     #[error("the store responds too slowly")]
-    Slow(#[from] tokio::time::error::Elapsed),
+    TimedOut(#[from] tokio::time::error::Elapsed),
     #[error("the store's response is too long")]
-    Endless,
+    ResponseTooLong,
     #[error("the store's response is truncated")]
-    Short,
+    ResponseTruncated,
     #[error("stopped on request")]
-    Stopped,
+    Cancelled,
 }
 
 impl Client {
     /// Answers as a store that knows ranges. The bytes before a range are passed over, so the time counts for each piece.
-    async fn read_range(&self, mut rest: Rest, range: &Range<u64>) -> Result<HttpResponse, Failure> {
+    async fn read_range(&self, mut rest: RangeReader, range: &Range<u64>) -> Result<HttpResponse, RequestError> {
         let (began, mut body) = (tokio::time::Instant::now(), Vec::new());
-        let time = RESPONSE_TIMEOUT + Duration::from_secs(range.end / SLOWEST as u64);
+        let time = RESPONSE_TIMEOUT + Duration::from_secs(range.end / MIN_BYTES_PER_SECOND as u64);
         while let Some(piece) = timeout(
             RESPONSE_TIMEOUT.min(time.saturating_sub(began.elapsed())),
-            rest.next(range),
+            rest.next_chunk(range),
         )
         .await??
         {
             body.extend_from_slice(&piece);
         }
         if body.len() as u64 != range.end - range.start {
-            return Err(Failure::Short);
+            return Err(RequestError::ResponseTruncated);
         }
         let mut response = HttpResponse::new(body.into());
         *response.status_mut() = http::StatusCode::PARTIAL_CONTENT;
-        *response.headers_mut() = rest.headers(range);
-        *self.rest.lock().unwrap_or_else(PoisonError::into_inner) = Some(rest);
+        *response.headers_mut() = rest.partial_content_headers(range);
+        *self.unfinished_response.lock().unwrap_or_else(PoisonError::into_inner) = Some(rest);
         Ok(response)
     }
 
     /// What to set, if the store's certificate was refused.
-    fn advice(&self, failure: &Failure) -> String {
-        let Failure::Connection(error) = failure else {
+    fn certificate_advice(&self, failure: &RequestError) -> String {
+        let RequestError::Connection(error) = failure else {
             return String::new();
         };
         // An error of input and output does not give the one inside as its source.
@@ -128,7 +134,7 @@ impl Client {
             matches!(error.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)))
         };
         let is_refused = std::iter::successors(error.source(), |error| (*error).source()).any(inner);
-        match (is_refused, self.flaw) {
+        match (is_refused, self.ca_certificate_error) {
             (false, _) => String::new(),
             (true, None) => {
                 ". Set `s3.ca_certificate` of the provider to the CA that signed the store's certificate. The store's own certificate must not be a CA \
@@ -139,22 +145,31 @@ impl Client {
         }
     }
 
-    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
+    async fn send_request(&self, request: HttpRequest) -> Result<HttpResponse, RequestError> {
         let (head, body) = request.into_parts();
         let query = head.uri.query().unwrap_or_default();
         let lists = query.contains("list-type=");
         let joins = head.method == http::Method::POST && query.contains("uploadId=");
-        let patience = if joins { JOINING } else { RESPONSE_TIMEOUT };
+        let patience = if joins {
+            COMPLETE_MULTIPART_TIMEOUT
+        } else {
+            RESPONSE_TIMEOUT
+        };
         let (began, sent) = (tokio::time::Instant::now(), body.content_length());
-        let left =
-            |bytes: usize| (patience + Duration::from_secs((bytes / SLOWEST) as u64)).saturating_sub(began.elapsed());
+        let left = |bytes: usize| {
+            (patience + Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)).saturating_sub(began.elapsed())
+        };
         let (url, range) = (
             head.uri.to_string(),
             ranges::requested_range(&head.headers).filter(|range| !range.is_empty()),
         );
-        let rest = self.rest.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let rest = self
+            .unfinished_response
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
         if let (Some(rest), Some(range)) = (rest, &range)
-            && rest.continues(&url, range)
+            && rest.continues_with_range(&url, range)
         {
             return self.read_range(rest, range).await;
         }
@@ -162,19 +177,19 @@ impl Client {
         let request = request.headers(head.headers).body(reqwest::Body::wrap(body));
         let mut answer = timeout(left(sent), request.send()).await??;
         if let Some(range) = range.filter(|_| answer.status() == http::StatusCode::OK) {
-            return self.read_range(Rest::new(answer, &range), &range).await;
+            return self.read_range(RangeReader::new(answer, &range), &range).await;
         }
         let mut body = Vec::new();
         while let Some(piece) = timeout(left(sent + body.len()), answer.chunk()).await?? {
             body.extend_from_slice(&piece);
-            if body.len() as u64 > PART {
-                return Err(Failure::Endless);
+            if body.len() as u64 > PART_BYTES {
+                return Err(RequestError::ResponseTooLong);
             }
         }
         if !answer.status().is_success() {
-            body = error_code(&body).into();
+            body = extract_error_code(&body).into();
         } else if lists {
-            body = without_odd_keys(&String::from_utf8_lossy(&body)).into();
+            body = without_invalid_keys(&String::from_utf8_lossy(&body)).into();
         }
         let mut response = HttpResponse::new(body.into());
         *response.status_mut() = answer.status();
@@ -187,30 +202,33 @@ impl Client {
 impl HttpService for Client {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = request.uri().host().unwrap_or_default().to_owned();
-        let outcome = self.stop.run_until_cancelled(self.exchange(request)).await;
-        let failure = match outcome.unwrap_or(Err(Failure::Stopped)) {
+        let outcome = self.stop.run_until_cancelled(self.send_request(request)).await;
+        let failure = match outcome.unwrap_or(Err(RequestError::Cancelled)) {
             Ok(response) => return Ok(response),
             Err(failure) => failure,
         };
         // The kind decides whether `object_store` repeats the request.
         let kind = match &failure {
-            Failure::Connection(error) if error.is_connect() => HttpErrorKind::Connect,
-            Failure::Connection(_) | Failure::Short => HttpErrorKind::Interrupted,
-            Failure::Slow(_) => HttpErrorKind::Timeout,
-            Failure::Endless | Failure::Stopped => HttpErrorKind::Decode,
+            RequestError::Connection(error) if error.is_connect() => HttpErrorKind::Connect,
+            RequestError::Connection(_) | RequestError::ResponseTruncated => HttpErrorKind::Interrupted,
+            RequestError::TimedOut(_) => HttpErrorKind::Timeout,
+            RequestError::ResponseTooLong | RequestError::Cancelled => HttpErrorKind::Decode,
         };
-        let text = match self.for_key {
+        let text = match self.is_for_instance_metadata {
             true => format!(
                 "no access key is set, and this machine has no instance profile ({failure}). Set the access key in the provider's `s3`"
             ),
-            false => format!("the request to {host} failed: {failure}{}", self.advice(&failure)),
+            false => format!(
+                "the request to {host} failed: {failure}{}",
+                self.certificate_advice(&failure)
+            ),
         };
         Err(HttpError::new_boxed(kind, text.into()))
     }
 }
 
 /// `object_store` refuses a whole listing for one key such as `a//b`. A stolen server could write that key, and so block a restore.
-fn without_odd_keys(listing: &str) -> String {
+fn without_invalid_keys(listing: &str) -> String {
     let is_usual = |entry: &str| {
         let key = entry
             .split_once("<Key>")
@@ -229,25 +247,25 @@ fn without_odd_keys(listing: &str) -> String {
 }
 
 /// The rest of an error's body may repeat the request, with its session token.
-fn error_code(body: &[u8]) -> String {
+fn extract_error_code(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let code = text.split_once("<Code>").map_or("", |(_, code)| code);
     code.chars().take_while(char::is_ascii_alphanumeric).take(60).collect()
 }
 
 /// S3's codes for a request that was signed for, or sent to, another region than the bucket's.
-const WRONG_REGION: [&str; 2] = ["AuthorizationHeaderMalformed", "PermanentRedirect"];
+const WRONG_REGION_CODES: [&str; 2] = ["AuthorizationHeaderMalformed", "PermanentRedirect"];
 
 /// The innermost error. The outer ones repeat it, with URLs that may have a token.
-pub(super) fn cause(error: &(dyn Error + 'static)) -> String {
+pub(super) fn root_cause_message(error: &(dyn Error + 'static)) -> String {
     match error.source() {
-        Some(source) => cause(source),
+        Some(source) => root_cause_message(source),
         None => {
             let text = error
                 .to_string()
                 .replace("Server returned non-2xx status code:", "the store answers");
             let text = text.trim_end_matches([':', ' ']);
-            match WRONG_REGION.iter().any(|code| text.ends_with(code)) {
+            match WRONG_REGION_CODES.iter().any(|code| text.ends_with(code)) {
                 true => format!("{text} (the provider's `s3.region` or `s3.endpoint` is not that of the bucket)"),
                 false => text.to_owned(),
             }
@@ -259,7 +277,7 @@ pub(super) fn cause(error: &(dyn Error + 'static)) -> String {
 mod tests {
     #[test]
     fn a_wrong_region_is_named() {
-        let said = |code: &str| super::cause(&std::io::Error::other(format!("400 Bad Request: {code}")));
+        let said = |code: &str| super::root_cause_message(&std::io::Error::other(format!("400 Bad Request: {code}")));
         assert!(said("AuthorizationHeaderMalformed").contains("s3.region"));
         assert!(!said("InvalidArgument").contains("s3.region"));
     }

@@ -12,7 +12,7 @@ pub struct Location {
 impl Location {
     /// Whether a path is meant for a bucket, valid or not.
     #[must_use]
-    pub fn is_meant(path: &str) -> bool {
+    pub fn is_url(path: &str) -> bool {
         path.contains("://")
     }
 
@@ -60,7 +60,7 @@ mod tests {
             "s3://id:key@a/b",
             "gs://a/b",
         ] {
-            assert!(Location::is_meant(bad) && Location::parse(bad).is_err(), "{bad}");
+            assert!(Location::is_url(bad) && Location::parse(bad).is_err(), "{bad}");
         }
     }
 }

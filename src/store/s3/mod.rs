@@ -19,13 +19,13 @@ use crate::host::{Secret, remote_text};
 pub use location::Location;
 
 /// Bytes of one request. S3 takes 10,000 parts of 5 MiB or more.
-const PART: u64 = 8 << 20;
+const PART_BYTES: u64 = 8 << 20;
 /// The most objects of a listing, and the longest path in it that is kept, in bytes.
-const MOST_OBJECTS: usize = 200_000;
-const LONGEST_KEY: usize = 200;
+const MAX_LISTED_OBJECTS: usize = 200_000;
+const MAX_LISTED_PATH_BYTES: usize = 200;
 /// A store could send empty pages without end.
-const LISTING: Duration = Duration::from_secs(300);
-const MARK: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("written"));
+const LIST_TIMEOUT: Duration = Duration::from_secs(300);
+const WRITE_ID_METADATA: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("written"));
 
 /// How the store is reached. Amazon's environment variables fill the gaps.
 #[derive(Clone, Debug, Default)]
@@ -49,32 +49,32 @@ pub enum S3Error {
     Request(String),
     /// A setting can't be part of a request.
     #[error("the store's {0}, in the provider's `s3` or in Amazon's environment variables")]
-    Setting(&'static str),
+    InvalidSetting(&'static str),
     /// The store's answers contradict each other.
     #[error("the store accepted the object, but did not store all of it. Check the store, and try again")]
     NotStored,
     /// The listing has no end.
     #[error(
-        "the store lists more than {MOST_OBJECTS} objects under that prefix, or the listing takes too long. Name a prefix with fewer objects"
+        "the store lists more than {MAX_LISTED_OBJECTS} objects under that prefix, or the listing takes too long. Name a prefix with fewer objects"
     )]
-    TooMany,
+    ListingTooLarge,
     #[error("the temporary copy on the machine that runs Terraform failed: {0}")]
-    File(#[from] std::io::Error),
+    LocalFile(#[from] std::io::Error),
 }
 
 impl From<object_store::Error> for S3Error {
     fn from(error: object_store::Error) -> Self {
-        Self::Request(remote_text::one_line(&http::cause(&error)))
+        Self::Request(remote_text::to_single_line(&http::root_cause_message(&error)))
     }
 }
 
 /// An object, without its contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct ObjectMetadata {
     /// In bytes.
     pub size: u64,
     /// The text that [`Object::put`] got.
-    pub mark: Option<String>,
+    pub write_id: Option<String>,
 }
 
 /// An object or a folder, with a client for its bucket.
@@ -84,7 +84,7 @@ pub struct Object {
 }
 
 impl Settings {
-    fn builder(&self, environment: impl Iterator<Item = (String, String)>) -> AmazonS3Builder {
+    fn client_builder(&self, environment: impl Iterator<Item = (String, String)>) -> AmazonS3Builder {
         let inherited = environment.filter_map(|(name, value)| {
             let key = name.to_ascii_lowercase().parse::<Key>().ok()?;
             // The token of another key would make the configured one invalid.
@@ -123,7 +123,7 @@ impl Settings {
             retry_timeout: Duration::from_secs(600),
             ..RetryConfig::default()
         };
-        let client = checked(self.builder(environment))?
+        let client = validate_settings(self.client_builder(environment))?
             .with_bucket_name(&location.bucket)
             .with_allow_http(false)
             // The store compares each part with its signed checksum.
@@ -137,7 +137,7 @@ impl Settings {
 }
 
 /// `object_store` panics if it can't make a request of its settings.
-fn checked(builder: AmazonS3Builder) -> Result<AmazonS3Builder, S3Error> {
+fn validate_settings(builder: AmazonS3Builder) -> Result<AmazonS3Builder, S3Error> {
     let of = |key| builder.get_config_value(&key);
     let is_url = |text: String| {
         text.starts_with("https://") && text.parse::<::http::Uri>().is_ok() && reqwest::Url::parse(&text).is_ok()
@@ -148,11 +148,11 @@ fn checked(builder: AmazonS3Builder) -> Result<AmazonS3Builder, S3Error> {
     };
     let is_word = |key| of(key).is_none_or(|text| text.bytes().all(|byte| byte.is_ascii_graphic()));
     if !of(Key::S3Endpoint).or(of(Key::Endpoint)).is_none_or(is_url) {
-        Err(S3Error::Setting("endpoint is not a URL with https://"))
+        Err(S3Error::InvalidSetting("endpoint is not a URL with https://"))
     } else if !of(Key::Region).is_none_or(is_name) {
-        Err(S3Error::Setting("region is not a plain name"))
+        Err(S3Error::InvalidSetting("region is not a plain name"))
     } else if !is_word(Key::AccessKeyId) || !is_word(Key::Token) {
-        Err(S3Error::Setting("key or token has a space or a line break"))
+        Err(S3Error::InvalidSetting("key or token has a space or a line break"))
     } else {
         Ok(builder)
     }
@@ -163,12 +163,12 @@ impl Object {
     ///
     /// # Errors
     /// If the store does not tell.
-    pub async fn head(&self) -> Result<Option<Head>, S3Error> {
+    pub async fn head(&self) -> Result<Option<ObjectMetadata>, S3Error> {
         let options = GetOptions::new().with_head(true);
         match self.client.get_opts(&self.location.key, options).await {
-            Ok(found) => Ok(Some(Head {
+            Ok(found) => Ok(Some(ObjectMetadata {
                 size: found.meta.size,
-                mark: found.attributes.get(&MARK).map(|mark| mark.to_string()),
+                write_id: found.attributes.get(&WRITE_ID_METADATA).map(|mark| mark.to_string()),
             })),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(error.into()),
@@ -179,11 +179,11 @@ impl Object {
     ///
     /// # Errors
     /// If the store refuses it or loses it.
-    pub async fn put(&self, mut file: File, mark: &str) -> Result<(), S3Error> {
+    pub async fn put(&self, mut file: File, write_id: &str) -> Result<(), S3Error> {
         let (key, size) = (&self.location.key, file.metadata().await?.len());
-        let attributes = Attributes::from_iter([(MARK, mark.to_owned())]);
-        if size <= PART {
-            let contents = next_part(&mut file).await?;
+        let attributes = Attributes::from_iter([(WRITE_ID_METADATA, write_id.to_owned())]);
+        if size <= PART_BYTES {
+            let contents = read_next_part(&mut file).await?;
             self.client.put_opts(key, contents.into(), attributes.into()).await?;
         } else {
             let mut upload = self.client.put_multipart_opts(key, attributes.into()).await?;
@@ -192,8 +192,8 @@ impl Object {
                 return Err(error);
             }
         }
-        let mark = Some(mark.to_owned());
-        match self.head().await? == Some(Head { size, mark }) {
+        let write_id = Some(write_id.to_owned());
+        match self.head().await? == Some(ObjectMetadata { size, write_id }) {
             true => Ok(()),
             false => Err(S3Error::NotStored),
         }
@@ -203,9 +203,9 @@ impl Object {
     ///
     /// # Errors
     /// If a part does not come.
-    pub async fn get(&self, size: u64, mut into: File) -> Result<(), S3Error> {
-        for part in 0..size.div_ceil(PART) {
-            let range = part * PART..size.min((part + 1) * PART);
+    pub async fn download(&self, size: u64, mut into: File) -> Result<(), S3Error> {
+        for part in 0..size.div_ceil(PART_BYTES) {
+            let range = part * PART_BYTES..size.min((part + 1) * PART_BYTES);
             into.write_all(&self.client.get_range(&self.location.key, range).await?)
                 .await?;
         }
@@ -218,15 +218,19 @@ impl Object {
     /// If the store does not tell, or has too many.
     pub async fn list(&self) -> Result<Vec<(String, u64)>, S3Error> {
         let folder = &self.location.key;
-        let listed = self.client.list(Some(folder)).take(MOST_OBJECTS + 1).map_ok(|object| {
-            let below = object.location.prefix_match(folder)?;
-            let path = below.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/");
-            (path.len() <= LONGEST_KEY).then_some((path, object.size))
-        });
-        let listed = tokio::time::timeout(LISTING, listed.try_collect::<Vec<_>>()).await;
-        let listed = listed.map_err(|_| S3Error::TooMany)??;
-        match listed.len() > MOST_OBJECTS {
-            true => Err(S3Error::TooMany),
+        let listed = self
+            .client
+            .list(Some(folder))
+            .take(MAX_LISTED_OBJECTS + 1)
+            .map_ok(|object| {
+                let below = object.location.prefix_match(folder)?;
+                let path = below.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/");
+                (path.len() <= MAX_LISTED_PATH_BYTES).then_some((path, object.size))
+            });
+        let listed = tokio::time::timeout(LIST_TIMEOUT, listed.try_collect::<Vec<_>>()).await;
+        let listed = listed.map_err(|_| S3Error::ListingTooLarge)??;
+        match listed.len() > MAX_LISTED_OBJECTS {
+            true => Err(S3Error::ListingTooLarge),
             false => Ok(listed.into_iter().flatten().collect()),
         }
     }
@@ -243,15 +247,15 @@ impl Object {
     }
 }
 
-async fn next_part(file: &mut File) -> std::io::Result<Vec<u8>> {
+async fn read_next_part(file: &mut File) -> std::io::Result<Vec<u8>> {
     let mut part = Vec::new();
-    file.take(PART).read_to_end(&mut part).await?;
+    file.take(PART_BYTES).read_to_end(&mut part).await?;
     Ok(part)
 }
 
 async fn put_parts(upload: &mut dyn MultipartUpload, file: &mut File) -> Result<(), S3Error> {
     loop {
-        let part = next_part(file).await?;
+        let part = read_next_part(file).await?;
         if part.is_empty() {
             return Ok(upload.complete().await.map(drop)?);
         }
@@ -271,8 +275,8 @@ mod tests {
             ("AWS_REGION", "eu west"),
             ("AWS_SESSION_TOKEN", "a\nb"),
         ] {
-            let builder = Settings::default().builder([(name.to_owned(), value.to_owned())].into_iter());
-            assert!(checked(builder).is_err(), "{name}");
+            let builder = Settings::default().client_builder([(name.to_owned(), value.to_owned())].into_iter());
+            assert!(validate_settings(builder).is_err(), "{name}");
         }
     }
 
@@ -286,7 +290,7 @@ mod tests {
                 ("ENDPOINT", "https://another.program"),
             ];
             let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            settings.builder(environment.into_iter()).get_config_value(&key)
+            settings.client_builder(environment.into_iter()).get_config_value(&key)
         };
         let mut settings = Settings::default();
         assert_eq!(of(&settings, Key::Token).as_deref(), Some("token"));

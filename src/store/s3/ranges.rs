@@ -19,14 +19,14 @@ pub(super) fn requested_range(headers: &HeaderMap) -> Option<Range<u64>> {
 
 /// An answer with status 200 that is read range by range, so that a whole object is sent only once.
 #[derive(Debug)]
-pub(super) struct Rest {
+pub(super) struct RangeReader {
     response: reqwest::Response,
     /// The position of `unread` in the object.
     position: u64,
     unread: Bytes,
 }
 
-impl Rest {
+impl RangeReader {
     pub(super) fn new(response: reqwest::Response, range: &Range<u64>) -> Self {
         let is_range = response.headers().contains_key(CONTENT_RANGE)
             || response.content_length() == Some(range.end - range.start);
@@ -38,7 +38,7 @@ impl Rest {
     }
 
     /// Whether the answer goes on with this range of that object.
-    pub(super) fn continues(&self, url: &str, range: &Range<u64>) -> bool {
+    pub(super) fn continues_with_range(&self, url: &str, range: &Range<u64>) -> bool {
         let has_more = self.response.content_length() != Some(0) || !self.unread.is_empty();
         has_more
             && !self.response.headers().contains_key(CONTENT_RANGE)
@@ -47,7 +47,7 @@ impl Rest {
     }
 
     /// The next bytes that lie in the range, which may be none yet. `None` at the end of the range or of the answer.
-    pub(super) async fn next(&mut self, range: &Range<u64>) -> reqwest::Result<Option<Bytes>> {
+    pub(super) async fn next_chunk(&mut self, range: &Range<u64>) -> reqwest::Result<Option<Bytes>> {
         if self.position >= range.end {
             return Ok(None);
         }
@@ -68,7 +68,7 @@ impl Rest {
     }
 
     /// The headers of the answer, as a store that knows ranges would send them.
-    pub(super) fn headers(&self, range: &Range<u64>) -> HeaderMap {
+    pub(super) fn partial_content_headers(&self, range: &Range<u64>) -> HeaderMap {
         let mut headers = self.response.headers().clone();
         headers.insert(http::header::CONTENT_LENGTH, (range.end - range.start).into());
         if let Ok(value) = format!("bytes {}-{}/{}", range.start, range.end - 1, range.end).parse() {

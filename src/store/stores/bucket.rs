@@ -8,10 +8,10 @@ use tokio_util::sync::CancellationToken;
 use crate::ambient::clock;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::host::platform::free_space;
-use crate::store::file::Draft;
-use crate::store::place::Place;
+use crate::store::destination::SnapshotDestination;
+use crate::store::file::DraftFile;
 use crate::store::s3::{Location, Object, Settings};
-use crate::store::{Store, Stored};
+use crate::store::{SnapshotMetadata, Store};
 
 pub(super) struct Bucket {
     /// `None` while the provider's configuration is not known.
@@ -20,7 +20,7 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    fn open(&self, path: &str) -> io::Result<Object> {
+    fn open_object(&self, path: &str) -> io::Result<Object> {
         let unknown =
             || Error::other("the provider's `s3` is not known yet. First apply the resources that `s3` depends on");
         let settings = self.settings.as_ref().ok_or_else(unknown)?;
@@ -39,75 +39,81 @@ impl Store for Bucket {
         self.settings.is_some()
     }
 
-    fn fault(&self, path: &str) -> Option<String> {
+    fn path_error(&self, path: &str) -> Option<String> {
         Some(format!(
             "The value is not a valid path in a bucket: {}.",
             Location::parse(path).err()?
         ))
     }
 
-    fn is_folder(&self, path: &str) -> bool {
+    fn is_directory_path(&self, path: &str) -> bool {
         path.ends_with('/') || Location::parse(path).is_ok_and(|at| at.is_whole_bucket())
     }
 
-    fn draft(&self, _place: &Place, _cluster: &str) -> io::Result<Draft> {
-        Draft::temporary()
+    fn create_draft(&self, _place: &SnapshotDestination, _cluster: &str) -> io::Result<DraftFile> {
+        DraftFile::temporary()
     }
 
-    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<TerraformObjectId>> {
+    async fn put(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>> {
         let mark = clock::now().unix_timestamp_nanos().to_string();
         let contents = tokio::fs::File::open(draft.path()).await?;
-        self.open(file)?.put(contents, &mark).await.map_err(Error::other)?;
+        self.open_object(file)?
+            .put(contents, &mark)
+            .await
+            .map_err(Error::other)?;
         Ok(TerraformObjectId::parse(&mark))
     }
 
-    async fn metadata(&self, file: &str) -> io::Result<Option<Stored>> {
-        let head = self.open(file)?.head().await.map_err(Error::other)?;
-        Ok(head.map(|head| Stored {
+    async fn metadata(&self, file: &str) -> io::Result<Option<SnapshotMetadata>> {
+        let head = self.open_object(file)?.head().await.map_err(Error::other)?;
+        Ok(head.map(|head| SnapshotMetadata {
             size: head.size,
-            written: head.mark.as_deref().and_then(TerraformObjectId::parse),
+            write_id: head.write_id.as_deref().and_then(TerraformObjectId::parse),
         }))
     }
 
-    async fn fetch(&self, file: &str) -> io::Result<Option<Draft>> {
-        let object = self.open(file)?;
+    async fn download_if_remote(&self, file: &str) -> io::Result<Option<DraftFile>> {
+        let object = self.open_object(file)?;
         let head = object.head().await.map_err(Error::other)?;
         let size = head.ok_or_else(|| Error::other("the store has no such object"))?.size;
-        let copy = Draft::temporary()?;
+        let copy = DraftFile::temporary()?;
         let free = free_space(copy.path())?;
         if size > free {
             return Err(Error::other(format!(
                 "the object has {size} bytes, but only {free} are free for temporary files. Set TMPDIR to a larger disk"
             )));
         }
-        object.get(size, copy.writer()?.into()).await.map_err(Error::other)?;
+        object
+            .download(size, copy.writer()?.into())
+            .await
+            .map_err(Error::other)?;
         Ok(Some(copy))
     }
 
-    async fn files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        self.open(folder)?.list().await.map_err(Error::other)
+    async fn list_files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        self.open_object(folder)?.list().await.map_err(Error::other)
     }
 
     async fn delete(&self, file: &str) -> io::Result<()> {
-        self.open(file)?.delete().await.map_err(Error::other)
+        self.open_object(file)?.delete().await.map_err(Error::other)
     }
 
-    async fn protect(&self, file: &str, protected: bool) -> io::Result<()> {
+    async fn set_protected(&self, file: &str, protected: bool) -> io::Result<()> {
         if !protected {
-            return self.delete(&marker(file)).await;
+            return self.delete(&protection_marker_path(file)).await;
         }
-        let note = Draft::temporary()?;
+        let note = DraftFile::temporary()?;
         note.writer()?
             .write_all(b"This snapshot belongs to a resource of Terraform.\n")?;
-        self.put(note, &marker(file)).await.map(drop)
+        self.put(note, &protection_marker_path(file)).await.map(drop)
     }
 
     async fn is_protected(&self, file: &str) -> io::Result<bool> {
-        Ok(self.metadata(&marker(file)).await?.is_some())
+        Ok(self.metadata(&protection_marker_path(file)).await?.is_some())
     }
 }
 
 /// An object can't be changed, and some stores have no tags. So another object marks it.
-fn marker(file: &str) -> String {
+fn protection_marker_path(file: &str) -> String {
     format!("{file}.kept")
 }

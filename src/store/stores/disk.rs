@@ -8,9 +8,9 @@ use async_trait::async_trait;
 
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::host::platform::set_read_only;
-use crate::store::file::Draft;
-use crate::store::place::Place;
-use crate::store::{Store, Stored};
+use crate::store::destination::SnapshotDestination;
+use crate::store::file::DraftFile;
+use crate::store::{SnapshotMetadata, Store};
 
 pub(super) struct Disk;
 
@@ -31,39 +31,39 @@ impl Store for Disk {
         true
     }
 
-    fn fault(&self, _: &str) -> Option<String> {
+    fn path_error(&self, _: &str) -> Option<String> {
         None
     }
 
-    fn is_folder(&self, path: &str) -> bool {
+    fn is_directory_path(&self, path: &str) -> bool {
         path.ends_with('/')
     }
 
-    fn draft(&self, place: &Place, cluster: &str) -> io::Result<Draft> {
-        Draft::begin(place, cluster)
+    fn create_draft(&self, place: &SnapshotDestination, cluster: &str) -> io::Result<DraftFile> {
+        DraftFile::create_in_destination(place, cluster)
     }
 
-    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<TerraformObjectId>> {
-        draft.keep(Path::new(file))?;
-        Ok(self.metadata(file).await?.and_then(|stored| stored.written))
+    async fn put(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>> {
+        draft.persist(Path::new(file))?;
+        Ok(self.metadata(file).await?.and_then(|stored| stored.write_id))
     }
 
-    async fn metadata(&self, file: &str) -> io::Result<Option<Stored>> {
+    async fn metadata(&self, file: &str) -> io::Result<Option<SnapshotMetadata>> {
         let written = |found: &fs::Metadata| {
             let since = found.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
             TerraformObjectId::parse(&since.as_nanos().to_string())
         };
-        Ok(none_if_not_found(fs::metadata(file))?.map(|found| Stored {
+        Ok(none_if_not_found(fs::metadata(file))?.map(|found| SnapshotMetadata {
             size: found.len(),
-            written: written(&found),
+            write_id: written(&found),
         }))
     }
 
-    async fn fetch(&self, _file: &str) -> io::Result<Option<Draft>> {
+    async fn download_if_remote(&self, _file: &str) -> io::Result<Option<DraftFile>> {
         Ok(None)
     }
 
-    async fn files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+    async fn list_files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
         let mut files = Vec::new();
         for entry in none_if_not_found(fs::read_dir(folder))?.into_iter().flatten() {
             let entry = entry?;
@@ -77,7 +77,7 @@ impl Store for Disk {
         none_if_not_found(fs::remove_file(file)).map(drop)
     }
 
-    async fn protect(&self, file: &str, protected: bool) -> io::Result<()> {
+    async fn set_protected(&self, file: &str, protected: bool) -> io::Result<()> {
         // Some file systems have no modes.
         if let Err(error) = set_read_only(Path::new(file), protected) {
             tracing::debug!(file, %error, "whether the snapshot is read-only was not changed");
@@ -96,9 +96,9 @@ mod tests {
     use crate::core::membership::snapshot::Retention;
 
     #[tokio::test]
-    async fn the_oldest_go_and_other_files_stay() {
+    async fn pruning_deletes_only_the_oldest_snapshots() {
         let folder = tempfile::tempdir().unwrap();
-        let place = Place::Folder(folder.path().display().to_string());
+        let place = SnapshotDestination::Directory(folder.path().display().to_string());
         let made = |name: &str| {
             let file = folder.path().join(name);
             fs::write(&file, "").unwrap();
@@ -128,18 +128,18 @@ mod tests {
             )
             .await
             .unwrap();
-        assert_eq!((spared.gone.len(), spared.earlier), (0, 3));
+        assert_eq!((spared.deleted_paths.len(), spared.kept_from_earlier_cluster), (0, 3));
         let prune = async |max_count, max_age| {
             let pruned = store
                 .prune(&place, continuing, Retention { max_count, max_age }, &files[3])
                 .await;
-            pruned.map(|pruned| pruned.gone)
+            pruned.map(|pruned| pruned.deleted_paths)
         };
         // The last one of another resource.
-        store.protect(&files[1], true).await.unwrap();
+        store.set_protected(&files[1], true).await.unwrap();
         assert_eq!(prune(Some(2), None).await.unwrap(), files[..1]);
         assert_eq!(prune(Some(2), None).await.unwrap(), files[..0]);
-        store.protect(&files[1], false).await.unwrap();
+        store.set_protected(&files[1], false).await.unwrap();
         assert_eq!(prune(Some(2), None).await.unwrap(), files[1..2]);
         assert_eq!(
             prune(None, Some(std::time::Duration::from_secs(3600))).await.unwrap(),

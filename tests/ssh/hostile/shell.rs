@@ -66,7 +66,7 @@ async fn a_script() {
     let error = error.expect("one at least");
     Cost::measure(began, before, error.to_string()).print();
     // After too much the connection is not kept.
-    let closed = matches!(error, RunError::TooMuch { .. });
+    let closed = matches!(error, RunError::OutputTooLarge { .. });
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(server.connections().is_empty(), closed, "{error}");
 }
@@ -133,8 +133,8 @@ async fn an_upload() {
     let zeros = tempfile::NamedTempFile::new().expect("a file");
     zeros.as_file().set_len(64 << 20).expect("it grows");
     let upload = Upload {
-        from: zeros.path().into(),
-        to: "/nowhere/at/all".to_owned(),
+        local_path: zeros.path().into(),
+        remote_path: "/nowhere/at/all".to_owned(),
         mode: 0o600,
         sha256: "00".repeat(32),
         skip_if_present: false,

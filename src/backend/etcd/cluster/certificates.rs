@@ -9,7 +9,8 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each};
 use crate::host::{Fragment, Output, Script};
 
-const CERTIFICATES_SCRIPT: Fragment = Fragment::steps(include_str!("certificates.sh"), &[certificates::SCRIPT, TRUST]);
+const CERTIFICATES_SCRIPT: Fragment =
+    Fragment::commands(include_str!("certificates.sh"), &[certificates::SCRIPT, TRUST]);
 
 /// The answer of one server.
 pub(crate) struct Certificates(Output);

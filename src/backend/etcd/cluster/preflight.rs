@@ -19,7 +19,7 @@ use crate::fleet::links::{self, Down};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::dialling::{self, Target};
 use crate::fleet::servers::each::{Each, StepError, on_each};
-use crate::host::{Host, Output, PLACES, RunError, Script};
+use crate::host::{Host, Output, PATH_CHECK_FUNCTIONS, RunError, Script};
 use renewing::Renewing;
 
 /// How long opening a connection may take, in seconds: time for a first packet that was lost to be sent again twice.
@@ -84,7 +84,7 @@ impl<'a> Preflight<'a> {
                     "disk_of",
                     data.unwrap_or_else(|| format!("/var/lib/etcd/{}", self.topology.cluster_name())),
                 )
-                .include(PLACES);
+                .include(PATH_CHECK_FUNCTIONS);
             for probe in probes {
                 let call = format!("if is_free; then {} & fi", probe.shell_function);
                 script = script.line(probe.script).line(call);

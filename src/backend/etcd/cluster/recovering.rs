@@ -24,11 +24,13 @@ use crate::fleet::members::{foreign, observe_service};
 use crate::fleet::servers::dialling::{Target, dial_peers};
 use crate::fleet::servers::each::{on_each, root_file, stamp};
 use crate::fleet::servers::mounted;
-use crate::host::{FileSpec, Fragment, MOUNTS, PRIVILEGE, Script};
+use crate::host::{FileSpec, Fragment, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script};
 
-const FENCE: Fragment = Fragment::steps(include_str!("fence.sh"), &[PRIVILEGE, CONFIG_VALUE]);
-const INSPECT_DATA_DIR_SCRIPT: Fragment =
-    Fragment::steps(include_str!("data_facts.sh"), &[CONFIG_VALUE, MADE_FOR, MOUNTS]);
+const FENCE: Fragment = Fragment::commands(include_str!("fence.sh"), &[PRIVILEGE_FUNCTIONS, CONFIG_VALUE]);
+const INSPECT_DATA_DIR_SCRIPT: Fragment = Fragment::commands(
+    include_str!("data_facts.sh"),
+    &[CONFIG_VALUE, MADE_FOR, MOUNT_FUNCTIONS],
+);
 
 impl Recovering<'_> {
     /// Each member's status, and what it says of the membership.
@@ -181,7 +183,7 @@ impl Recovering<'_> {
             .set("cluster", &self.before.name)
             .set("stamp", stamp())
             .set("directory", &directory)
-            .include(PRIVILEGE)
+            .include(PRIVILEGE_FUNCTIONS)
             .line(MAKE_DIRECTORY);
         let script = record
             .into_iter()

@@ -11,11 +11,11 @@ use crate::etcd::restoring::{Order, snapshot_folder};
 use crate::etcd::snapshot::SnapshotInfo;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, Script, Upload};
-use crate::store::stores::{Fetched, Stores};
+use crate::store::stores::{FetchedSnapshot, Stores};
 
 /// A snapshot that a cluster is founded from.
 pub(crate) struct Restoring {
-    snapshot: Fetched,
+    snapshot: FetchedSnapshot,
     bump_revision: Option<u64>,
 }
 
@@ -80,7 +80,7 @@ impl Restoring {
 }
 
 /// Brings a snapshot to [`remote`] on a server, unless it is there.
-pub(super) async fn upload(host: &Host, cluster: &ClusterName, snapshot: &Fetched) -> Result<(), String> {
+pub(super) async fn upload(host: &Host, cluster: &ClusterName, snapshot: &FetchedSnapshot) -> Result<(), String> {
     // The snapshot and the restored data may be on the same disk.
     let needed = (snapshot.snapshot_info.size / 1024 + 1) * 2;
     let prepare = Script::new("making room for the snapshot")
@@ -89,8 +89,8 @@ pub(super) async fn upload(host: &Host, cluster: &ClusterName, snapshot: &Fetche
         .line(include_str!("make_room.sh"));
     host.run_checked(&prepare).await.map_err(|error| error.to_string())?;
     let upload = Upload {
-        from: snapshot.file.clone(),
-        to: remote(cluster),
+        local_path: snapshot.file.clone(),
+        remote_path: remote(cluster),
         mode: 0o600,
         sha256: snapshot.snapshot_info.sha256.clone(),
         skip_if_present: true,

@@ -20,14 +20,20 @@ use crate::etcd::program;
 use crate::etcd::restoring::{DATABASE_STATUS, Order, RESTORE_DATA, database_revision};
 use crate::etcd::version::Version;
 use crate::fleet::servers::each::{on_each, root_file};
-use crate::host::{Fragment, Host, MOUNTS, Output, PRIVILEGE, Script};
-use crate::store::stores::Fetched;
+use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, Output, PRIVILEGE_FUNCTIONS, Script};
+use crate::store::stores::FetchedSnapshot;
 
-const FACTS: Fragment = Fragment::steps(
+const FACTS: Fragment = Fragment::commands(
     include_str!("rollback_facts.sh"),
-    &[PRIVILEGE, CONFIG_VALUE, program::SCRIPT, RESTORE_DATA, DATABASE_STATUS],
+    &[
+        PRIVILEGE_FUNCTIONS,
+        CONFIG_VALUE,
+        program::SCRIPT,
+        RESTORE_DATA,
+        DATABASE_STATUS,
+    ],
 );
-const RESTORE: Fragment = Fragment::steps(include_str!("restore_beside.sh"), &[MOUNTS, RESTORE_DATA]);
+const RESTORE: Fragment = Fragment::commands(include_str!("restore_beside.sh"), &[MOUNT_FUNCTIONS, RESTORE_DATA]);
 /// No cluster comes near this revision, and a billion more still fits into etcd's.
 const HIGHEST_REVISION: i64 = 1 << 60;
 
@@ -37,7 +43,7 @@ pub(crate) struct RollingBack<'a> {
     /// The servers that get new addresses, at their old ones.
     pub old_machines: BTreeMap<String, ServerModel>,
     pub planned: &'a Topology,
-    pub snapshot: &'a Fetched,
+    pub snapshot: &'a FetchedSnapshot,
 }
 
 fn render(record: &RollbackRecord) -> String {

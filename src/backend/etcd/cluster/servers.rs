@@ -24,13 +24,13 @@ use crate::fleet::servers::each::{Each, root_file, stamp};
 use crate::fleet::servers::{cleanup_report, ports, server_location};
 use crate::host::hosts_file::{self, look_up};
 use crate::host::{
-    ClockOffset, Fragment, Host, MOUNTS, Output, RunError, Script, ServiceState, missing_mount, remote_text,
+    ClockOffset, Fragment, Host, MOUNT_FUNCTIONS, Output, RunError, Script, ServiceState, missing_mount, remote_text,
 };
 
-const OBSERVE: Fragment = Fragment::steps(
+const OBSERVE: Fragment = Fragment::commands(
     include_str!("observe.sh"),
     &[
-        missing_mount::SCRIPT,
+        missing_mount::SHELL_FUNCTIONS,
         CONFIG_VALUE,
         HAS_LOG,
         AWAIT_START,
@@ -42,12 +42,13 @@ const OBSERVE: Fragment = Fragment::steps(
 /// Creates `$directory`, the cluster's in `/etc/etcd`.
 pub(super) const MAKE_DIRECTORY: &str =
     "umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"";
-const FAIL_IF_BOOTSTRAPPED_SCRIPT: Fragment = Fragment::steps(include_str!("not_founded.sh"), &[CONFIG_VALUE, HAS_LOG]);
-const CLEANUP_SCRIPT: Fragment = Fragment::steps(
+const FAIL_IF_BOOTSTRAPPED_SCRIPT: Fragment =
+    Fragment::commands(include_str!("not_founded.sh"), &[CONFIG_VALUE, HAS_LOG]);
+const CLEANUP_SCRIPT: Fragment = Fragment::commands(
     include_str!("clear.sh"),
     &[
-        missing_mount::SCRIPT,
-        MOUNTS,
+        missing_mount::SHELL_FUNCTIONS,
+        MOUNT_FUNCTIONS,
         CONFIG_VALUE,
         HAS_LOG,
         REMOVE_MEMBER,
@@ -110,7 +111,7 @@ async fn observe_with(
         script = preflight.ending(script);
     }
     script = script.set("cluster", cluster.as_str()).set("ports", ports);
-    script = hosts_file::with_marks(script, cluster)
+    script = hosts_file::with_block_marks(script, cluster)
         .include(OBSERVE)
         .line(hosts_file::REPORT_BLOCK_SCRIPT)
         .line(server_location::SCRIPT);
@@ -145,9 +146,11 @@ fn finding(topology: &Topology, server: &str) -> Vec<String> {
 fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Observation {
     let names = topology.servers_by_stable_name();
     let mut addresses: BTreeMap<String, String> = BTreeMap::new();
-    for line in hosts_file::Line::all(output) {
-        let address = line.configured();
-        let server = names.get(line.member).map_or(line.member, |server| server.as_str());
+    for line in hosts_file::BlockEntry::parse_all(output) {
+        let address = line.configured_address();
+        let server = names
+            .get(line.member_host_name)
+            .map_or(line.member_host_name, |server| server.as_str());
         addresses
             .entry(server.to_owned())
             .and_modify(|all| *all = format!("{all}, {address}"))
@@ -164,11 +167,11 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         initial_members: output.value("founding").map(names_in),
         has_bootstrapped_marker: output.value("founded").is_some(),
         ports_in_use: ports::read(output),
-        unmounted_mount_point: missing_mount::read(output),
+        unmounted_mount_point: missing_mount::parse(output),
         token_file_is_damaged: output.value("token-damaged").is_some(),
     };
-    let machine = server_location::machine(output, |name| Some(remote_text::name(name)));
-    let runs = ServiceState::main_unit(output).process().is_some();
+    let machine = server_location::machine(output, |name| Some(remote_text::sanitize_name(name)));
+    let runs = ServiceState::main_unit(output).main_pid().is_some();
     Observation {
         holding,
         aside: output.values("aside").map(str::to_owned).collect(),
@@ -181,9 +184,9 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         lent: Lent::from_output(output),
         addresses,
         trusted_ca_digests: ["peer-ca", "client-ca"]
-            .map(|name| unexpired_ca_digests(output.text(name).unwrap_or_default(), clock::now())),
+            .map(|name| unexpired_ca_digests(output.multiline_value(name).unwrap_or_default(), clock::now())),
         keys_due: output.value("link-keys-due").is_some(),
-        stopped: output.values("stopped").map(remote_text::name).collect(),
+        stopped: output.values("stopped").map(remote_text::sanitize_name).collect(),
     }
 }
 
@@ -226,7 +229,7 @@ pub(super) async fn prepare(
         // Before anything that may fail.
         script = preflight.ending(script);
     }
-    script = hosts_file::write(script, topology, server, kept, |script| {
+    script = hosts_file::add_write_steps(script, topology, server, kept, |script| {
         script
             .set("directory", &directory)
             .set("data", format!("/var/lib/etcd/{cluster}"))
@@ -276,15 +279,15 @@ pub(crate) async fn clean_up_server(
     members: LeftoverMemberPolicy,
 ) -> Result<CleanupReport, RunError> {
     let name = topology.cluster_name();
-    let script = hosts_file::with_editor(Script::new("taking the cluster off the server"))
+    let script = hosts_file::with_edit_functions(Script::new("taking the cluster off the server"))
         .set("cluster", name.as_str())
         .set("token", token)
         .set("server", server);
-    let script = hosts_file::with_marks(script, name)
+    let script = hosts_file::with_block_marks(script, name)
         .set("stamp", stamp())
         .set("members", argument(members));
     let script = with_removal(script, name)
-        .line(hosts_file::REMOVE)
+        .line(hosts_file::REMOVE_BLOCK_FUNCTION)
         .include(CLEANUP_SCRIPT);
     Ok(cleanup_report::read(&host.run_checked(&script).await?))
 }
@@ -312,7 +315,7 @@ pub(crate) async fn clusters_on(host: &Host, within: Duration) -> Result<BTreeSe
 mod tests {
     use std::process::Command;
 
-    use crate::host::{ANSWERS, shells};
+    use crate::host::{ANSWERS, test_shells};
 
     /// The member's user has made three links to data of others. A folder's name has a link's name as its first line.
     const SERVER: &str = r#"
@@ -339,7 +342,7 @@ mod tests {
     /// A warning advises the user to delete these folders.
     #[test]
     fn another_users_symlink_is_not_reported_as_moved_aside_data() {
-        for shell in shells() {
+        for shell in test_shells() {
             let folder = tempfile::tempdir().expect("a folder");
             let root = folder.path().canonicalize().expect("it is there");
             let observe = include_str!("observe.sh").replace("/var/lib/etcd", &format!("{}/usual", root.display()));

@@ -14,7 +14,7 @@ use crate::fleet::members::survey::survey_as;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::on_each;
 use crate::host::Script;
-use crate::host::hosts_file::{self, Line};
+use crate::host::hosts_file::{self, BlockEntry};
 
 /// Those of these names that have to stay. The members are asked only if a name is in the cluster's domain, and of no server of `topology`.
 pub(crate) async fn kept(
@@ -46,7 +46,7 @@ pub(super) async fn lines(
     before: &Before,
     within: Duration,
 ) -> BTreeMap<String, Vec<String>> {
-    let script = &hosts_file::with_marks(Script::new("reading the cluster's names"), topology.cluster_name())
+    let script = &hosts_file::with_block_marks(Script::new("reading the cluster's names"), topology.cluster_name())
         .line(hosts_file::REPORT_BLOCK_SCRIPT);
     let told = on_each(connections, &cluster.servers, within, false, |_, host| async move {
         host.run_checked(script).await
@@ -56,27 +56,31 @@ pub(super) async fn lines(
     let names = told
         .values()
         .flatten()
-        .flat_map(Line::all)
-        .map(|line| line.member.to_owned());
+        .flat_map(BlockEntry::parse_all)
+        .map(|line| line.member_host_name.to_owned());
     let names = names.filter(|name| !own.contains_key(name.as_str())).collect();
     let kept = kept(connections, &before.cluster, &before.topology, names).await;
-    let render = |line: Line<'_>| {
-        let address: IpAddr = line.address.parse().ok().filter(|_| kept.contains(line.member))?;
+    let render = |line: BlockEntry<'_>| {
+        let address: IpAddr = line
+            .address
+            .parse()
+            .ok()
+            .filter(|_| kept.contains(line.member_host_name))?;
         let is_plain = |name: &&str| {
             name.bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
         };
         let name = line
-            .name
+            .dns_name
             .filter(is_plain)
             .map(|name| format!(" # {name}"))
             .unwrap_or_default();
-        Some(format!("{address} {}{name}", line.member))
+        Some(format!("{address} {}{name}", line.member_host_name))
     };
     let reached = told
         .iter()
         .filter_map(|(server, told)| Some((server, told.as_ref().ok()?)));
     reached
-        .map(|(server, told)| (server.clone(), Line::all(told).filter_map(render).collect()))
+        .map(|(server, told)| (server.clone(), BlockEntry::parse_all(told).filter_map(render).collect()))
         .collect()
 }

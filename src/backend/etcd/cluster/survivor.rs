@@ -19,7 +19,7 @@ use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{root_file, stamp};
 use crate::fleet::servers::ports;
-use crate::host::{Fragment, Host, Output, PRIVILEGE, Script};
+use crate::host::{Fragment, Host, Output, PRIVILEGE_FUNCTIONS, Script};
 
 /// How long the survivor may take to read its log, and how long until its data is made again: it is read and written once.
 const REMAKE: Duration = Duration::from_secs(1800);
@@ -30,12 +30,12 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a member may take to answer: without a quorum it may not answer at all.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const CATCH_UP: Fragment = Fragment::steps(include_str!("catch_up.sh"), &[PRIVILEGE, ports::SCRIPT]);
-const REMAKE_SCRIPT: Fragment = Fragment::steps(
+const CATCH_UP: Fragment = Fragment::commands(include_str!("catch_up.sh"), &[PRIVILEGE_FUNCTIONS, ports::SCRIPT]);
+const REMAKE_SCRIPT: Fragment = Fragment::commands(
     include_str!("remake.sh"),
-    &[PRIVILEGE, program::SCRIPT, MADE_FOR, RESTORE_DATA],
+    &[PRIVILEGE_FUNCTIONS, program::SCRIPT, MADE_FOR, RESTORE_DATA],
 );
-const SURVIVOR: Fragment = Fragment::steps(include_str!("survivor.sh"), &[CONFIG_VALUE, MADE_FOR]);
+const SURVIVOR: Fragment = Fragment::commands(include_str!("survivor.sh"), &[CONFIG_VALUE, MADE_FOR]);
 
 pub(crate) struct Recovering<'a> {
     pub connections: &'a Connections,
@@ -100,7 +100,7 @@ impl Recovering<'_> {
     /// Begins a script that makes a member's data for the cluster with this token.
     pub(super) fn on_data(&self, title: &str, token: &str) -> Script {
         Script::new(title)
-            .allow(REMAKE)
+            .extend_timeout(REMAKE)
             .set("cluster", &self.before.name)
             .set("token", token)
             .include(program::SCRIPT)

@@ -18,8 +18,8 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::scripts::START;
 use crate::fleet::servers::dialling::{self, Target};
 use crate::fleet::servers::each::{StepError, on_each, root_file};
-use crate::host::hosts_file::{HOSTS_AGE, RESOLVER, hosts_age};
-use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, RunError, Script};
+use crate::host::hosts_file::{REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age};
+use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script};
 
 /// Describes, for errors, the step that makes the member's name its peer URL.
 const RENAMING: &str = "changing the peer URL to the member's name";
@@ -27,8 +27,8 @@ const RENAMING: &str = "changing the peer URL to the member's name";
 const DIALLING: u64 = 5;
 /// The exit status of `start.sh`.
 const NOT_STARTED: i32 = 3;
-const ADOPT: Fragment = Fragment::steps(include_str!("adopt.sh"), &[MOUNTS, PRIVILEGE]);
-const HAND_OVER: Fragment = Fragment::steps(include_str!("hand_over.sh"), &[MOUNTS, PRIVILEGE]);
+const ADOPT: Fragment = Fragment::commands(include_str!("adopt.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+const HAND_OVER: Fragment = Fragment::commands(include_str!("hand_over.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 
 impl MemberApply<'_> {
     /// How far the adoption of this member has come; `None` for a member of this provider's own, and for one that was adopted.
@@ -266,7 +266,7 @@ impl MemberApply<'_> {
                 });
                 let script = Script::new("dialing the member by its name")
                     .set("name", stable)
-                    .line(HOSTS_AGE).include(PRIVILEGE)
+                    .line(REPORT_AGE_SCRIPT).include(PRIVILEGE_FUNCTIONS)
                     .line("without_root 65534 65534 '' 10 getent ahosts \"$name\" | sed -n 's/^\\([^ ]*\\).*/\\1/p' | sort -u | tell_lines address");
                 let script = dialling::append(script, targets.as_slice(), DIALLING, 1);
                 let output = host.run_checked(&script).await?;
@@ -284,11 +284,11 @@ impl MemberApply<'_> {
                         wrong.push(format!("{server} can't connect to the member at {wanted} ({outcome})"));
                     }
                 }
-                Ok((wrong, hosts_age(&output)))
+                Ok((wrong, parse_age(&output)))
             }
         })
         .await;
-        let (mut wrong, mut age) = (Vec::new(), RESOLVER);
+        let (mut wrong, mut age) = (Vec::new(), RESOLVER_CACHE_DELAY);
         for (server, outcome) in looked {
             match outcome {
                 Ok((said, since)) => {
@@ -302,7 +302,7 @@ impl MemberApply<'_> {
         if !wrong.is_empty() {
             return Err(refuse(wrong));
         }
-        let wait = RESOLVER.saturating_sub(age);
+        let wait = RESOLVER_CACHE_DELAY.saturating_sub(age);
         let waited = self.connections.pause(wait).await;
         waited.map_err(|_| MemberApplyError::Stopped { runs: true })
     }
@@ -340,7 +340,7 @@ fn previous_hosts(survey: &Survey) -> Vec<String> {
 mod tests {
     use std::process::Command;
 
-    use crate::host::{ANSWERS, DISK, MOUNTS, PRIVILEGE, shells};
+    use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, test_shells};
 
     /// The previous user is `nobody`. Just before the recursive `chown`, it tries to swap an entry of each folder for a link.
     const SERVER: &str = r#"
@@ -383,15 +383,15 @@ mod tests {
         );
         let script = [
             ANSWERS,
-            DISK,
-            PRIVILEGE.text(),
-            MOUNTS.text(),
+            DISK_SYNC_FUNCTIONS,
+            PRIVILEGE_FUNCTIONS.text(),
+            MOUNT_FUNCTIONS.text(),
             SERVER,
             adopt,
             not_adopted,
         ]
         .concat();
-        for shell in shells() {
+        for shell in test_shells() {
             // The data stays, moves into a folder below, or moves elsewhere.
             for data in ["/var/lib/old", "/var/lib/old/main", "/var/lib/etcd/main"] {
                 let mut command = Command::new("unshare");

@@ -17,7 +17,7 @@ use crate::etcd::release::{Arch, Archive, FETCH, ReleaseError, Sha256Sum, carrie
 use crate::etcd::version::Version;
 use crate::fleet::scripts::BINARIES;
 use crate::host::shell::quote;
-use crate::host::{Host, PRIVILEGE, RunError, Script, Upload, UploadError};
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script, Upload, UploadError};
 use owner::Uploaded;
 
 #[derive(Debug, thiserror::Error)]
@@ -309,17 +309,17 @@ async fn upload(
     directory: &ServerPath,
 ) -> Result<(), BinaryError> {
     let mut files = Vec::new();
-    for (from, name) in local_files(local)? {
-        let sha256 = sha256_of(&from).await?;
-        files.push((from, name, sha256));
+    for (local_path, name) in local_files(local)? {
+        let sha256 = sha256_of(&local_path).await?;
+        files.push((local_path, name, sha256));
     }
     let wanted = member.binary.as_ref().and_then(|binary| binary.sha256.as_ref());
-    if let (Some(wanted), Some((from, _, found))) = (wanted, files.iter().find(|(_, name, _)| *name == "etcd"))
+    if let (Some(wanted), Some((local_path, _, found))) = (wanted, files.iter().find(|(_, name, _)| *name == "etcd"))
         && !wanted.eq_ignore_ascii_case(found)
     {
         return Err(BinaryError::OtherSum {
             server: member.server.clone(),
-            path: from.display().to_string(),
+            path: local_path.display().to_string(),
             actual: found.clone(),
             expected: wanted.clone(),
         });
@@ -329,16 +329,16 @@ async fn upload(
     let names: Vec<&str> = uploads.iter().map(|(name, _)| *name).collect();
     let prepare = Script::new("creating the directory for binaries")
         .set("directory", directory.as_str())
-        .include(PRIVILEGE)
+        .include(PRIVILEGE_FUNCTIONS)
         .line("umask 022; mkdir -p \"$directory\"; only_roots \"$directory\"")
         .include(BINARIES)
         .line(format!("note_uploaded \"$directory\" {}", names.join(" ")));
     host.run_checked(&prepare).await?;
-    for (from, name, sha256) in files {
-        let to = format!("{directory}/{name}");
+    for (local_path, name, sha256) in files {
+        let remote_path = format!("{directory}/{name}");
         host.upload(&Upload {
-            from,
-            to,
+            local_path,
+            remote_path,
             mode: 0o755,
             sha256,
             skip_if_present: true,
@@ -422,7 +422,7 @@ async fn fetch(
     let forget = format!("rm -f {directory}/.archive-sha256 {directory}/.archive-url");
     let script = Script::new("fetching etcd")
         .timeout(within)
-        .include(PRIVILEGE)
+        .include(PRIVILEGE_FUNCTIONS)
         .line(format!("only_roots {}", quote(directory.as_str())))
         .line(if again { forget } else { String::new() })
         .include(FETCH)

@@ -60,11 +60,11 @@ pub(crate) enum MemberApplyError {
     Closed { server: String, closed: String },
     #[error(
         "server {server}: {reset}{}\n\nThen apply again. A new member can instead get a `data_dir` outside that directory. The member was not changed",
-        if *.is_closed { .reset.reopen() } else { String::new() }
+        if *.is_closed { .reset.restore_access_command() } else { String::new() }
     )]
     ResetAtBoot {
         server: String,
-        reset: crate::host::tmpfiles::Reset,
+        reset: crate::host::tmpfiles::LockoutRule,
         is_closed: bool,
     },
     /// The server does not keep the files, or reports them wrongly.

@@ -5,9 +5,12 @@ use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
 use crate::etcd::installation::drop_in_file;
 use crate::etcd::wal::HAS_LOG;
-use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, Script};
+use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script};
 
-const GO_BACK: Fragment = Fragment::steps(include_str!("go_back.sh"), &[MOUNTS, PRIVILEGE, HAS_LOG]);
+const GO_BACK: Fragment = Fragment::commands(
+    include_str!("go_back.sh"),
+    &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, HAS_LOG],
+);
 
 impl MemberApply<'_> {
     /// The file with the owners and modes from before the hand-over. Without it, the member stays with its own service.

@@ -21,13 +21,16 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::scripts::{BINARIES, START};
 use crate::fleet::servers::each::root_file;
 use crate::host::hosts_file::watcher;
-use crate::host::{Fragment, Host, MOUNTS, Output, PRIVILEGE, RunError, Script, remote_text};
+use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, Output, PRIVILEGE_FUNCTIONS, RunError, Script, remote_text};
 
 /// How much longer a process may take to start on one server than on another.
 const LEEWAY: Duration = Duration::from_millis(50);
 /// The longest that founders let the first one start before them.
 const LONGEST_HEAD_START: Duration = Duration::from_secs(1);
-const RESTORE: Fragment = Fragment::steps(include_str!("restore.sh"), &[PRIVILEGE, RESTORE_DATA, HAS_LOG]);
+const RESTORE: Fragment = Fragment::commands(
+    include_str!("restore.sh"),
+    &[PRIVILEGE_FUNCTIONS, RESTORE_DATA, HAS_LOG],
+);
 
 /// The server's desired state, and its differences from the observed state.
 pub(super) struct Plan {
@@ -111,7 +114,7 @@ impl MemberApply<'_> {
         if let Some(closed) = &seen.closed {
             return Err(MemberApplyError::Closed {
                 server: self.member.server.clone(),
-                closed: remote_text::one_line(closed),
+                closed: remote_text::to_single_line(closed),
             });
         }
         binary::is_roots(self.member, self.version, seen)?;
@@ -175,7 +178,7 @@ impl MemberApply<'_> {
 
     /// Has the cluster's names kept in `/etc/hosts`, whatever else writes that file.
     pub(super) fn keeping_names(&self, script: Script) -> Script {
-        watcher::start(script, self.topology, &self.member.server)
+        watcher::add_start_steps(script, self.topology, &self.member.server)
     }
 
     /// Brings new certificates into place in place of those that have ended: etcd reads them at each handshake.
@@ -256,7 +259,7 @@ impl MemberApply<'_> {
             .set("pki", self.layout.pki_dir().as_str())
             .set("unit", self.layout.unit_name())
             .set("is_down", if is_down { "yes" } else { "" })
-            .include(MOUNTS)
+            .include(MOUNT_FUNCTIONS)
             .include(PREPARE)
             .include(PREPARE_DATA);
         // Cut off between the files and the start, the next run knows that it is still to come; and so it does where the server started it
@@ -347,7 +350,7 @@ impl MemberApply<'_> {
         if restores.is_some() || start == StartMode::Join {
             script = script
                 .set("folder", snapshot_folder(self.topology.cluster_name()))
-                .include(MOUNTS)
+                .include(MOUNT_FUNCTIONS)
                 .line("delete_trees \"$folder\"; rmdir /var/lib/etcd-restore 2>/dev/null || true");
         }
         // The ports are the member's own now, and the binary is what it was.
@@ -415,13 +418,13 @@ impl MemberApply<'_> {
                 server: self.member.server.clone(),
                 user: self.layout.user().to_owned(),
                 path: binary::path(self.member, self.version),
-                why: remote_text::one_line(&why),
+                why: remote_text::to_single_line(&why),
             }));
         }
         let refused = |cause: String| MemberApplyError::Configuration {
             server: self.member.server.clone(),
             version: self.version.to_string(),
-            cause: remote_text::one_line(&cause),
+            cause: remote_text::to_single_line(&cause),
         };
         check::refused(output).map_or(Ok(()), |cause| Err(refused(cause)))
     }

@@ -80,11 +80,11 @@ impl Steps for Leave<'_> {
         let script = script
             .set("data", self.layout.data_dir().as_str())
             .include(HAS_LOG)
-            .include(missing_mount::SCRIPT)
+            .include(missing_mount::SHELL_FUNCTIONS)
             .line("has_log \"$data\" || tell_missing_mount \"$data/member\"")
             .line("has_disk_in \"$data\" || :");
         let output = host.run_checked(&script).await?;
-        if let Some(point) = missing_mount::read(&output) {
+        if let Some(point) = missing_mount::parse(&output) {
             return Err(StepError::Unmounted(point));
         }
         let mounted = mounted::read(&output);

@@ -19,7 +19,7 @@ impl MemberApply<'_> {
             .set("own", self.layout.data_dir().as_str())
             .include(HAS_LOG)
             .include(CONFIG_VALUE)
-            .include(missing_mount::SCRIPT)
+            .include(missing_mount::SHELL_FUNCTIONS)
             .line(FIND_MEMBER_DATA_SCRIPT);
         let servers = &self.member.cluster.servers;
         let seen = on_each(self.connections, servers, QUERY_TIMEOUT, false, |_, host| async move {

@@ -19,7 +19,7 @@ use crate::fleet::members::survey::Survey;
 use crate::fleet::scripts::PUT_DATA_ASIDE;
 use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::servers::each::{on_each, stamp};
-use crate::host::hosts_file::{HOSTS_AGE, RESOLVER, hosts_age};
+use crate::host::hosts_file::{REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age};
 use crate::host::{Host, RunError, Script};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,14 +132,14 @@ impl MemberApply<'_> {
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| *name != self.member.server);
         let ages = on_each(self.connections, &others, QUERY_TIMEOUT, false, |_, host| async move {
-            let script = Script::new("checking the age of the hosts file").line(HOSTS_AGE);
+            let script = Script::new("checking the age of the hosts file").line(REPORT_AGE_SCRIPT);
             match timeout(QUERY_TIMEOUT, host.run_checked(&script)).await {
-                Ok(output) => Ok(hosts_age(&output?)),
+                Ok(output) => Ok(parse_age(&output?)),
                 Err(_) => Ok(Duration::ZERO),
             }
         });
         let youngest = ages.await.into_values().map(Result::unwrap_or_default).min();
-        let wait = RESOLVER.saturating_sub(youngest.unwrap_or_default());
+        let wait = RESOLVER_CACHE_DELAY.saturating_sub(youngest.unwrap_or_default());
         self.connections.pause(wait).await
     }
 

@@ -38,12 +38,13 @@ use crate::core::topology::Topology;
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
-use crate::host::{Fragment, MOUNTS, PRIVILEGE};
+use crate::host::{Fragment, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS};
 use model::MemberModel;
 
-const PREPARE: Fragment = Fragment::steps(include_str!("prepare.sh"), &[PRIVILEGE]);
-const PREPARE_DATA: Fragment = Fragment::steps(include_str!("prepare_data.sh"), &[MOUNTS, PRIVILEGE]);
-const RESTART: Fragment = Fragment::steps(include_str!("restart.sh"), &[CONFIG_VALUE]);
+const PREPARE: Fragment = Fragment::commands(include_str!("prepare.sh"), &[PRIVILEGE_FUNCTIONS]);
+const PREPARE_DATA: Fragment =
+    Fragment::commands(include_str!("prepare_data.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+const RESTART: Fragment = Fragment::commands(include_str!("restart.sh"), &[CONFIG_VALUE]);
 
 /// A member with what follows from it.
 pub(crate) struct Decoded {

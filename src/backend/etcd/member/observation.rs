@@ -110,7 +110,7 @@ pub(crate) struct ObservedMemberServer {
     pub closed: Option<String>,
     /// The same for the member's own directories.
     pub other_owner: Option<String>,
-    pub reset_at_boot: Option<tmpfiles::Reset>,
+    pub reset_at_boot: Option<tmpfiles::LockoutRule>,
     /// Whether the binary is a script.
     pub script: bool,
     pub configuration: Option<String>,
@@ -132,8 +132,8 @@ impl Process {
     pub(crate) fn from_output(output: &Output) -> Option<Self> {
         let unit = ServiceState::main_unit(output);
         Some(Self {
-            pid: unit.process()?.to_owned(),
-            restarts: unit.restarts()?,
+            pid: unit.main_pid()?.to_owned(),
+            restarts: unit.restart_count()?,
         })
     }
 }
@@ -239,7 +239,7 @@ impl ObservedSnapshotSchedule {
             timer_fault: timer_fault(ServiceState::snapshot_timer(output)),
             directory: output.value("snapshots") == Some("there"),
             unmounted: (output.value("snapshots.unmounted").filter(|point| !point.is_empty()))
-                .map(remote_text::one_line),
+                .map(remote_text::to_single_line),
             wrong,
         }
     }
@@ -255,7 +255,7 @@ fn timer_fault(timer: ServiceState<'_>) -> Option<Kind> {
 
 /// Whether the member's process was started a moment ago.
 fn young(output: &Output) -> bool {
-    let started = ServiceState::main_unit(output).started_at();
+    let started = ServiceState::main_unit(output).started_seconds_after_boot();
     let now = output.value("uptime").and_then(|text| text.parse::<f64>().ok());
     started.zip(now).is_some_and(|(started, now)| now - started < YOUNG)
 }
@@ -273,7 +273,7 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         ServiceState::main_unit(output),
         ServiceState::pre_adoption_service(output),
     );
-    let service = if own.runs() {
+    let service = if own.is_running() {
         MemberServiceState::Running
     } else if own.has_failed() {
         MemberServiceState::Failed
@@ -294,13 +294,13 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
                 member_id: wal::member_id_from_hex(head)?,
             })
         }),
-        unmounted: missing_mount::read(output),
+        unmounted: missing_mount::parse(output),
         disk_inside: mounted::disk_inside(output),
         object: output.value("object").and_then(TerraformObjectId::parse),
         data: match output.value("data") {
             Some("member") => DataDirState::MemberData,
             Some("other") => DataDirState::ForeignFiles,
-            Some("deleted") if service == MemberServiceState::Running && missing_mount::read(output).is_none() => {
+            Some("deleted") if service == MemberServiceState::Running && missing_mount::parse(output).is_none() => {
                 DataDirState::WalDeleted
             }
             _ => DataDirState::Empty,
@@ -323,7 +323,7 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
             data_dir: text("former-data").filter(|folder| former.is_loaded() && !folder.is_empty()),
         },
         foreign_service: former.is_loaded().then(|| ForeignService {
-            runs: former.process().is_some(),
+            runs: former.main_pid().is_some(),
         }),
         resting: output.value("resting").is_some(),
         left_running: output.value("object").is_some_and(was_left_running),
@@ -352,10 +352,10 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         other_place: output.value("binary-other-place").is_some(),
         closed: text("closed"),
         other_owner: text("other-owner"),
-        reset_at_boot: tmpfiles::Reset::read(output),
+        reset_at_boot: tmpfiles::LockoutRule::parse(output),
         script: output.value("binary-script").is_some(),
         loose: text("binary-loose").filter(|loose| !loose.is_empty()),
-        configuration: output.text("config").map(str::to_owned),
+        configuration: output.multiline_value("config").map(str::to_owned),
         certificates: certificates::read(output),
         lent: Lent::from_output(output),
     };

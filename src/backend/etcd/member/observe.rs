@@ -14,17 +14,20 @@ use crate::etcd::{command, program};
 use crate::fleet::members::certificates;
 use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, TOKEN};
 use crate::fleet::servers::ports;
-use crate::host::{Fragment, Host, MOUNTS, PACKAGED, PLACES, PRIVILEGE, RunError, Script, missing_mount, tmpfiles};
+use crate::host::{
+    ETCD_PACKAGE_CHECK_FUNCTION, Fragment, Host, MOUNT_FUNCTIONS, PATH_CHECK_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError,
+    Script, missing_mount, tmpfiles,
+};
 
-const OBSERVE: Fragment = Fragment::steps(
+const OBSERVE: Fragment = Fragment::commands(
     include_str!("observe.sh"),
     &[
-        missing_mount::SCRIPT,
-        MOUNTS,
-        tmpfiles::SCRIPT,
-        PACKAGED,
-        PLACES,
-        PRIVILEGE,
+        missing_mount::SHELL_FUNCTIONS,
+        MOUNT_FUNCTIONS,
+        tmpfiles::REPORT_RULE_FUNCTION,
+        ETCD_PACKAGE_CHECK_FUNCTION,
+        PATH_CHECK_FUNCTIONS,
+        PRIVILEGE_FUNCTIONS,
         command::SCRIPT,
         CONFIG_VALUE,
         program::SCRIPT,

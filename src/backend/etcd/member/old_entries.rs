@@ -7,9 +7,9 @@ use super::observation::ObservedMemberServer;
 use super::parts::unit::guard_file;
 use crate::etcd::version::{Minor, Version};
 use crate::fleet::servers::each::root_file;
-use crate::host::{Fragment, Host, PRIVILEGE, Script};
+use crate::host::{Fragment, Host, PRIVILEGE_FUNCTIONS, Script};
 
-const OLD_ENTRIES: Fragment = Fragment::steps(include_str!("old_entries.sh"), &[PRIVILEGE]);
+const OLD_ENTRIES: Fragment = Fragment::commands(include_str!("old_entries.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 impl MemberApply<'_> {
     /// Whether the member's log holds entries that the wanted version of etcd can't read: 3.7 knows nothing of the

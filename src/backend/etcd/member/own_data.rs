@@ -13,7 +13,7 @@ use crate::etcd::metrics::active_peers;
 use crate::etcd::restoring;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::each::root_file;
-use crate::host::{Host, MOUNTS, Script};
+use crate::host::{Host, MOUNT_FUNCTIONS, Script};
 
 /// How long the member's previous machine may take to answer. It is usually gone.
 const PREVIOUS: Duration = Duration::from_secs(10);
@@ -96,7 +96,7 @@ impl MemberApply<'_> {
             .set("directory", layout.etc_dir().as_str())
             .set("pki", layout.pki_dir().as_str())
             .set("unit", layout.unit_name())
-            .include(MOUNTS)
+            .include(MOUNT_FUNCTIONS)
             .include(PREPARE)
             .set("is_down", "")
             .include(PREPARE_DATA);

@@ -64,7 +64,7 @@ impl MemberApply<'_> {
     pub(crate) async fn run(&mut self) -> Result<Up, MemberApplyError> {
         let host = self.connect().await?;
         self.deadline += Box::pin(self.upload_ahead(&host)).await?;
-        let host = host.until(self.deadline);
+        let host = host.with_deadline(self.deadline);
         self.borrow_certificate(&host).await?;
         self.reconcile(&host).await
     }

@@ -17,9 +17,13 @@ fn script(title: &str, cluster: &ClusterModel) -> Script {
 pub(crate) async fn observe_before_reboot(host: &Host, cluster: &ClusterModel) -> Result<MachineRebootInfo, RunError> {
     let script = script("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
     let output = host.run_checked(&script).await?;
-    let other_workloads: BTreeSet<String> = output.values("shares").take(20).map(remote_text::one_line).collect();
+    let other_workloads: BTreeSet<String> = output
+        .values("shares")
+        .take(20)
+        .map(remote_text::to_single_line)
+        .collect();
     Ok(MachineRebootInfo {
-        boot_id: remote_text::name(output.value("boot").unwrap_or_default()),
+        boot_id: remote_text::sanitize_name(output.value("boot").unwrap_or_default()),
         other_workloads,
         member_starts_at_boot: output.value("not-enabled").is_none(),
         has_data_in_memory: output.value("in-memory").is_some(),

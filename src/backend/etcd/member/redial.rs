@@ -6,13 +6,13 @@ use super::apply_context::MemberApply;
 use super::errors::MemberApplyError;
 use super::moved::dialled;
 use crate::core::topology::Endpoint;
-use crate::host::hosts_file::{DNS_LOOKUP_FUNCTIONS, HOSTS_AGE, RESOLVER, hosts_age};
+use crate::host::hosts_file::{DNS_LOOKUP_FUNCTIONS, REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age};
 use crate::host::{Fragment, Host, Script};
 
 /// How long the new connections may take, in tenths of a second: etcd tries again each 100 ms, and a connection with TLS takes a few
 /// round trips.
 const PATIENCE: u32 = 100;
-const REDIAL: Fragment = Fragment::steps(include_str!("redial.sh"), &[DNS_LOOKUP_FUNCTIONS]);
+const REDIAL: Fragment = Fragment::commands(include_str!("redial.sh"), &[DNS_LOOKUP_FUNCTIONS]);
 
 impl MemberApply<'_> {
     /// Closes connections to addresses that are no longer those of peers, and sees that the peers that moved are dialled where they are now. Returns
@@ -21,10 +21,10 @@ impl MemberApply<'_> {
     /// # Errors
     /// If the script can't run, or Terraform asks to stop.
     pub(super) async fn redial(&self, host: &Host) -> Result<Vec<String>, MemberApplyError> {
-        let look = Script::new("checking the age of the hosts file").line(HOSTS_AGE);
-        let age = hosts_age(&host.run_checked(&look).await?);
+        let look = Script::new("checking the age of the hosts file").line(REPORT_AGE_SCRIPT);
+        let age = parse_age(&host.run_checked(&look).await?);
         // Until etcd reads the new file, it would connect to the old address again.
-        let wait = RESOLVER.saturating_sub(age);
+        let wait = RESOLVER_CACHE_DELAY.saturating_sub(age);
         if self.connections.pause(wait).await.is_err() {
             return Err(MemberApplyError::Stopped { runs: true });
         }

@@ -3,7 +3,7 @@
 use crate::etcd::config::CONFIG_VALUE;
 use crate::host::{Fragment, Host, Script};
 
-const TRANSFER: Fragment = Fragment::steps(include_str!("transfer.sh"), &[CONFIG_VALUE]);
+const TRANSFER: Fragment = Fragment::commands(include_str!("transfer.sh"), &[CONFIG_VALUE]);
 
 /// The bytes that have arrived, if a transfer is running.
 pub(crate) async fn arrived(host: &Host, cluster: &str) -> Option<u64> {

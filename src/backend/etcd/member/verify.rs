@@ -29,13 +29,13 @@ use crate::fleet::members::observe_service;
 use crate::fleet::scripts::AWAIT_START;
 use crate::fleet::servers::each::{on_each, root_file};
 use crate::fleet::servers::round_trips;
-use crate::host::{ClockOffset, Fragment, Host, Output, PRIVILEGE, Script};
+use crate::host::{ClockOffset, Fragment, Host, Output, PRIVILEGE_FUNCTIONS, Script};
 
 /// How long one look at the member's health may take: it does not answer before it has a quorum.
 const HEALTH: Duration = Duration::from_secs(5);
 /// How long a server may take to say whether its founder has started: ten seconds of it to wait for that. One that is cut off says nothing.
 const STARTS: Duration = Duration::from_secs(15);
-const STARTED: Fragment = Fragment::steps(include_str!("started.sh"), &[CONFIG_VALUE, HAS_LOG, AWAIT_START]);
+const STARTED: Fragment = Fragment::commands(include_str!("started.sh"), &[CONFIG_VALUE, HAS_LOG, AWAIT_START]);
 
 #[derive(Default)]
 pub(crate) struct Verified {
@@ -248,7 +248,7 @@ impl MemberApply<'_> {
             .set("etc", self.layout.etc_dir().as_str())
             .set("token", token)
             .line("if [ \"$(cat \"$etc/token\" 2>/dev/null)\" != \"$token\" ]; then exit 0; fi")
-            .include(PRIVILEGE)
+            .include(PRIVILEGE_FUNCTIONS)
             .write_file(&root_file(self.layout.bootstrapped_marker().to_string(), token))
             .line("tell marked yes");
         let mut asked = self.member.cluster.servers.clone();

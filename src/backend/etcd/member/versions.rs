@@ -15,12 +15,12 @@ use crate::etcd::program;
 use crate::etcd::version::{Minor, Version};
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::survey::QUERY_TIMEOUT;
-use crate::host::{Fragment, Host, PRIVILEGE, RunError, Script};
+use crate::host::{Fragment, Host, PRIVILEGE_FUNCTIONS, RunError, Script};
 
 /// How long a script may read a member's data.
 const READING: Duration = Duration::from_secs(600);
-const NEWER_DATA: Fragment = Fragment::steps(include_str!("newer_data.sh"), &[PRIVILEGE]);
-const OLD_API: Fragment = Fragment::steps(include_str!("old_api.sh"), &[PRIVILEGE]);
+const NEWER_DATA: Fragment = Fragment::commands(include_str!("newer_data.sh"), &[PRIVILEGE_FUNCTIONS]);
+const OLD_API: Fragment = Fragment::commands(include_str!("old_api.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// One member on its server.
 pub(crate) struct Examined<'a> {
@@ -54,7 +54,7 @@ impl Examined<'_> {
             .timeout(READING)
             .set("user", self.layout.user())
             .set("data", self.layout.data_dir().as_str())
-            .include(PRIVILEGE)
+            .include(PRIVILEGE_FUNCTIONS)
     }
 
     /// Asks all members. `from`: the minor version that this one has, if it is to go back from that.

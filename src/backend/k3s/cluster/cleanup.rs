@@ -20,13 +20,13 @@ use crate::fleet::scripts::TOKEN;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each, stamp, with_causes};
 use crate::fleet::servers::{cleanup_report, server_location};
-use crate::host::{Fragment, MOUNTS, Script, ServiceState, missing_mount};
+use crate::host::{Fragment, MOUNT_FUNCTIONS, Script, ServiceState, missing_mount};
 
-const CLEANUP_SCRIPT: Fragment = Fragment::steps(
+const CLEANUP_SCRIPT: Fragment = Fragment::commands(
     include_str!("clear.sh"),
     &[
-        missing_mount::SCRIPT,
-        MOUNTS,
+        missing_mount::SHELL_FUNCTIONS,
+        MOUNT_FUNCTIONS,
         HAS_LOG,
         TOKEN,
         REMOVE,

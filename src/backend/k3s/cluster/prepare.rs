@@ -5,7 +5,7 @@ use crate::backend::k3s::{directory, unit};
 use crate::core::topology::translation::nft_table_name;
 use crate::core::topology::{ClusterName, ServerName};
 use crate::fleet::servers::each::root_file;
-use crate::host::{Host, PRIVILEGE, RunError, Script};
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script};
 
 /// The parts that not every server gets.
 pub(super) struct Parts {
@@ -23,7 +23,7 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, parts:
     let etc = directory(&cluster.name);
     let mut script = Script::new("putting addresses into place")
         .set("etc", &etc)
-        .include(PRIVILEGE)
+        .include(PRIVILEGE_FUNCTIONS)
         .line("umask 022; mkdir -p \"$etc\"; only_roots \"$etc\"")
         .write_file(&root_file(format!("{etc}/id"), cluster.id()))
         // Records which of the cluster's servers this machine is.

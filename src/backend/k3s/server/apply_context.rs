@@ -25,7 +25,7 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::members::turn::TurnError;
 use crate::fleet::servers::clock::FarOff;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
-use crate::host::{Host, Secret, by_hand};
+use crate::host::{Host, Secret, manual_commands};
 
 pub(crate) struct K3sServerApply<'a> {
     pub connections: &'a Connections,
@@ -131,7 +131,7 @@ impl K3sServerApply<'_> {
     pub(super) async fn own_host(&self) -> Result<Host, K3sApplyError> {
         match self.host(&self.server.server).await {
             Err(K3sApplyError::Connections(error)) => Err(K3sApplyError::Unreached(error)),
-            reached => Ok(reached?.until(self.deadline)),
+            reached => Ok(reached?.with_deadline(self.deadline)),
         }
     }
 
@@ -249,7 +249,7 @@ fn reason(refusal: &MemberRefusal, down: &[Down]) -> String {
             "the cluster has no quorum: no server that responds has an etcd leader. Bring back {names} first. Then apply again.\n\nThe cluster may also be \
              down because of a setting that this apply corrects. In that case, run `{}` on this server before you apply: a stopped k3s keeps its data, and \
              the apply starts it with the new settings",
-            by_hand::stop("k3s")
+            manual_commands::stop("k3s")
         ),
         MemberRefusal::NoClusterToJoin => format!(
             "no server that responds has an etcd leader, so there is no cluster to join. Bring back {names} first, and apply again"

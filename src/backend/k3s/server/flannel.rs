@@ -6,7 +6,7 @@ use crate::host::{FileSpec, Fragment, Output, Script};
 
 /// The interface is known only on the server, so it is not among the options that a plan renders.
 const FILE: &str = "/etc/rancher/k3s/config.yaml.d/52-etcd-k3s-flannel.yaml";
-const OBSERVE_INTERFACES_SCRIPT: Fragment = Fragment::steps(include_str!("flannel.sh"), &[]);
+const OBSERVE_INTERFACES_SCRIPT: Fragment = Fragment::commands(include_str!("flannel.sh"), &[]);
 
 pub(super) fn add_observe_steps(script: Script, server: &K3sServerModel) -> Script {
     let place = server.cluster.servers.get(&server.server);

@@ -18,15 +18,17 @@ use crate::etcd::wal;
 use crate::etcd::wal::{HAS_LOG, REPORT_WAL_HEAD_FUNCTION};
 use crate::fleet::scripts::AWAIT_START;
 use crate::fleet::servers::each::stamp;
-use crate::host::{FileSpec, Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, ServiceState};
+use crate::host::{
+    FileSpec, Fragment, Host, Output, PATH_CHECK_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, Secret, ServiceState,
+};
 
 pub(super) const RESOLVE_BINARY_PATH_FUNCTION: Fragment =
-    Fragment::functions(include_str!("place.sh"), &[PLACES, INSTALLED]);
-const OBSERVE_SCRIPT: Fragment = Fragment::steps(
+    Fragment::functions(include_str!("place.sh"), &[PATH_CHECK_FUNCTIONS, INSTALLED]);
+const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("look.sh"),
     &[
         AWAIT_START,
-        PRIVILEGE,
+        PRIVILEGE_FUNCTIONS,
         REPORT_WAL_HEAD_FUNCTION,
         PROBES,
         PROGRAM,
@@ -34,8 +36,8 @@ const OBSERVE_SCRIPT: Fragment = Fragment::steps(
         TRUST,
     ],
 );
-const MOVE_OLD_CAS_ASIDE_SCRIPT: Fragment = Fragment::steps(include_str!("old_authorities.sh"), &[HAS_LOG]);
-const STOP_JOINING: Fragment = Fragment::steps(include_str!("stop_joining.sh"), &[HAS_LOG]);
+const MOVE_OLD_CAS_ASIDE_SCRIPT: Fragment = Fragment::commands(include_str!("old_authorities.sh"), &[HAS_LOG]);
+const STOP_JOINING: Fragment = Fragment::commands(include_str!("stop_joining.sh"), &[HAS_LOG]);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Installed {
@@ -82,12 +84,12 @@ pub(crate) struct Installed {
 
 impl Installed {
     pub(crate) fn service(&self) -> ServiceState<'_> {
-        ServiceState::named(self.active.as_deref())
+        ServiceState::from_active_state(self.active.as_deref())
     }
 
     /// Whether k3s runs, or is being started.
     pub(crate) fn runs(&self) -> bool {
-        self.service().is_up() || self.service().is_starting()
+        self.service().is_active_or_reloading() || self.service().is_starting()
     }
 
     pub(crate) fn is_nothing(&self) -> bool {
@@ -145,14 +147,17 @@ pub(crate) async fn observe_installation(
 }
 
 fn installed(output: &Output) -> Installed {
-    let text = |key| output.text(key).map(str::to_owned);
+    let text = |key| output.multiline_value(key).map(str::to_owned);
     let certificates = [
-        ("peers", output.text("certificate-peer")),
-        ("clients", output.text("certificate-server")),
-        ("k3s itself", output.text("certificate-client")),
+        ("peers", output.multiline_value("certificate-peer")),
+        ("clients", output.multiline_value("certificate-server")),
+        ("k3s itself", output.multiline_value("certificate-client")),
     ];
     let service = ServiceState::main_unit(output);
-    let of_kubernetes = [output.text("certificate-api"), output.text("certificate-admin")];
+    let of_kubernetes = [
+        output.multiline_value("certificate-api"),
+        output.multiline_value("certificate-admin"),
+    ];
     let all = certificates.iter().map(|(_, pem)| *pem).chain(of_kubernetes);
     let ends = all.filter_map(|pem| Some(parse(pem?).ok()?.not_after.unix_timestamp()));
     let restarted_with = output.value("restarted-with").and_then(|time| time.parse().ok());
@@ -171,7 +176,7 @@ fn installed(output: &Output) -> Installed {
             .value("loose")
             .filter(|loose| !loose.is_empty())
             .map(str::to_owned),
-        active: service.name().map(str::to_owned),
+        active: service.active_state().map(str::to_owned),
         ends_again: service.is_starting() && service.was_restarted_often(),
         object: output.value("object").and_then(TerraformObjectId::parse),
         pending: output.value("pending").is_some(),
@@ -188,14 +193,14 @@ fn installed(output: &Output) -> Installed {
 /// Whether k3s failed, or systemd starts it again and again. `output` has `ActiveState` and `NRestarts`.
 pub(crate) fn has_failed(output: &Output) -> bool {
     let service = ServiceState::main_unit(output);
-    service.has_failed() || (!service.is_active() && service.restarts().is_some_and(|count| count >= 4))
+    service.has_failed() || (!service.is_active() && service.restart_count().is_some_and(|count| count >= 4))
 }
 
 /// Has the next apply restart k3s, whatever becomes of this one.
 pub(super) fn to_be_restarted(cluster: &str) -> Script {
     Script::new("noting that k3s has to be restarted")
         .set("etc", directory(cluster))
-        .include(PRIVILEGE)
+        .include(PRIVILEGE_FUNCTIONS)
         .line("only_roots \"$etc\"; if [ -d \"$etc\" ]; then write_text \"$etc/restart-pending\" ''; fi")
 }
 
@@ -226,7 +231,7 @@ pub(super) fn stop_joining(cluster: &str) -> Script {
 pub(super) fn guard(cluster: &str) -> Script {
     let etc = directory(cluster);
     Script::new("writing what starts k3s")
-        .include(PRIVILEGE)
+        .include(PRIVILEGE_FUNCTIONS)
         .set("etc", &etc)
         .line("only_roots \"$etc\"")
         .write_file(&FileSpec::owned_by_root(
@@ -257,10 +262,10 @@ pub(super) fn start(
     let cluster = &server.cluster.name;
     let etc = directory(cluster);
     let mut script = Script::new("starting k3s")
-        .allow(Duration::from_secs(180))
+        .extend_timeout(Duration::from_secs(180))
         .set("etc", &etc)
         .set("binary", binary)
-        .include(PRIVILEGE)
+        .include(PRIVILEGE_FUNCTIONS)
         .line("umask 022; mkdir -p \"$etc\" /etc/rancher/k3s/config.yaml.d; umask 077")
         .line("only_roots \"$etc\"; only_roots /etc/rancher/k3s/config.yaml.d")
         // Until it runs with these files.
@@ -338,5 +343,9 @@ pub(super) fn start(
 /// The administrator's kubeconfig. `None` if k3s has not run.
 pub(crate) async fn kubeconfig(host: &Host) -> Result<Option<String>, RunError> {
     let script = Script::new("reading the kubeconfig").line("tell_file kubeconfig /etc/rancher/k3s/k3s.yaml");
-    Ok(host.run_checked(&script).await?.text("kubeconfig").map(str::to_owned))
+    Ok(host
+        .run_checked(&script)
+        .await?
+        .multiline_value("kubeconfig")
+        .map(str::to_owned))
 }

@@ -20,7 +20,7 @@ use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::stamp;
 use crate::fleet::servers::mounted;
-use crate::host::{Host, MOUNTS, RunError, Script};
+use crate::host::{Host, MOUNT_FUNCTIONS, RunError, Script};
 
 pub(crate) struct Leave<'a> {
     pub connections: &'a Connections,
@@ -78,7 +78,7 @@ impl Steps for Leave<'_> {
         }
         let script = Script::new("looking for mounts in the data")
             .set("db", format!("{DATA}/server/db"))
-            .include(MOUNTS)
+            .include(MOUNT_FUNCTIONS)
             .line("has_disk_in \"$db\" || :");
         let disk = match must_rename {
             true => host.run_checked(&script).await.ok(),

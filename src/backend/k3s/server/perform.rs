@@ -76,7 +76,7 @@ impl K3sServerApply<'_> {
         self.deadline += upload_ahead(&host, self.server)
             .await
             .inspect_err(|_| fetching.finish(true))?;
-        let host = host.until(self.deadline);
+        let host = host.with_deadline(self.deadline);
         let backend = Reached {
             fetching,
             up: self,

@@ -7,9 +7,9 @@ use super::install::{Installed, RESOLVE_BINARY_PATH_FUNCTION, observe_installati
 use super::model::{Install, K3sServerModel, installed_at};
 use super::release;
 use crate::host::shell::quote;
-use crate::host::{DOWNLOAD, Fragment, Host, RunError, Script, Upload};
+use crate::host::{DOWNLOAD_FUNCTION, Fragment, Host, RunError, Script, Upload};
 
-const FETCH_SCRIPT: Fragment = Fragment::functions(include_str!("fetch.sh"), &[DOWNLOAD]);
+const FETCH_SCRIPT: Fragment = Fragment::functions(include_str!("fetch.sh"), &[DOWNLOAD_FUNCTION]);
 
 /// The program that a server is to run.
 #[derive(Clone)]
@@ -73,8 +73,8 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
             check_checksum(install, local, Some(&sum)).map_err(&failed)?;
             let to = installed_at(&sum);
             let upload = Upload {
-                from: local.into(),
-                to: make_place(host, &to).await?,
+                local_path: local.into(),
+                remote_path: make_place(host, &to).await?,
                 mode: 0o755,
                 sha256: sum,
                 skip_if_present: true,

@@ -15,7 +15,7 @@ use crate::fleet::members::list_changes::{Unlisted, until_listed};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::servers::each::{on_each, root_file, stamp};
-use crate::host::{Host, PRIVILEGE, Script, Secret, ServiceState};
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, Secret, ServiceState};
 
 const AGAIN: Duration = Duration::from_secs(1);
 
@@ -75,7 +75,7 @@ impl<'a> K3sServerApply<'a> {
         let done = Script::new("noting that k3s runs")
             .set("etc", &etc)
             .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
-            .include(PRIVILEGE)
+            .include(PRIVILEGE_FUNCTIONS)
             .write_file(&root_file(format!("{etc}/founded"), self.server.cluster.id()));
         let settle = if self.server.has_agent() { "10" } else { "0" };
         loop {

@@ -19,7 +19,7 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::leaving::try_to_hand_over;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_as};
 use crate::fleet::members::turn::take_lock;
-use crate::plugin::block::Progress;
+use crate::plugin::block::ProgressReporter;
 use crate::plugin::diagnostics::Diagnostic;
 
 use super::Invocation;
@@ -33,7 +33,7 @@ pub(in crate::blocks::action) struct Members<'a> {
     pub etcd_client: EtcdClient<'a>,
     pub session: Arc<Session>,
     pub limits: CallLimits,
-    pub progress: &'a Progress,
+    pub progress: &'a ProgressReporter,
 }
 
 #[async_trait]

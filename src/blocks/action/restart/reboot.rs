@@ -74,7 +74,7 @@ impl Reboots<'_> {
             let detail = format!("Server {name} was not rebooted: {refusal}.");
             self.invocation
                 .trouble("was not rebooted completely", detail)
-                .coded(Some((&refusal).into()))
+                .with_default_code(Some((&refusal).into()))
         };
         let others = self.invocation.topology.servers().values();
         let others = others.filter(|other| other.name.as_str() != name && answering.contains(other.name.as_str()));
@@ -110,6 +110,6 @@ impl Reboots<'_> {
         );
         self.invocation
             .trouble("was not rebooted completely", detail)
-            .coded(Some(Code::ActionRebootFailed.into()))
+            .with_default_code(Some(Code::ActionRebootFailed.into()))
     }
 }

@@ -19,7 +19,7 @@ use crate::config::model::flows::{LINK, PEER, between};
 use crate::config::model::mocked::without_mocked_ports;
 use crate::config::schema::timeouts;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Context, DataResponse, DataSource};
+use crate::plugin::block::{Context, DataSource, DataSourceResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
@@ -57,7 +57,7 @@ impl DataSource for ClusterStatus {
         diagnostics
     }
 
-    async fn read(&self, _context: &Context, config: Value) -> DataResponse {
+    async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology_in(&config, STATUS.cluster(), &mut diagnostics);
         let cluster = from_value::<ClusterModel>(config.get(STATUS.cluster()));
@@ -91,12 +91,12 @@ impl DataSource for ClusterStatus {
         let flows = servers.and_then(|servers| between(servers, &[PEER, LINK]).ok());
         let mut state = report::report(config, &topology, &looks, &measured);
         state.set(STATUS.peer_flows(), flows);
-        DataResponse { state, diagnostics }
+        DataSourceResponse { state, diagnostics }
     }
 }
 
-fn failed(config: Value, diagnostics: Diagnostics) -> DataResponse {
-    DataResponse {
+fn failed(config: Value, diagnostics: Diagnostics) -> DataSourceResponse {
+    DataSourceResponse {
         state: config,
         diagnostics,
     }

@@ -23,7 +23,7 @@ use crate::etcd::certificates::parse;
 use crate::etcd::layout::unit_name;
 use crate::fleet::links;
 use crate::fleet::members::etcd_client::servers_by_member_id;
-use crate::host::by_hand;
+use crate::host::manual_commands;
 use crate::plugin::declare::object;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
@@ -233,7 +233,7 @@ impl<'a> ObservedCluster<'a> {
             outbound_only: server.is_some_and(|server| server.outbound_only),
             unreachable_reason: look.unreached.clone(),
             inactive_service_state: Some(look.server.service.clone()).filter(|_| look.unreached.is_none() && !active),
-            log_command: by_hand::log(&unit_name(self.topology.cluster_name())),
+            log_command: manual_commands::show_log(&unit_name(self.topology.cluster_name())),
             stop_command: Distribution::Etcd.stop(self.topology.cluster_name().as_str()),
             unhealthy_reason,
             writes_are_stalled: look.writes_stall,

@@ -21,7 +21,7 @@ attributes! {
     /// The data source.
     pub(super) struct Status as STATUS {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
-        cluster: ClusterModel [required, nested(inputs_with_ca_attributes(vec![AUTHORITY.certificate().as_input()]))],
+        cluster: ClusterModel [required, nested(inputs_with_ca_attributes(vec![AUTHORITY.certificate().as_optional_input()]))],
         /// How long each server and its member may take to respond, from `1s` to `7d`. All servers are queried in parallel. Default: `10s`.
         timeout: String [check(timeouts::check)],
         /// Whether to show values that change with use: `raft_index`, `raft_applied_index`, `db_size`, `db_size_in_use`, and connections from non-members
@@ -61,7 +61,7 @@ attributes! {
         diagram_svg: String [computed],
         /// The status of each server and its member, by the server's name.
         members: BTreeMap<String, MemberStatus> [computed],
-        relays: BTreeMap<String, Vec<String>> [like(CLUSTER.links().attribute())],
+        relays: BTreeMap<String, Vec<String>> [with_schema_of(CLUSTER.links().attribute())],
         /// The status of the connection between each pair of members, one entry for each direction.
         links: Vec<PairStatus> [computed],
     }

@@ -79,7 +79,7 @@ fn status(number: &str, clock: &str) -> Value {
 fn an_invalid_number_is_null_only_for_its_member() {
     for nonsense in ["NaN", "+Inf", "-1", "1e300"] {
         let state = status(nonsense, "NaN");
-        let number = |server: &str, name: &str| state.at(&["members", server, name]).clone();
+        let number = |server: &str, name: &str| state.at_path(&["members", server, name]).clone();
         for name in ["wal_fsync_ms", "quota", "leader_changes"] {
             assert!(number("a1", name).is_null(), "{nonsense}: {name}");
             assert!(!number("b1", name).is_null(), "{nonsense}: {name}");
@@ -105,9 +105,9 @@ fn an_unasked_member_is_null_and_not_unhealthy() {
     });
     let state = report::report(Value::object([]), &topology(), &looks.into(), &BTreeMap::new());
     assert!(state.get("has_quorum").is_null() && state.get("healthy").is_null());
-    assert!(state.at(&["members", "b1", "healthy"]).is_null());
+    assert!(state.at_path(&["members", "b1", "healthy"]).is_null());
     assert_eq!(
-        state.at(&["members", "a1", "healthy"]).as_bool(),
+        state.at_path(&["members", "a1", "healthy"]).as_bool(),
         Some(false),
         "it was asked"
     );
@@ -176,7 +176,7 @@ fn the_first_member_does_not_speak_for_the_others() {
     assert_eq!(state.get("voters"), &Value::from(3_i64));
     assert_eq!(state.get("healthy_voters"), &Value::from(2_i64));
     assert_eq!(state.get("leader").as_str(), Some("b1"));
-    let error = state.at(&["members", "a1", "error"]).as_str();
+    let error = state.at_path(&["members", "a1", "error"]).as_str();
     assert_eq!(error, Some("it has a separate quorum (split brain)"));
 }
 
@@ -196,7 +196,7 @@ fn an_outdated_member_list_is_no_split_brain() {
     // a1 catches up after c1 joined. Then c1 was removed between the two questions.
     for answers in [[(3, 2), (3, 3), (3, 3)], [(3, 2), (3, 2), (0, 2)]] {
         let state = of_three(answers);
-        assert_eq!(state.at(&["members", "a1", "error"]), &Value::Null, "{answers:?}");
+        assert_eq!(state.at_path(&["members", "a1", "error"]), &Value::Null, "{answers:?}");
     }
 }
 
@@ -205,7 +205,7 @@ fn without_a_quorum_each_member_has_its_own_error() {
     let state = of_three([(0, 2); 3]);
     assert_eq!(state.get("voters"), &Value::from(2_i64), "by a member's own list");
     assert_eq!(state.get("has_quorum").as_bool(), Some(false));
-    let error = state.at(&["members", "b1", "error"]).as_str();
+    let error = state.at_path(&["members", "b1", "error"]).as_str();
     assert_eq!(error, Some("it has no leader"));
 }
 

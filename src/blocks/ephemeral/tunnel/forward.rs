@@ -181,7 +181,7 @@ impl Forward {
             addresses.push(place.private_address);
         }
         for address in addresses {
-            if let Ok(tunnel) = host.tcp(&address.to_string(), place.client_port).await {
+            if let Ok(tunnel) = host.open_tunnel(&address.to_string(), place.client_port).await {
                 return Some(tunnel);
             }
         }

@@ -18,7 +18,7 @@ use crate::config::model::mocked::without_mocked_ports;
 use crate::config::schema::cluster::inputs_for_client_blocks;
 use crate::config::schema::timeouts;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Context, Deferral, Ephemeral, Opened};
+use crate::plugin::block::{Context, Deferral, EphemeralResource, OpenResponse};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -68,7 +68,7 @@ impl Tunnel {
         }
     }
 
-    async fn start(&self, context: &Context, mut config: Value) -> Result<Opened, Diagnostics> {
+    async fn start(&self, context: &Context, mut config: Value) -> Result<OpenResponse, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
         let at = TUNNEL.cluster().to_path();
         let trouble = |summary: &str, detail: String| Diagnostic::error(summary, detail).at(TUNNEL.cluster());
@@ -121,11 +121,11 @@ impl Tunnel {
         config.set(TUNNEL.address(), address);
         config.set(TUNNEL.server_name(), tls.is_some().then_some("localhost"));
         config.set(TUNNEL.ca_pem(), tls);
-        Ok(Opened {
+        Ok(OpenResponse {
             result: config,
             private: number.into_bytes(),
             diagnostics,
-            ..Opened::default()
+            ..OpenResponse::default()
         })
     }
 
@@ -135,7 +135,7 @@ impl Tunnel {
 }
 
 #[async_trait]
-impl Ephemeral for Tunnel {
+impl EphemeralResource for Tunnel {
     fn name(&self) -> &'static str {
         "etcd_tunnel"
     }
@@ -156,12 +156,12 @@ impl Ephemeral for Tunnel {
         diagnostics
     }
 
-    fn defers(&self, _config: &Value) -> Option<Deferral> {
+    fn deferral(&self, _config: &Value) -> Option<Deferral> {
         self.connections.defers()
     }
 
-    async fn open(&self, context: &Context, config: Value) -> Opened {
-        self.start(context, config).await.unwrap_or_else(Opened::from)
+    async fn open(&self, context: &Context, config: Value) -> OpenResponse {
+        self.start(context, config).await.unwrap_or_else(OpenResponse::from)
     }
 
     async fn close(&self, _context: &Context, private: Vec<u8>) -> Diagnostics {

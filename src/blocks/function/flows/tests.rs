@@ -126,7 +126,7 @@ fn clients_and_ssh_come_from_the_ranges_that_are_given() {
     let error = AccessFlows
         .call(&[servers, Value::object([("web", Value::object([]))])])
         .unwrap_err();
-    assert_eq!(error.argument, Some(1));
+    assert_eq!(error.argument_index, Some(1));
 }
 
 #[test]

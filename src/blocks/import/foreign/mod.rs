@@ -146,12 +146,12 @@ async fn on_servers(
         match outcome {
             Err(error) => {
                 let errors = refuse(&format!("it could not be queried: {error}"));
-                diagnostics.append(errors.coded(Code::ImportUnreached.into()));
+                diagnostics.append(errors.with_default_code(Code::ImportUnreached.into()));
             }
             Ok((keys, sight)) => match sight.member(service, &models[&server]) {
                 Err(refusal) => {
                     let code = refusal.code.unwrap_or(Code::AdoptionMemberUnfit.into());
-                    diagnostics.append(refuse(&refusal.why).coded(code));
+                    diagnostics.append(refuse(&refusal.why).with_default_code(code));
                 }
                 Ok((foreign_member, version)) => {
                     let one = ObservedForeignServer {

@@ -50,7 +50,7 @@ pub(super) async fn read_certificates(
                 .line("tell_process_file peer \"$peer\"; tell_process_file client \"$client\"")
                 .line("tell_process_file certificate \"$certificate\"; tell_process_file key \"$key\"");
             let output = host.run_checked(&script).await?;
-            let text = |key: &str| output.text(key).map(str::to_owned);
+            let text = |key: &str| output.multiline_value(key).map(str::to_owned);
             let unreadable = output.values("unreadable").map(str::to_owned).collect::<Vec<_>>();
             Ok((["peer", "client", "certificate", "key"].map(text), unreadable))
         }

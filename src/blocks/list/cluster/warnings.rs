@@ -21,7 +21,7 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::ServerSkipped { name, why } => {
                 let summary = format!("Server {name} was skipped");
                 let detail = format!("Clusters on this server are not listed. {why}");
-                Diagnostic::warning(code, summary, detail).at(QUERY.servers().entry(name))
+                Diagnostic::warning(code, summary, detail).at(QUERY.servers().entry_path(name))
             }
             // A path of the managed resource means nothing in the list's own configuration.
             Warning::ClusterNotRead(one) => {

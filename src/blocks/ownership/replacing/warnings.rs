@@ -40,7 +40,7 @@ impl From<Finding<'_>> for Diagnostic {
                     count(&risk, "get new machines, according to their `instance_id`")
                 );
                 let summary = format!("This plan would cause quorum loss in the cluster {cluster}");
-                Diagnostic::error(summary, detail).coded(Some(code))
+                Diagnostic::error(summary, detail).with_default_code(Some(code))
             }
             Finding::AreNew { cluster, servers } => {
                 let detail = format!(

@@ -122,7 +122,7 @@ impl Resource for AuthResource {
         }
     }
 
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         import::identity(None)
     }
 

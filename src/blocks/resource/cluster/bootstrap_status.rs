@@ -41,12 +41,12 @@ impl ClusterResource {
 pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
     let changed = |name: &Field| prior.get(name) != planned.get(name);
     [
-        CLUSTER.name().any(),
-        CLUSTER.token().any(),
-        CLUSTER.domain().any(),
-        CLUSTER.tls().any(),
-        CLUSTER.servers().any(),
-        CLUSTER.restore().any(),
+        CLUSTER.name().untyped(),
+        CLUSTER.token().untyped(),
+        CLUSTER.domain().untyped(),
+        CLUSTER.tls().untyped(),
+        CLUSTER.servers().untyped(),
+        CLUSTER.restore().untyped(),
     ]
     .iter()
     .any(changed)

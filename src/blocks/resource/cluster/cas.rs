@@ -11,7 +11,7 @@ use crate::config::model::cluster::CaModel;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
 use crate::core::topology::ClusterName;
 use crate::etcd::certificates::{Ca, CaPurpose, count, have_ended, parse};
-use crate::input::tidy;
+use crate::input::normalize_whitespace;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::field::Field;
@@ -41,7 +41,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
     let before = prior.get(CLUSTER.certificate_authorities());
     if before.is_null() {
         let first = |given: &Value| match given {
-            Value::String(certificate) => steady(tidy(certificate).into(), Value::Null),
+            Value::String(certificate) => steady(normalize_whitespace(certificate).into(), Value::Null),
             _ => Value::Unknown,
         };
         let authorities = KINDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
@@ -121,7 +121,7 @@ pub(super) fn repair(state: &mut Value) {
             let damaged = authority
                 .known(text)
                 .filter(|pem| pem.contains("-\u{fffd}") || pem.contains("\u{fffd}-"));
-            if let Some(repaired) = damaged.map(tidy) {
+            if let Some(repaired) = damaged.map(normalize_whitespace) {
                 authority.set(text, repaired);
             }
         }
@@ -151,7 +151,7 @@ fn begin(before: &Value, given_before: &Value, given: &Value, asked: bool) -> Va
     match given {
         Value::String(certificate) if is_same(before.known(AUTHORITY.certificate()), certificate) => {}
         Value::String(certificate) => {
-            let certificate = &tidy(certificate);
+            let certificate = &normalize_whitespace(certificate);
             after.set(AUTHORITY.next_certificate(), certificate.as_str());
             after.set(
                 AUTHORITY.trusted(),
@@ -195,7 +195,8 @@ fn is_same(before: Option<&str>, given: &str) -> bool {
     let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
     let one = count(given) < 2;
     before.is_some_and(|before| {
-        tidy(before) == tidy(given) || (one && fingerprint(before).is_some_and(|of| Some(of) == fingerprint(given)))
+        normalize_whitespace(before) == normalize_whitespace(given)
+            || (one && fingerprint(before).is_some_and(|of| Some(of) == fingerprint(given)))
     })
 }
 
@@ -253,7 +254,7 @@ fn completed(
 ) -> Result<CaModel, String> {
     let value = planned.get(CLUSTER.certificate_authorities()).get(kind);
     let made = || match planned.get(CLUSTER.tls()).known(attribute) {
-        Some(given) => Ok((tidy(given), None)),
+        Some(given) => Ok((normalize_whitespace(given), None)),
         None => Ca::generate(name, purpose, clock::now())
             .map(|ca| (ca.cert_pem().to_owned(), Some(ca.key_pem().expose().to_owned())))
             .map_err(|error| error.to_string()),
@@ -319,24 +320,29 @@ mod tests {
         assert_eq!(first.get("rotation").as_str(), Some(TRUSTING));
         complete(&mut first, &name).unwrap();
         let peer = ["certificate_authorities", "peer"];
-        assert_eq!(first.at(&peer).get("certificate").as_str(), Some("p certificate"));
-        let next = first.at(&peer).get("next_certificate").as_str().unwrap().to_owned();
-        let trusted = first.at(&peer).get("trusted").as_str().unwrap().to_owned();
+        assert_eq!(first.at_path(&peer).get("certificate").as_str(), Some("p certificate"));
+        let next = first
+            .at_path(&peer)
+            .get("next_certificate")
+            .as_str()
+            .unwrap()
+            .to_owned();
+        let trusted = first.at_path(&peer).get("trusted").as_str().unwrap().to_owned();
         assert!(trusted.starts_with("p certificate") && trusted.contains(next.trim()));
         assert_eq!(plan(&first, "2"), first, "not before every server trusts both");
 
         first.set("rotation", TRUSTED);
         let mut second = plan(&first, "2");
         assert_eq!(second.get("rotation").as_str(), Some(ISSUING));
-        assert_eq!(second.at(&peer).get("certificate").as_str(), Some(next.as_str()));
+        assert_eq!(second.at_path(&peer).get("certificate").as_str(), Some(next.as_str()));
         assert_eq!(
-            second.at(&peer).get("trusted").as_str(),
+            second.at_path(&peer).get("trusted").as_str(),
             Some(trusted.as_str()),
             "no restart"
         );
         assert!(
             second
-                .at(&peer)
+                .at_path(&peer)
                 .get("private_key")
                 .as_str()
                 .unwrap()
@@ -349,7 +355,7 @@ mod tests {
         assert!(said.iter().any(|one| one.detail.starts_with("Step 3 of 3")), "{said:?}");
         let third = plan(&second, "2");
         assert!(third.get("rotation").is_null());
-        assert_eq!(third.at(&peer).get("trusted").as_str(), Some(next.as_str()));
+        assert_eq!(third.at_path(&peer).get("trusted").as_str(), Some(next.as_str()));
         assert_eq!(plan(&third, "2"), third);
     }
 
@@ -364,11 +370,17 @@ mod tests {
         refine(&before, &mut planned, &mut Diagnostics::new());
         assert_eq!(planned.get("rotation").as_str(), Some(TRUSTING));
         let authorities = planned.get("certificate_authorities");
-        assert_eq!(authorities.at(&["client", "next_certificate"]).as_str(), Some("mine"));
         assert_eq!(
-            authorities.at(&["client", "trusted"]).as_str(),
+            authorities.at_path(&["client", "next_certificate"]).as_str(),
+            Some("mine")
+        );
+        assert_eq!(
+            authorities.at_path(&["client", "trusted"]).as_str(),
             Some("c certificate\nmine\n")
         );
-        assert_eq!(authorities.get("peer"), before.at(&["certificate_authorities", "peer"]));
+        assert_eq!(
+            authorities.get("peer"),
+            before.at_path(&["certificate_authorities", "peer"])
+        );
     }
 }

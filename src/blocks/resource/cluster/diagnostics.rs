@@ -25,7 +25,7 @@ use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::layout::Layout;
 use crate::etcd::manual_cleanup;
 use crate::fleet::servers::{mounted, server_location};
-use crate::host::by_hand;
+use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 
@@ -74,7 +74,7 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
         }
     }
     if let Some(obstacle) = &done.error {
-        diagnostics = diagnostics.coded(obstacle.into());
+        diagnostics = diagnostics.with_default_code(obstacle.into());
     }
     diagnostics.append(preflight::diagnostics(cluster, &done.preflight_report));
     for (name, message) in &done.failed_snapshot_uploads {
@@ -101,7 +101,7 @@ fn cleanup_command(cluster: &ClusterName) -> String {
 }
 
 fn at(server: &str) -> Path {
-    CLUSTER.servers().entry(server)
+    CLUSTER.servers().entry_path(server)
 }
 
 fn unwritten(name: &str, ServerFailure { cause, message }: &ServerFailure) -> Diagnostic {
@@ -169,13 +169,13 @@ fn refusals(
         if std::mem::take(&mut is_there) {
             detail.push_str(&how_to_keep(Distribution::Etcd, cluster.as_str(), servers));
         }
-        let at = CLUSTER.servers().entry(server);
+        let at = CLUSTER.servers().entry_path(server);
         let at = match reasons.first() {
             Some(bootstrap::BootstrapRefusal::PortInUse(..)) => at.join(SERVER.peer_port()),
             _ => at,
         };
         let error = Diagnostic::error(format!("Cluster {cluster} can't be bootstrapped"), detail).at(at);
-        diagnostics.push(error.coded(reasons.first().map(Into::into)));
+        diagnostics.push(error.with_default_code(reasons.first().map(Into::into)));
     }
     diagnostics
 }
@@ -218,7 +218,7 @@ fn server_removal_error(
         } else {
             String::new()
         };
-        let program = by_hand::arguments_after("run", &format!("etcd-{cluster}.service"));
+        let program = manual_commands::print_arguments_after("run", &format!("etcd-{cluster}.service"));
         let _ = write!(
             detail,
             "\n\nIf the server can't be put back, remove the member of {name} by hand. Run as root on {other}:\n  $(dirname $({program}))/etcdctl \
@@ -237,7 +237,7 @@ fn server_removal_error(
         _ => "Members must leave the cluster before their servers are removed".to_owned(),
     };
     let error = Diagnostic::error(summary, detail).at(CLUSTER.servers());
-    Some(error.coded(Some(reason.into())))
+    Some(error.with_default_code(Some(reason.into())))
 }
 
 /// The diagnostics for the servers that were to leave the cluster named `cluster`.
@@ -287,5 +287,5 @@ fn untouched(name: &str, why: &CleanupSkipReason) -> Diagnostic {
     );
     Diagnostic::error(format!("Server {name} could not be cleaned up"), detail)
         .at(CLUSTER.servers())
-        .coded(Some(why.into()))
+        .with_default_code(Some(why.into()))
 }

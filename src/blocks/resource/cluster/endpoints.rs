@@ -116,7 +116,7 @@ mod tests {
             "https://[2001:db8::1]:2379 https://home.example.com:2379"
         );
         assert_eq!(
-            texts(endpoints.at(&["by_network", "b"])),
+            texts(endpoints.at_path(&["by_network", "b"])),
             "https://[2001:db8::1]:2379 https://10.0.0.2:2379"
         );
         assert_eq!(

@@ -359,7 +359,7 @@ pub(super) fn complete(
         all.sort_by_key(ends);
     }
     let longest = longest(&all);
-    if [CLUSTER.measured().any(), CLUSTER.source_addresses().any()]
+    if [CLUSTER.measured().untyped(), CLUSTER.source_addresses().untyped()]
         .iter()
         .any(|name| !state.get(name).is_wholly_known())
     {

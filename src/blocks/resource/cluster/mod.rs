@@ -66,7 +66,7 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
-use crate::plugin::value::{FormError, Value, from_value};
+use crate::plugin::value::{ConversionError, Value, from_value};
 use bootstrap_status::before;
 use recovering::Source;
 
@@ -299,7 +299,7 @@ fn complete(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Dia
 }
 
 /// The cluster without its authorities: nothing on the servers depends on them here.
-fn to_model(block: &Value) -> Result<ClusterModel, FormError> {
+fn to_model(block: &Value) -> Result<ClusterModel, ConversionError> {
     let mut block = block.unknown_as_null();
     block.set(CLUSTER.certificate_authorities(), Value::Null);
     from_value(&block)
@@ -315,11 +315,11 @@ impl Resource for ClusterResource {
         schema::schema()
     }
 
-    fn upgrade(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
+    fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
         Ok(plan::upgrade(state))
     }
 
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         import::identity()
     }
 

@@ -192,10 +192,10 @@ pub(super) fn check_identity_unchanged(prior: &Value, planned: &Value, lost: boo
     let mut attributes: Vec<Field> = [CLUSTER.name(), CLUSTER.token(), CLUSTER.domain()]
         .into_iter()
         .filter(|name| changed(*name) && !((recovers || lost) && *name == CLUSTER.token()))
-        .map(Field::any)
+        .map(Field::untyped)
         .collect();
     if tls(prior) != tls(planned) {
-        attributes.push(CLUSTER.tls().enabled().any());
+        attributes.push(CLUSTER.tls().enabled().untyped());
     }
     let refuse = |path: Field| {
         let before = prior.get(path).as_str();

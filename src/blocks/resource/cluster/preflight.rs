@@ -14,7 +14,9 @@ pub(super) fn diagnostics(cluster: &str, verdict: &PreflightReport) -> Diagnosti
         let summary = format!("The servers of cluster {cluster} are not ready");
         let error = Diagnostic::error(summary, explain(verdict)).at(CLUSTER.servers());
         // The warnings are about a cluster that works, and the next apply repeats them.
-        return error.coded(Some(ReconcileClusterError::PreflightFailed.into())).into();
+        return error
+            .with_default_code(Some(ReconcileClusterError::PreflightFailed.into()))
+            .into();
     }
     let mut diagnostics = Diagnostics::new();
     let lines: Vec<String> = verdict

@@ -241,7 +241,7 @@ pub(super) fn diagnostics(
         }
         RecoveryError::SurvivorStepFailed(why) => failed(cluster, planned, why).into(),
     };
-    errors.coded(obstacle.into())
+    errors.with_default_code(obstacle.into())
 }
 
 /// The error for a step that failed on the first server of the new cluster.
@@ -279,7 +279,7 @@ fn not_stopped(planned: &Planned, name: &str, why: &str) -> Diagnostic {
          `terraform apply` again."
     );
     Diagnostic::error(format!("Cannot stop the member on server {name} for the {noun}"), text)
-        .at(CLUSTER.servers().entry(name))
+        .at(CLUSTER.servers().entry_path(name))
 }
 
 fn refusals(cluster: &str, planned: &Planned, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> Diagnostics {
@@ -300,16 +300,16 @@ fn refusals(cluster: &str, planned: &Planned, reasons: &BTreeMap<String, Vec<Rec
                 RecoveryRefusal::LostServerResponds
                 | RecoveryRefusal::Unreachable(_)
                 | RecoveryRefusal::UnknownLostServer,
-            ) => RECOVERY.lost().any(),
-            _ if planned.rolls_back() => RECOVERY.snapshot_file().any(),
-            _ => RECOVERY.survivor().any(),
+            ) => RECOVERY.lost().untyped(),
+            _ if planned.rolls_back() => RECOVERY.snapshot_file().untyped(),
+            _ => RECOVERY.survivor().untyped(),
         };
         Diagnostic::error(
             format!("The {} of cluster {cluster} was not started", planned.noun()),
             text,
         )
         .at(at().join(attribute))
-        .coded(reasons.first().map(Into::into))
+        .with_default_code(reasons.first().map(Into::into))
     });
     refused.collect()
 }

@@ -153,7 +153,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                      apply` takes the member over.{TAINTED}"
                 );
                 let summary = format!("The cluster is still in use on server {name}");
-                Diagnostic::error(summary, detail).at(CLUSTER.servers().entry(name))
+                Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(name))
             }
             ClusterRefusal::ServerStillHoldsData { name, directory } => {
                 let detail = format!(
@@ -162,7 +162,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                      after other members have joined. If you don't need the data, move the directory away.{TAINTED}"
                 );
                 let summary = format!("Server {name} still holds data of the cluster");
-                Diagnostic::error(summary, detail).at(CLUSTER.servers().entry(name))
+                Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(name))
             }
             ClusterRefusal::RecoverySurvivorMissing { survivor } => {
                 let detail = format!(
@@ -224,7 +224,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 Diagnostic::error("A recovery needs a new token", detail).at(CLUSTER.token())
             }
         };
-        error.coded(Some(code))
+        error.with_default_code(Some(code))
     }
 }
 

@@ -87,7 +87,7 @@ fn plan_for_existing_cluster(
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
 ) -> (Option<PlannedRestore>, bool) {
-    for kept in [CLUSTER.restored().any(), CLUSTER.founded_empty_at().any()] {
+    for kept in [CLUSTER.restored().untyped(), CLUSTER.founded_empty_at().untyped()] {
         planned.set(kept, prior.get(kept).clone());
     }
     let (before, after) = (prior.get(CLUSTER.restore()), planned.get(CLUSTER.restore()));
@@ -153,7 +153,7 @@ pub(super) fn unusable(why: &str) -> Diagnostic {
     let code: &'static str = ReconcileClusterError::SnapshotUnusable(why.to_owned()).into();
     Diagnostic::error("This snapshot can't be restored", text)
         .at(CLUSTER.restore().snapshot_file())
-        .coded(Some(code))
+        .with_default_code(Some(code))
 }
 
 #[cfg(test)]

@@ -208,7 +208,7 @@ fn an_expired_ca_is_replaced_in_one_step() {
         );
         planned
     };
-    let peer = |planned: &Value, name: &str| planned.at(&["certificate_authorities", "peer", name]).clone();
+    let peer = |planned: &Value, name: &str| planned.at_path(&["certificate_authorities", "peer", name]).clone();
 
     let mine = state(given(&old.pem, &good.pem), kind(&old, Value::Null), Value::Null);
     let planned = plan(&mine, given(&next.pem, &good.pem).get("tls").clone());
@@ -218,7 +218,7 @@ fn an_expired_ca_is_replaced_in_one_step() {
     // Made by the apply.
     let made = state(Value::Null, kind(&old, Value::Null), Value::Null);
     let planned = plan(&made, Value::object([("ca_rotation", "2".into())]));
-    assert!(planned.at(&["certificate_authorities", "peer"]).is_unknown());
+    assert!(planned.at_path(&["certificate_authorities", "peer"]).is_unknown());
 
     // It ended while members were restarted to trust both.
     let midway = state(Value::Null, kind(&old, next.pem.as_str().into()), TRUSTING.into());
@@ -289,7 +289,7 @@ fn the_client_ca_is_refused_as_the_new_peer_ca() {
 
 fn stored(planned: &Value) -> Value {
     let mut state = planned.clone();
-    crate::plugin::text::clean_computed(&super::schema::schema().attributes, &mut state);
+    crate::plugin::text::sanitize_computed(&super::schema::schema().attributes, &mut state);
     state
 }
 
@@ -304,8 +304,8 @@ fn differently_saved_ca_files_give_the_same_state() {
     };
     let authorities = |state: &Value| state.get("certificate_authorities").clone();
     let clean = plan(&Value::Null, &peers.pem);
-    let keys = crate::input::as_people_save(&peers.key.serialize_pem());
-    for ((way, saved), (_, its_key)) in crate::input::as_people_save(&peers.pem).into_iter().zip(keys) {
+    let keys = crate::input::whitespace_variants(&peers.key.serialize_pem());
+    for ((way, saved), (_, its_key)) in crate::input::whitespace_variants(&peers.pem).into_iter().zip(keys) {
         let mut first = plan(&Value::Null, &saved);
         assert!(authorities(&first) == authorities(&clean), "{way}");
         assert!(authorities(&plan(&clean, &saved)) == authorities(&clean), "{way}");

@@ -287,7 +287,7 @@ impl From<Warning<'_>> for Diagnostic {
                      with the same certificates. That would be a split brain: two clusters with different data. Delete those machines, or run this \
                      as root on each of them before clients can reach it:\n\n  {}\n\nIf you can do neither, rotate the CAs after the recovery \
                      (`tls.ca_rotation`). See \"Shut the old members out\" in the guide \"Disaster recovery\".",
-                    crate::host::by_hand::retire(&[format!("etcd-{cluster}")])
+                    crate::host::manual_commands::disable_on_any_init_system(&[format!("etcd-{cluster}")])
                 );
                 Diagnostic::warning(code, "The old machines could form a second cluster", detail)
                     .at(CLUSTER.recovery().lost())
@@ -300,7 +300,7 @@ impl From<Warning<'_>> for Diagnostic {
                      later apply brings them up to date. If the machine is permanently lost, remove it from the configuration. If a different machine \
                      replaces it, write that machine's addresses into the etcd_server. {why}"
                 );
-                Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(name))
+                Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry_path(name))
             }
             Warning::ServerNotCleanedUp { cluster, name, why } => {
                 let layout = ClusterName::parse(cluster)

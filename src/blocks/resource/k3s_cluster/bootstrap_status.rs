@@ -21,10 +21,10 @@ impl K3sClusterResource {
 pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
     let changed = |name: &Field| prior.get(name) != planned.get(name);
     [
-        K3S_CLUSTER.name().any(),
-        K3S_CLUSTER.token().any(),
-        K3S_CLUSTER.datastore().any(),
-        K3S_CLUSTER.servers().any(),
+        K3S_CLUSTER.name().untyped(),
+        K3S_CLUSTER.token().untyped(),
+        K3S_CLUSTER.datastore().untyped(),
+        K3S_CLUSTER.servers().untyped(),
     ]
     .iter()
     .any(changed)

@@ -18,7 +18,7 @@ use crate::core::membership::k3s::addresses::OldMemberRemovalError;
 use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
 use crate::fleet::links::Down;
 use crate::fleet::servers::server_location;
-use crate::host::by_hand;
+use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// The errors of a change that was refused before anything was written. `checks` is the last check that failed.
@@ -53,12 +53,12 @@ pub(super) fn refusal(
             None => Diagnostic::error("The change was refused", "This step changed nothing on any server.").into(),
         },
     };
-    errors.coded(obstacle.into())
+    errors.with_default_code(obstacle.into())
 }
 
 /// The errors and warnings about single servers, after a change.
 pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
-    let at = |name: &str| K3S_CLUSTER.servers().entry(name);
+    let at = |name: &str| K3S_CLUSTER.servers().entry_path(name);
     let mut all: Diagnostics = previous::set_aside(Distribution::K3s, &cluster.name, &done.moved_aside_data_dirs)
         .into_iter()
         .collect();
@@ -95,8 +95,8 @@ fn bootstrap_errors(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<B
             other => other.into(),
         };
         Diagnostic::error(format!("k3s cluster {name} can't be set up on these servers"), detail)
-            .at(K3S_CLUSTER.servers().entry(server))
-            .coded(Some(code))
+            .at(K3S_CLUSTER.servers().entry_path(server))
+            .with_default_code(Some(code))
     });
     all.collect()
 }
@@ -106,7 +106,7 @@ fn not_retired(renewed: &BTreeSet<String>, why: &OldMemberRemovalError) -> Diagn
     let next = match why {
         OldMemberRemovalError::NoQuorum | OldMemberRemovalError::TooFewHealthyVoters { .. } => format!(
             "Bring the other servers back, run `{}` where k3s is stopped, and apply again. {}",
-            by_hand::start("k3s"),
+            manual_commands::start("k3s"),
             Distribution::K3s.lost_for_good()
         ),
         OldMemberRemovalError::MemberStillResponds(_) | OldMemberRemovalError::Failed(_) => "Apply again.".to_owned(),
@@ -141,6 +141,6 @@ fn links_down(down: &[Down]) -> Option<Diagnostic> {
     let detail = String::from_iter(causes) + "Then apply again. k3s and its addresses were not changed.";
     Some(
         Diagnostic::error("SSH links of outbound_only servers did not come up", detail)
-            .at(K3S_CLUSTER.servers().entry(&first.keeper)),
+            .at(K3S_CLUSTER.servers().entry_path(&first.keeper)),
     )
 }

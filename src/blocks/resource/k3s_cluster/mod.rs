@@ -51,7 +51,7 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
-use crate::plugin::value::{FormError, Value, from_value};
+use crate::plugin::value::{ConversionError, Value, from_value};
 use bootstrap_status::is_at_stake;
 use refusals::K3sClusterRefusal;
 use warnings::Warning;
@@ -195,7 +195,7 @@ impl K3sClusterResource {
     }
 }
 
-fn to_model(block: &Value) -> Result<K3sClusterModel, FormError> {
+fn to_model(block: &Value) -> Result<K3sClusterModel, ConversionError> {
     from_value(&block.unknown_as_null())
 }
 
@@ -257,11 +257,11 @@ impl Resource for K3sClusterResource {
         schema::schema()
     }
 
-    fn upgrade(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
+    fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
         Ok(rules::upgrade(state))
     }
 
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         import::identity()
     }
 
@@ -346,7 +346,7 @@ impl Resource for K3sClusterResource {
             },
         );
         let mut requires_replace = Vec::new();
-        for name in [K3S_CLUSTER.name().any(), K3S_CLUSTER.datastore().any()] {
+        for name in [K3S_CLUSTER.name().untyped(), K3S_CLUSTER.datastore().untyped()] {
             let (before, after) = (prior.get(name), planned.get(name));
             if prior.is_null()
                 || before == after

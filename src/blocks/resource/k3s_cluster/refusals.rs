@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use crate::blocks::ownership::rebootstrap::TAINTED;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::tokens::TokenMismatch;
-use crate::host::by_hand;
+use crate::host::manual_commands;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
 
@@ -54,7 +54,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                     "{service} is running on {}. Without the address translation that this resource manages, and that this run would remove, the \
                      service would lose its peers. This step changed nothing. Run `{}` there, and repeat the Terraform command.",
                     running.join(", "),
-                    by_hand::disable(service)
+                    manual_commands::disable(service)
                 );
                 Diagnostic::error("The cluster is still in use", detail).at(K3S_CLUSTER.service())
             }
@@ -65,7 +65,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                      to keep its address, see \"Give a server a new member address\" in the guide \"k3s operations\"."
                 );
                 let summary = format!("Server {name} has the member address of server {holder}");
-                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(name))
+                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
             }
             K3sClusterRefusal::PoolBlocked { servers } => {
                 let lines = servers.iter().map(|(name, address)| format!("\n  {name}: {address}"));
@@ -85,7 +85,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                      `servers` and add its etcd_k3s_server: `terraform apply` takes k3s over.{TAINTED}"
                 );
                 let summary = format!("The cluster is still in use on server {name}");
-                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(name))
+                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
             }
             K3sClusterRefusal::ServerStillHoldsData { name } => {
                 let detail = format!(
@@ -94,15 +94,15 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                      server.{TAINTED}"
                 );
                 let summary = format!("Server {name} still holds data of the cluster");
-                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(name))
+                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
             }
         };
-        error.coded(Some(code))
+        error.with_default_code(Some(code))
     }
 }
 
 pub(super) fn token_change_error(mismatch: &TokenMismatch) -> Diagnostic {
     Diagnostic::error("The token of a running cluster can't be changed", mismatch.to_string())
         .at(K3S_CLUSTER.token())
-        .coded(Some(mismatch.into()))
+        .with_default_code(Some(mismatch.into()))
 }

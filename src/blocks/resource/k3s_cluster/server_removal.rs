@@ -98,7 +98,7 @@ pub(super) fn refusal(
         _ => "The cluster is still in use on servers that the plan removes".to_owned(),
     };
     let error = Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers());
-    Some(error.coded(Some(reason.into())))
+    Some(error.with_default_code(Some(reason.into())))
 }
 
 /// The errors and warnings about servers that were to be cleared.
@@ -144,7 +144,7 @@ fn cleanup_report_diagnostics(name: &str, cleared: &CleanupReport) -> Vec<Diagno
 }
 
 fn error(server: &str, summary: String, detail: String) -> Diagnostic {
-    Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(server))
+    Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
 }
 
 fn cleanup_skipped_error(name: &str, why: &CleanupSkipReason) -> Diagnostic {
@@ -153,7 +153,7 @@ fn cleanup_skipped_error(name: &str, why: &CleanupSkipReason) -> Diagnostic {
     );
     Diagnostic::error(format!("Server {name} could not be cleaned up"), detail)
         .at(K3S_CLUSTER.servers())
-        .coded(Some(why.into()))
+        .with_default_code(Some(why.into()))
 }
 
 fn not_cleaned_up_warning(cluster: &K3sClusterModel, name: &str, why: &str) -> Diagnostic {

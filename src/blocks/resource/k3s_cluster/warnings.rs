@@ -83,7 +83,7 @@ impl From<Warning<'_>> for Diagnostic {
                      built from `k3s_flows`."
                 );
                 let summary = format!("Server {name} has no nftables rules for pods");
-                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry(name))
+                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
             }
             // Terraform would print the line of an attribute that a warning points at, and that line may have the token.
             Warning::AgentTokenSet { is_new } => {
@@ -114,7 +114,7 @@ impl From<Warning<'_>> for Diagnostic {
                      operations\"."
                 );
                 let summary = format!("Server {name} can't reach its own member address");
-                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry(name))
+                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
             }
             Warning::ServerNotWritten { name, why } => {
                 let summary = format!("Server {name} was not reached");
@@ -122,7 +122,7 @@ impl From<Warning<'_>> for Diagnostic {
                     "The address translation on the server may be out of date. A later apply brings it up to date. If the server is permanently \
                      lost, remove it from the configuration. {why}"
                 );
-                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry(name))
+                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
             }
             Warning::ServerNotCleanedUp { name, command, why } => {
                 let detail = format!(

@@ -5,7 +5,7 @@ use crate::config::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
 use crate::core::membership::k3s::tokens::TokenFingerprint;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_text;
+use crate::plugin::verbatim::as_safe_text;
 
 /// The agent token in k3s' long form, which lets an agent verify the servers' CA. The server token has the checksum of that CA.
 pub(super) fn join_token(seen: &Installed) -> Option<String> {
@@ -18,7 +18,7 @@ pub(super) fn join_token(seen: &Installed) -> Option<String> {
         Some((checksum, _)) if checksum.starts_with("K10") => format!("{checksum}::node:{secret}"),
         _ => secret.to_owned(),
     };
-    as_text(token.as_bytes()).is_ok().then_some(token)
+    as_safe_text(token.as_bytes()).is_ok().then_some(token)
 }
 
 /// Whether the server has another agent token than the configuration, or none.

@@ -30,7 +30,7 @@ pub(super) fn not_up(server: &K3sServerModel, error: &K3sApplyError) -> Diagnost
     };
     Diagnostic::error(summary, error.to_string())
         .at(at)
-        .coded(Some(error.code()))
+        .with_default_code(Some(error.code()))
 }
 
 pub(super) fn removal_diagnostic(model: &K3sServerModel, departed: Departed) -> Option<Diagnostic> {

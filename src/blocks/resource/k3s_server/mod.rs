@@ -315,7 +315,7 @@ impl Resource for K3sServerResource {
         schema::schema()
     }
 
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         given::on_server_identity()
     }
 
@@ -349,9 +349,9 @@ impl Resource for K3sServerResource {
         diagnostics.extend(agents::plan(&request.prior, &mut planned, config));
         let known = |block: &Value| {
             let needed = [
-                K3S_SERVER.server().any(),
-                K3S_SERVER.install().any(),
-                K3S_SERVER.config().any(),
+                K3S_SERVER.server().untyped(),
+                K3S_SERVER.install().untyped(),
+                K3S_SERVER.config().untyped(),
             ];
             let known = needed.iter().all(|name| block.get(name).is_wholly_known());
             known.then(|| decoded(block, &mut Diagnostics::new())).flatten()

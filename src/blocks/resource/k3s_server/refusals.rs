@@ -29,7 +29,7 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
                     "`{option}` has an IPv4 and an IPv6 range. k3s would exit, because the `node-ip` that the provider sets has one address family. \
                      Keep only the range of that family: IPv4, with embedded etcd."
                 );
-                Diagnostic::error("Dual-stack k3s is not supported", detail).at(K3S_SERVER.config().entry(option))
+                Diagnostic::error("Dual-stack k3s is not supported", detail).at(K3S_SERVER.config().entry_path(option))
             }
             K3sServerRefusal::FixedOptionChanged { server, one } => {
                 let detail = format!(
@@ -49,12 +49,12 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
                 Diagnostic::error(summary, detail)
             }
         };
-        error.coded(Some(code))
+        error.with_default_code(Some(code))
     }
 }
 
 pub(super) fn version_change_error(from: &str, to: &str, misstep: &VersionRefusal) -> Diagnostic {
     Diagnostic::error(format!("k3s can't be changed from {from} to {to}"), misstep.to_string())
         .at(K3S_SERVER.version())
-        .coded(Some(misstep.into()))
+        .with_default_code(Some(misstep.into()))
 }

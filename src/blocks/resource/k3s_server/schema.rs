@@ -45,7 +45,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     }
 
     for (option, value) in config.known(K3S_SERVER.config()).into_iter().flatten() {
-        let at = K3S_SERVER.config().entry(option);
+        let at = K3S_SERVER.config().entry_path(option);
         let plain = option.trim_end_matches('+');
         if let Some((_, why)) = OWNED.iter().find(|(owned, _)| *owned == plain) {
             diagnostics

@@ -8,12 +8,12 @@ use crate::config::model::reference;
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_text;
+use crate::plugin::verbatim::as_safe_text;
 
 /// Writes the observed state into the attributes.
 pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
     let service = match seen.service() {
-        unit if unit.is_up() => ServiceState::Running,
+        unit if unit.is_active_or_reloading() => ServiceState::Running,
         unit if unit.is_starting() => ServiceState::Starting,
         unit if unit.has_failed() => ServiceState::Failed,
         _ => ServiceState::Stopped,
@@ -30,7 +30,7 @@ pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
     // Where the token is never stored this, which has it, isn't either.
     if let Some(token) = &seen.join_token
         && !state.get(K3S_SERVER.join_token()).is_null()
-        && as_text(token.expose().as_bytes()).is_ok()
+        && as_safe_text(token.expose().as_bytes()).is_ok()
     {
         state.set(K3S_SERVER.join_token(), token.expose());
     }

@@ -130,7 +130,7 @@ impl Resource for KeyResource {
         }
     }
 
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         import::identity(Some("The name of the key."))
     }
 

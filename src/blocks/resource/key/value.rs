@@ -13,7 +13,7 @@ use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_text;
+use crate::plugin::verbatim::as_safe_text;
 
 fn bytes(block: &Value, text: Field<String>, base64: Field<String>) -> Option<Vec<u8>> {
     block
@@ -90,7 +90,7 @@ pub(super) fn refreshed(mut state: Value, there: &Entry, private: &PrivateState)
         let value = there.value.as_deref().ok_or_else(too_large)?;
         // The configuration's own spelling stays, also with escape sequences.
         if known.as_deref() != Some(value) {
-            let text = as_text(value).ok().filter(|_| !private.has(Note::Base64));
+            let text = as_safe_text(value).ok().filter(|_| !private.has(Note::Base64));
             state.set(KEY.value(), text);
             state.set(KEY.value_base64(), text.is_none().then(|| STANDARD.encode(value)));
         }

@@ -211,9 +211,9 @@ impl<'a> Change<'a> {
     fn postponed(&self, error: &MemberApplyError) -> ApplyResponse {
         let mut state = self.request.planned.clone();
         for name in [
-            MEMBER.certificate_expiry().any(),
-            MEMBER.certificate_serials().any(),
-            MEMBER.certificates_issued().any(),
+            MEMBER.certificate_expiry().untyped(),
+            MEMBER.certificate_serials().untyped(),
+            MEMBER.certificates_issued().untyped(),
         ] {
             state.set(name, self.request.prior.get(name).clone());
         }

@@ -13,7 +13,7 @@ use crate::core::membership::remedy::Remedy;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::manual_cleanup;
-use crate::host::by_hand;
+use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -84,7 +84,7 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &MemberApplyEr
     };
     Diagnostic::error(format!("Member {} {what}", member.server), detail)
         .at(at)
-        .coded(Some(error.code()))
+        .with_default_code(Some(error.code()))
 }
 
 /// Where that is on the server which a refusal speaks of, and what the state adds to it.
@@ -108,7 +108,7 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
             })
         }
         MemberRefusal::RunningButNotListed | MemberRefusal::NoQuorum => {
-            let command = by_hand::stop_member(&format!("etcd-{cluster}"));
+            let command = manual_commands::stop_member(&format!("etcd-{cluster}"));
             format!("\nTo stop the service, run as root on the server:\n\n  {command}")
         }
         _ => String::new(),

@@ -73,10 +73,10 @@ fn as_it_is(state: &mut Value, member: &ImportedMember, service: &str) {
         state.set(name, value.clone());
     }
     for name in [
-        MEMBER.configuration().any(),
-        MEMBER.initial_cluster().any(),
-        MEMBER.certificate_expiry().any(),
-        MEMBER.certificate_serials().any(),
+        MEMBER.configuration().untyped(),
+        MEMBER.initial_cluster().untyped(),
+        MEMBER.certificate_expiry().untyped(),
+        MEMBER.certificate_serials().untyped(),
     ] {
         state.set(name, Value::Null);
     }

@@ -94,5 +94,5 @@ fn explain(server: &str, replaces: bool, refusal: JoinRefusal) -> Diagnostic {
     let detail = format!("This step changed nothing. {refusal}{until_then}");
     Diagnostic::error(format!("A new member on {server} could not join"), detail)
         .at(at)
-        .coded(Some(refusal.into()))
+        .with_default_code(Some(refusal.into()))
 }

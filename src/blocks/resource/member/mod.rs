@@ -139,11 +139,11 @@ impl Resource for MemberResource {
         model::schema()
     }
 
-    fn upgrade(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
+    fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
         Ok(drift::upgrade(state))
     }
 
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         import::identity()
     }
 

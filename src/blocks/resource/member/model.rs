@@ -76,7 +76,7 @@ fn validate_options(config: &Value, version: Option<&Version>, diagnostics: &mut
             }),
         };
         if let Some(problem) = problem {
-            let at = MEMBER.config().entry(key);
+            let at = MEMBER.config().entry_path(key);
             diagnostics.push(Diagnostic::error("Invalid etcd option", problem.to_string()).at(at));
         }
     }

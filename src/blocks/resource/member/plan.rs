@@ -63,7 +63,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
         refuse(prior, &planned, &mut diagnostics);
         let elsewhere = is_elsewhere(prior, &planned);
         let [version, binary] =
-            [MEMBER.version().any(), MEMBER.binary().any()].map(|name| prior.get(name) != planned.get(name));
+            [MEMBER.version().untyped(), MEMBER.binary().untyped()].map(|name| prior.get(name) != planned.get(name));
         let adopts = drift::is_to_be_adopted(prior);
         let secured = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
         if adopts
@@ -136,16 +136,16 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
     );
     // Timing is unknown until new servers are measured. The user's values may be unknown too.
     let measured = [
-        CLUSTER.heartbeat_interval().any(),
-        CLUSTER.election_timeout().any(),
-        CLUSTER.advertise_to_clients().any(),
+        CLUSTER.heartbeat_interval().untyped(),
+        CLUSTER.election_timeout().untyped(),
+        CLUSTER.advertise_to_clients().untyped(),
     ]
     .map(|name| planned.get(MEMBER.cluster()).get(name));
     let written = [
-        MEMBER.version().any(),
-        MEMBER.config().any(),
-        MEMBER.data_dir().any(),
-        MEMBER.metrics().any(),
+        MEMBER.version().untyped(),
+        MEMBER.config().untyped(),
+        MEMBER.data_dir().untyped(),
+        MEMBER.metrics().untyped(),
     ]
     .map(|name| planned.get(name));
     let revoked = planned.get(MEMBER.cluster().tls().revoked());
@@ -345,7 +345,7 @@ fn other_certificates(prior: &Value, planned: &Value) -> bool {
         || !planned.get(MEMBER.cluster().tls()).is_wholly_known()
         || match (issued(prior), issued(planned)) {
             (Some(before), Some(after)) => before != after,
-            _ => [MEMBER.cluster().any(), MEMBER.version().any()]
+            _ => [MEMBER.cluster().untyped(), MEMBER.version().untyped()]
                 .iter()
                 .any(|name| prior.get(name) != planned.get(name)),
         }

@@ -15,8 +15,9 @@ pub(super) fn known(prior: &Value, planned: &Value) -> Known {
     let given = binary.known(BINARY.sha256()).filter(|_| of_program);
     // The user manages a preinstalled program, so another build of the same version is accepted.
     let left = prior.known(MEMBER.binary_sha256());
-    let left = left.filter(|_| !on_server && same(MEMBER.version().any()) && same(MEMBER.binary().any()));
-    let elsewhere = !prior.is_null() && same(MEMBER.version().any()) && !same(MEMBER.binary().any()) && !on_server;
+    let left = left.filter(|_| !on_server && same(MEMBER.version().untyped()) && same(MEMBER.binary().untyped()));
+    let elsewhere =
+        !prior.is_null() && same(MEMBER.version().untyped()) && !same(MEMBER.binary().untyped()) && !on_server;
     let mut known = Known::new(given.or(left).map(str::to_ascii_lowercase), elsewhere);
     let uploaded = prior.known(MEMBER.version()).zip(prior.known(MEMBER.binary().upload()));
     known.uploaded = uploaded.map(|(version, local)| Uploaded::new(version, local));

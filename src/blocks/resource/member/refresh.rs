@@ -117,7 +117,7 @@ impl MemberResource {
             .closed
             .iter()
             .chain(&seen.other_owner)
-            .map(|why| remote_text::one_line(why));
+            .map(|why| remote_text::to_single_line(why));
         let locked_out: Vec<Diagnostic> = locked_out
             .map(|why| Warning::MemberLockedOut { server, why }.into())
             .collect();

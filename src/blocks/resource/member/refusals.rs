@@ -215,7 +215,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 Diagnostic::error(format!("Member {name} is not lost"), detail).at(MEMBER.server())
             }
         };
-        error.coded(Some(code))
+        error.with_default_code(Some(code))
     }
 }
 
@@ -223,5 +223,5 @@ pub(super) fn version_change_error(refusal: &VersionRefusal) -> Diagnostic {
     let detail = format!("{refusal}. This step changed nothing.");
     Diagnostic::error("The member can't be changed to this version", detail)
         .at(MEMBER.version())
-        .coded(Some(refusal.into()))
+        .with_default_code(Some(refusal.into()))
 }

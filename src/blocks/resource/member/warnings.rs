@@ -22,7 +22,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "folder-reset-at-boot")]
     FolderResetAtBoot {
         server: &'a str,
-        reset: crate::host::tmpfiles::Reset,
+        reset: crate::host::tmpfiles::LockoutRule,
     },
     /// Both servers have their round trips to a majority. `networks` is `None` if the cluster has leader networks already.
     #[strum(serialize = "leader-far")]

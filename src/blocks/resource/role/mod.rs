@@ -137,7 +137,7 @@ impl Resource for RoleResource {
         }
     }
 
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         import::identity(Some("The name of the role."))
     }
 

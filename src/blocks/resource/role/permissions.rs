@@ -6,7 +6,7 @@ use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_text;
+use crate::plugin::verbatim::as_safe_text;
 
 /// Parses the known entries of the attribute `permissions`.
 pub(super) fn parse(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissions {
@@ -74,7 +74,7 @@ pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
         }
     }
     all.extend(left.iter().map(|(range, access)| {
-        let parts = range.to_attributes().map(|part| part.map(as_text).transpose());
+        let parts = range.to_attributes().map(|part| part.map(as_safe_text).transpose());
         // A part of a range would be another range.
         let is_text = parts.iter().all(Result::is_ok);
         let [key, prefix, range_end] = parts.map(|part| part.ok().flatten().filter(|_| is_text));

@@ -8,13 +8,13 @@ use crate::config::refusals;
 use crate::config::schema::server::SERVER;
 use crate::fleet::links::way_in;
 use crate::fleet::servers::connections::Connections;
-use crate::host::Facts;
+use crate::host::HostFacts;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 /// The checks that need the machine's facts.
-pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
+pub(super) fn check(server: &ServerModel, facts: &HostFacts) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let name = &server.name;
     let private: Option<IpAddr> = server.private_address.parse().ok();
@@ -29,10 +29,10 @@ pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
             .into(),
         );
     }
-    if !facts.has_tunnels {
+    if !facts.supports_tunnels {
         diagnostics.push(refusals::SharedRefusal::NoTunnels { name }.into());
     }
-    if let Some((summary, detail)) = facts.init_system.fault(name) {
+    if let Some((summary, detail)) = facts.init_system.unsupported_error(name) {
         diagnostics.push(ServerRefusal::InitUnsupported { summary, detail }.into());
     }
     diagnostics

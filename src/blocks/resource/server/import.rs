@@ -10,15 +10,18 @@ use crate::plugin::value::{Value, from_value};
 
 pub(super) fn identity() -> Vec<Attribute> {
     vec![
-        SERVER.name().input("The name of the server.").required(),
-        SERVER.network().input("The name of the server's network.").required(),
+        SERVER.name().as_described_input("The name of the server.").required(),
+        SERVER
+            .network()
+            .as_described_input("The name of the server's network.")
+            .required(),
         SERVER
             .private_address()
-            .input("The server's address within its network.")
+            .as_described_input("The server's address within its network.")
             .required(),
         SERVER
             .public_address()
-            .input("The server's address for servers of other networks."),
+            .as_described_input("The server's address for servers of other networks."),
     ]
 }
 
@@ -34,7 +37,7 @@ impl ServerResource {
     async fn read_state_from_machine(&self, mut given: Value) -> Result<Value, Diagnostics> {
         let server = from_value(&given).map_err(|error| refused("etcd_server", &error.to_string()))?;
         let observed = self.observe(&server, None).await?;
-        given.set(SERVER.machine_revision(), observed.facts.identity.as_str());
+        given.set(SERVER.machine_revision(), observed.facts.machine_identity.as_str());
         Ok(observed.into_state(given, &server))
     }
 }

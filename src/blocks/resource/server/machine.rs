@@ -5,19 +5,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::Facts;
+use crate::host::HostFacts;
 
 /// A server's private state: its machine, as the last refresh or change saw it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Machine {
-    /// See [`Facts::identity`].
+    /// See [`HostFacts::machine_identity`].
     identity: String,
 }
 
 impl Machine {
-    pub(super) fn from_facts(facts: &Facts) -> Self {
+    pub(super) fn from_facts(facts: &HostFacts) -> Self {
         Self {
-            identity: facts.identity.clone(),
+            identity: facts.machine_identity.clone(),
         }
     }
 

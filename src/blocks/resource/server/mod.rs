@@ -23,7 +23,7 @@ use crate::config::ssh_settings::ShownKeys;
 use crate::fleet::servers::blind::Unseen;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::fleet::servers::contact::Denied;
-use crate::host::{CloudInit, ConnectError, Facts, Host};
+use crate::host::{CloudInitStatus, ConnectError, Host, HostFacts};
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -49,27 +49,27 @@ attributes! {
     /// The attributes that `etcd_server` has next to the arguments of every server.
     struct ServerResourceAttributes as FACTS {
         /// The name of the server.
-        id: String [computed, use_state],
+        id: String [computed, use_state_for_unknown],
         /// The SSH host key that the server presented, pinned at the first connection.
-        host_key: String [computed, use_state],
+        host_key: String [computed, use_state_for_unknown],
         /// The SSH host key of the server's bastion, pinned at the first connection. It includes the bastion's name, as in a known_hosts file. Null without
         /// a bastion.
-        bastion_host_key: String [computed, use_state],
+        bastion_host_key: String [computed, use_state_for_unknown],
         /// A value that changes when an apply finds that the server is a new machine. The change makes Terraform update the cluster and the member in the
         /// same apply. For a server that an earlier provider version created, it is null until then.
-        machine_revision: String [computed, use_state],
+        machine_revision: String [computed, use_state_for_unknown],
         /// The operating system of the server.
-        os: String [computed, use_state],
+        os: String [computed, use_state_for_unknown],
         /// The processor architecture by Go's name, such as `amd64`.
-        arch: String [computed, use_state],
+        arch: String [computed, use_state_for_unknown],
         /// The name of the init system, such as `systemd`.
-        init_system: String [computed, use_state],
+        init_system: String [computed, use_state_for_unknown],
         /// The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without these settings. With OpenRC the
         /// value is `["all"]`. Null if nothing is omitted.
-        sandbox_omits: Vec<String> [computed, use_state],
+        sandbox_omits: Vec<String> [computed, use_state_for_unknown],
         /// The IP addresses on the server's interfaces. Addresses on the loopback interface are left out, except `private_address`.
-        addresses: Vec<String> [computed, use_state],
-        timeouts: Timeouts [like(timeouts::attribute(&[
+        addresses: Vec<String> [computed, use_state_for_unknown],
+        timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long to wait for a machine that is new. Default: `5m`."),
         ]))],
     }
@@ -119,7 +119,7 @@ impl ServerResource {
             let facts = facts.map_err(|error| {
                 Diagnostic::error(format!("Server {} can't be used", server.name), error_chain(&error)).at(SERVER.ssh())
             })?;
-            let starting = facts.cloud_init == Some(CloudInit::Running);
+            let starting = facts.cloud_init == Some(CloudInitStatus::Running);
             if !starting || patient.is_none() {
                 break facts;
             }
@@ -220,7 +220,7 @@ impl ServerResource {
         if is_new && before.is_some() && !may_be_new {
             diagnostics.push(Warning::MachineReplaced { name: &server.name }.into());
         }
-        let revision = observed.facts.identity.clone();
+        let revision = observed.facts.machine_identity.clone();
         let mut state = observed.into_state(planned.clone(), &server);
         match is_new {
             true => state.set(FACTS.machine_revision(), revision),
@@ -228,9 +228,9 @@ impl ServerResource {
         }
         // If they have changed since the plan, the next refresh notes that.
         for name in [
-            FACTS.bastion_host_key().any(),
-            FACTS.sandbox_omits().any(),
-            FACTS.machine_revision().any(),
+            FACTS.bastion_host_key().untyped(),
+            FACTS.sandbox_omits().untyped(),
+            FACTS.machine_revision().untyped(),
         ] {
             if !planned.get(name).is_unknown() {
                 state.set(name, planned.get(name).clone());
@@ -248,13 +248,13 @@ fn label(state: &Value) -> String {
 
 struct Observed {
     host: Host,
-    facts: Facts,
+    facts: HostFacts,
 }
 
 impl Observed {
     /// A machine that is believed although a known_hosts file meant to say more about it.
     fn unused_lines(&self, server: &ServerModel) -> Diagnostics {
-        let lines: Vec<&str> = self.host.unused_lines().collect();
+        let lines: Vec<&str> = self.host.unusable_known_hosts_lines().collect();
         if lines.is_empty() {
             return Diagnostics::new();
         }
@@ -263,8 +263,12 @@ impl Observed {
     }
 
     fn weaker_sandbox(&self, server: &ServerModel) -> Option<Diagnostic> {
-        let omits = self.facts.sandbox_omits.as_ref().filter(|omits| !omits.is_empty())?;
-        let cause = self.facts.init_system.why_it_omits(omits);
+        let omits = self
+            .facts
+            .unsupported_sandbox_settings
+            .as_ref()
+            .filter(|omits| !omits.is_empty())?;
+        let cause = self.facts.init_system.explain_missing_sandbox(omits);
         let name = &server.name;
         Some(Warning::WeakerSandbox { name, cause }.into())
     }
@@ -276,7 +280,7 @@ impl Observed {
         state.set(FACTS.os(), facts.os_name.as_str());
         state.set(FACTS.arch(), facts.arch.as_str());
         state.set(FACTS.init_system(), facts.init_system.name());
-        match facts.sandbox_omits {
+        match facts.unsupported_sandbox_settings {
             Some(omits) if !omits.is_empty() => state.set(
                 FACTS.sandbox_omits(),
                 Value::List(omits.into_iter().map(Value::from).collect()),
@@ -286,7 +290,7 @@ impl Observed {
         }
         // These would show as drift on an unchanged server.
         let own: Option<IpAddr> = server.private_address.parse().ok();
-        let is_its = |address: &IpAddr| Some(*address) == own || !facts.passing.contains(address);
+        let is_its = |address: &IpAddr| Some(*address) == own || !facts.transient_addresses.contains(address);
         let all = facts.addresses.iter().copied();
         let mut addresses: Vec<IpAddr> = all.filter(is_global).filter(is_its).collect();
         // In a fixed order: interfaces that come up in another one are no change.
@@ -320,12 +324,12 @@ fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
             ConnectError::HostKeyChanged { .. }
             | ConnectError::HostKeyUnknown { .. }
             | ConnectError::HostKeyRevoked { .. }
-            | ConnectError::NotCertified { .. },
+            | ConnectError::HostKeyNotCertified { .. },
         ) => format!("The SSH host key of server {name} is not trusted"),
         ConnectionError::Connect(error)
             if matches!(
-                error.innermost(),
-                ConnectError::Authentication { .. } | ConnectError::Unusable { .. }
+                error.root_cause(),
+                ConnectError::Authentication { .. } | ConnectError::NoUsableCredentials { .. }
             ) =>
         {
             format!("The SSH login to server {name} failed")
@@ -334,7 +338,7 @@ fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
     };
     Diagnostic::error(summary, error_chain(error))
         .at(path)
-        .coded(code.map(Into::into))
+        .with_default_code(code.map(Into::into))
 }
 
 fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
@@ -371,7 +375,7 @@ impl Resource for ServerResource {
         }
     }
 
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         import::identity()
     }
 
@@ -408,7 +412,7 @@ impl Resource for ServerResource {
             Ok(server) => match self.observe_for_refresh(&server).await {
                 Ok(observed) => {
                     // The cluster's plan fails for it. An error here would also stop the plan that removes this server.
-                    if !observed.facts.has_tunnels {
+                    if !observed.facts.supports_tunnels {
                         self.connections.note_refusal(&server, Denied::Tunnels);
                         if self.connections.allows_unreachable() {
                             let error = Diagnostic::from(SharedRefusal::NoTunnels { name: &server.name });

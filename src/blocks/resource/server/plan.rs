@@ -26,7 +26,7 @@ impl ServerResource {
         }
         let refreshed = self.take_refreshed(prior);
         let unchanged = planned == *prior;
-        for kept in [FACTS.machine_revision().any(), FACTS.sandbox_omits().any()] {
+        for kept in [FACTS.machine_revision().untyped(), FACTS.sandbox_omits().untyped()] {
             planned.set(kept, prior.get(kept).clone());
         }
         planned.set(FACTS.bastion_host_key(), model::planned_bastion_key(prior, &planned));
@@ -43,12 +43,12 @@ impl ServerResource {
             || (unchanged && !refreshed && self.is_another(prior, &request.private, diagnostics).await);
         if may_be_new {
             for fact in [
-                FACTS.machine_revision().any(),
-                FACTS.os().any(),
-                FACTS.arch().any(),
-                FACTS.init_system().any(),
-                FACTS.sandbox_omits().any(),
-                FACTS.addresses().any(),
+                FACTS.machine_revision().untyped(),
+                FACTS.os().untyped(),
+                FACTS.arch().untyped(),
+                FACTS.init_system().untyped(),
+                FACTS.sandbox_omits().untyped(),
+                FACTS.addresses().untyped(),
             ] {
                 planned.set(fact, Value::Unknown);
             }
@@ -63,9 +63,9 @@ impl ServerResource {
         let is_again = run_notes::is_noted_elsewhere(&subject);
         run_notes::note(&subject, Event::Comes);
         let way = [
-            SERVER.public_address().any(),
-            SERVER.private_address().any(),
-            SERVER.ssh().any(),
+            SERVER.public_address().untyped(),
+            SERVER.private_address().untyped(),
+            SERVER.ssh().untyped(),
         ];
         if is_again || way.iter().any(|part| !config.get(part).is_wholly_known()) {
             return None;

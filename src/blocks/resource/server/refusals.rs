@@ -66,6 +66,6 @@ impl From<ServerRefusal<'_>> for Diagnostic {
                 Diagnostic::error("Terraform would lock itself out", detail).at(SERVER.ssh_link())
             }
         };
-        error.coded(Some(code))
+        error.with_default_code(Some(code))
     }
 }

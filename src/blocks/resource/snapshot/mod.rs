@@ -58,7 +58,7 @@ impl SnapshotResource {
             return Ok(Diagnostics::new());
         }
         let is_another = store.metadata(file).await?.is_some_and(|stored| match own {
-            Some(_) => stored.written != own,
+            Some(_) => stored.write_id != own,
             None => !has_checksum(file.as_ref(), request.prior.get(SNAPSHOT.sha256())),
         });
         if is_another {
@@ -71,7 +71,13 @@ impl SnapshotResource {
     /// Protects the file of a state from the retention of others, or no longer. Only files in a folder need that.
     async fn protect(&self, state: &Value, protected: bool) -> std::io::Result<()> {
         match (state.known(SNAPSHOT.file()), state.known(SNAPSHOT.directory())) {
-            (Some(file), Some(_)) => self.connections.stores().for_path(file).protect(file, protected).await,
+            (Some(file), Some(_)) => {
+                self.connections
+                    .stores()
+                    .for_path(file)
+                    .set_protected(file, protected)
+                    .await
+            }
             _ => Ok(()),
         }
     }
@@ -239,7 +245,7 @@ impl Resource for SnapshotResource {
             return self.take(context, request, within).await;
         }
         // Only the retention can concern the files that there are.
-        let changed = [SNAPSHOT.keep().any(), SNAPSHOT.max_age().any()]
+        let changed = [SNAPSHOT.keep().untyped(), SNAPSHOT.max_age().untyped()]
             .iter()
             .any(|name| request.prior.get(name) != request.planned.get(name));
         let own = request.planned.known(SNAPSHOT.file()).unwrap_or_default();

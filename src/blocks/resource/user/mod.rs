@@ -24,7 +24,7 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_text;
+use crate::plugin::verbatim::as_safe_text;
 
 const KIND: &str = "user";
 
@@ -141,7 +141,7 @@ fn roles(block: &Value) -> BTreeSet<String> {
 
 /// A state has a null in place of each role whose name was withheld.
 fn shows_role(state: &Value, role: &str) -> bool {
-    match as_text(role.as_bytes()) {
+    match as_safe_text(role.as_bytes()) {
         _ if roles(state).contains(role) => true,
         Ok(_) => false,
         Err(_) => state.known(USER.roles()).unwrap_or_default().contains(&Value::Null),
@@ -163,7 +163,7 @@ impl Resource for UserResource {
         }
     }
 
-    fn identity(&self) -> Vec<Attribute> {
+    fn identity_attributes(&self) -> Vec<Attribute> {
         import::identity(Some("The name of the user."))
     }
 

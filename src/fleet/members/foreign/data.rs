@@ -3,9 +3,12 @@
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::{Layout, data_dir_apart};
 use crate::etcd::wal::HAS_LOG;
-use crate::host::{Fragment, Output, PLACES, PRIVILEGE};
+use crate::host::{Fragment, Output, PATH_CHECK_FUNCTIONS, PRIVILEGE_FUNCTIONS};
 
-pub(super) const SCRIPT: Fragment = Fragment::steps(include_str!("data.sh"), &[HAS_LOG, PRIVILEGE, PLACES]);
+pub(super) const SCRIPT: Fragment = Fragment::commands(
+    include_str!("data.sh"),
+    &[HAS_LOG, PRIVILEGE_FUNCTIONS, PATH_CHECK_FUNCTIONS],
+);
 
 #[derive(Clone, Debug, Default)]
 pub struct Data {

@@ -1,33 +1,33 @@
 //! The transport of libssh2. No code outside this folder uses the crate `ssh2`.
 
-mod carrier;
-mod lane;
+mod channel_pump;
 mod reason;
 mod security_keys;
+mod session_loop;
 
 use std::time::Duration;
 
 use ssh2::{ErrorCode, KeyboardInteractivePrompt, MethodType, Prompt, Session};
 
-use super::transport::{Attempt, Channels, Fault, Methods, Transport};
+use super::transport::{AuthOutcome, IoThreadContext, RemainingAuthMethods, Transport, TransportError};
+use crate::host::algorithms::{CIPHERS, KEY_EXCHANGES, MACS};
 use crate::host::identity::Identity;
 use crate::host::known_hosts::HostKey;
-use crate::host::methods::{CIPHERS, KEY_EXCHANGES, MACS};
 use crate::host::platform::Socket;
 use crate::host::secret::Secret;
 use crate::host::target::Credential;
 use crate::input;
-use carrier::Carrier;
-use reason::Unverified;
+use reason::KeyLoginFailure;
+use session_loop::SessionLoop;
 
 /// The server's refusals (`libssh2.h`): a credential is wrong, rather than the session broken.
 const AUTHENTICATION_FAILED: i32 = -18;
 const PUBLIC_KEY_UNVERIFIED: i32 = -19;
 /// libssh2's error for a handshake in which both sides found no method in common, or never came to compare them.
-const NO_AGREEMENT: i32 = -5;
+const KEY_EXCHANGE_FAILURE: i32 = -5;
 
 /// The order of host keys depends on the server, so they are not in here.
-const TAKEN: [(MethodType, &[&str]); 5] = [
+const ALGORITHM_PREFERENCES: [(MethodType, &[&str]); 5] = [
     (MethodType::Kex, KEY_EXCHANGES),
     (MethodType::CryptCs, CIPHERS),
     (MethodType::CryptSc, CIPHERS),
@@ -38,11 +38,11 @@ const TAKEN: [(MethodType, &[&str]); 5] = [
 pub(crate) struct Libssh2(Session);
 
 impl Transport for Libssh2 {
-    fn shake_hands(socket: Socket, time: Duration, host_key_algorithms: &[&str]) -> Result<Self, Fault> {
+    fn handshake(socket: Socket, time: Duration, host_key_algorithms: &[&str]) -> Result<Self, TransportError> {
         let mut session = Session::new()?;
         session.set_tcp_stream(socket);
         session.set_timeout(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
-        for (kind, taken) in TAKEN {
+        for (kind, taken) in ALGORITHM_PREFERENCES {
             session.method_pref(kind, &taken.join(","))?;
         }
         session.method_pref(MethodType::HostKey, &host_key_algorithms.join(","))?;
@@ -54,103 +54,116 @@ impl Transport for Libssh2 {
         self.0.host_key().map(|(blob, _)| blob)
     }
 
-    fn offer(&self, user: &str, credential: &Credential, judged: &[Identity]) -> Vec<Attempt> {
+    fn try_credential(&self, user: &str, credential: &Credential, judged: &[Identity]) -> Vec<AuthOutcome> {
         match credential {
-            Credential::Agent { socket, first, only } => {
-                with_agent(&self.0, user, socket.as_deref(), (first, only.as_deref()), judged)
-            }
+            Credential::Agent {
+                socket,
+                preferred_keys,
+                allowed_keys,
+            } => try_agent_keys(
+                &self.0,
+                user,
+                socket.as_deref(),
+                (preferred_keys, allowed_keys.as_deref()),
+                judged,
+            ),
             Credential::PrivateKey {
                 key,
                 passphrase,
                 certificates,
-            } => with_key_and_certificates(&self.0, user, key, passphrase.as_ref(), certificates),
-            Credential::Missing(why) => vec![Attempt::Unusable(why.clone())],
-            Credential::Password(password) => with_password(&self.0, user, password),
+            } => try_certificates_and_key(&self.0, user, key, passphrase.as_ref(), certificates),
+            Credential::UnreadableFile(why) => vec![AuthOutcome::UnusableCredential(why.clone())],
+            Credential::Password(password) => try_password(&self.0, user, password),
         }
     }
 
-    fn next_methods(&self, user: &str) -> Methods {
+    fn remaining_auth_methods(&self, user: &str) -> RemainingAuthMethods {
         match self.0.auth_methods(user) {
-            _ if self.0.authenticated() => Methods::NotNeeded,
-            Ok(methods) => Methods::Named(methods.to_owned()),
-            Err(_) => Methods::Closed,
+            _ if self.0.authenticated() => RemainingAuthMethods::NotNeeded,
+            Ok(methods) => RemainingAuthMethods::Listed(methods.to_owned()),
+            Err(_) => RemainingAuthMethods::ConnectionClosed,
         }
     }
 
-    fn carry(self, channels: Channels) {
-        Carrier::new(self.0, channels).run();
+    fn serve_channels(self, channels: IoThreadContext) {
+        SessionLoop::new(self.0, channels).run();
     }
 }
 
-impl From<ssh2::Error> for Fault {
+impl From<ssh2::Error> for TransportError {
     fn from(error: ssh2::Error) -> Self {
         match error.code() {
             ErrorCode::Session(-9 | -30) => Self::TimedOut,
-            ErrorCode::Session(NO_AGREEMENT) => Self::NoAgreement(error.message().to_owned()),
-            _ => Self::Broken(error.message().to_owned()),
+            ErrorCode::Session(KEY_EXCHANGE_FAILURE) => Self::KeyExchangeFailed(error.message().to_owned()),
+            _ => Self::ConnectionBroken(error.message().to_owned()),
         }
     }
 }
 
-fn attempt(method: &str, result: Result<(), ssh2::Error>) -> Attempt {
+fn classify_auth_result(method: &str, result: Result<(), ssh2::Error>) -> AuthOutcome {
     match result {
-        Ok(()) => Attempt::In,
+        Ok(()) => AuthOutcome::LoggedIn,
         Err(error) => match error.code() {
             ErrorCode::Session(PUBLIC_KEY_UNVERIFIED) => match reason::classify_key_failure(error.message()) {
-                Unverified::Signed => Attempt::Known(method.to_owned()),
-                Unverified::NotSigned => Attempt::Refused(format!(
+                KeyLoginFailure::SignatureSent => AuthOutcome::KeyKnownButInsufficient(method.to_owned()),
+                KeyLoginFailure::SigningFailed => AuthOutcome::Refused(format!(
                     "{method}: the server accepts the key, but the key produced no signature"
                 )),
-                Unverified::Unanswered => Attempt::Unanswered(method.to_owned()),
+                KeyLoginFailure::NoResponse => AuthOutcome::DisconnectedAtKey(method.to_owned()),
             },
-            ErrorCode::Session(AUTHENTICATION_FAILED) => Attempt::Refused(format!("{method}: refused by the server")),
-            ErrorCode::Session(-7 | -9 | -13 | -30 | -43) => Attempt::Broken(error.into()),
-            _ => Attempt::Refused(format!("{method}: {}", error.message())),
+            ErrorCode::Session(AUTHENTICATION_FAILED) => {
+                AuthOutcome::Refused(format!("{method}: refused by the server"))
+            }
+            ErrorCode::Session(-7 | -9 | -13 | -30 | -43) => AuthOutcome::TransportFailed(error.into()),
+            _ => AuthOutcome::Refused(format!("{method}: {}", error.message())),
         },
     }
 }
 
 /// The certificates first, as OpenSSH does it, and then the key alone.
-fn with_key_and_certificates(
+fn try_certificates_and_key(
     session: &Session,
     user: &str,
     key: &Secret,
     passphrase: Option<&Secret>,
     certificates: &[String],
-) -> Vec<Attempt> {
+) -> Vec<AuthOutcome> {
     let mut attempts = Vec::new();
     for certificate in certificates.iter().map(|text| Some(text.as_str())).chain([None]) {
-        attempts.push(with_key(session, user, key, passphrase, certificate));
-        if !matches!(attempts.last(), Some(Attempt::Refused(_) | Attempt::Known(_))) {
+        attempts.push(try_private_key(session, user, key, passphrase, certificate));
+        if !matches!(
+            attempts.last(),
+            Some(AuthOutcome::Refused(_) | AuthOutcome::KeyKnownButInsufficient(_))
+        ) {
             break;
         }
     }
     attempts
 }
 
-fn with_key(
+fn try_private_key(
     session: &Session,
     user: &str,
     key: &Secret,
     passphrase: Option<&Secret>,
     certificate: Option<&str>,
-) -> Attempt {
+) -> AuthOutcome {
     if key.expose().starts_with("PuTTY-User-Key-File") {
-        return Attempt::Unusable(
+        return AuthOutcome::UnusableCredential(
             "private key: it has PuTTY's format. Convert it: puttygen KEY.ppk -O private-openssh-new -o KEY".to_owned(),
         );
     }
     if Identity::from_private_key(key.expose()).is_some_and(|identity| identity.is_security_key()) {
-        return Attempt::Unusable(
+        return AuthOutcome::UnusableCredential(
             "private key: the key needs its hardware security key. Run `ssh-add` for the key, with `agent` not set to false"
                 .to_owned(),
         );
     }
-    if let Some(flaw) = input::flaw(key.expose()) {
-        return Attempt::Unusable(format!("private key: {flaw}"));
+    if let Some(flaw) = input::diagnose_key_text(key.expose()) {
+        return AuthOutcome::UnusableCredential(format!("private key: {flaw}"));
     }
     if passphrase.is_none() && Identity::is_encrypted(key.expose()) {
-        return Attempt::Unusable(
+        return AuthOutcome::UnusableCredential(
             "private key: the key needs a passphrase. Set `private_key_passphrase`, or run `ssh-add` for the key, with `agent` not set to false"
                 .to_owned(),
         );
@@ -163,21 +176,21 @@ fn with_key(
                 Some(_) => "is it a private key, and is the passphrase right?",
                 None => "is the private key complete?",
             };
-            Attempt::Unusable(format!("private key: can't be used ({}): {hint}", error.message()))
+            AuthOutcome::UnusableCredential(format!("private key: can't be used ({}): {hint}", error.message()))
         }
-        other if certificate.is_some() => attempt("private key with its certificate", other),
-        other => attempt("private key", other),
+        other if certificate.is_some() => classify_auth_result("private key with its certificate", other),
+        other => classify_auth_result("private key", other),
     }
 }
 
 /// The agent's keys, one after the other, beginning with `first`; of those only the ones in `only`, where that is given.
-fn with_agent(
+fn try_agent_keys(
     session: &Session,
     user: &str,
     socket: Option<&std::path::Path>,
     (first, only): (&[Identity], Option<&[Identity]>),
     judged: &[Identity],
-) -> Vec<Attempt> {
+) -> Vec<AuthOutcome> {
     let identities = || {
         let mut agent = session.agent()?;
         if let Some(path) = socket {
@@ -195,10 +208,13 @@ fn with_agent(
                 "",
                 |_| ". If `private_key_file` is a public key (.pub), give the private key, or start an agent",
             );
-            return vec![Attempt::Unusable(format!("agent: {}{hint}", error.message()))];
+            return vec![AuthOutcome::UnusableCredential(format!(
+                "agent: {}{hint}",
+                error.message()
+            ))];
         }
     };
-    let is_meant = |blob: &[u8]| only.is_none_or(|only| only.iter().any(|one| one.is_or_certified(blob)));
+    let is_meant = |blob: &[u8]| only.is_none_or(|only| only.iter().any(|one| one.matches_key_or_certificate(blob)));
     let mut offered: Vec<_> = identities.iter().filter(|identity| is_meant(identity.blob())).collect();
     if offered.is_empty() {
         let why = match only {
@@ -208,16 +224,17 @@ fn with_agent(
                 format!("agent: it does not have the named key ({})", named.join(", "))
             }
         };
-        return vec![Attempt::Unusable(why)];
+        return vec![AuthOutcome::UnusableCredential(why)];
     }
-    let place = |blob: &[u8]| first.iter().position(|one| one.is_or_certified(blob));
+    let place = |blob: &[u8]| first.iter().position(|one| one.matches_key_or_certificate(blob));
     offered.sort_by_key(|identity| place(identity.blob()).unwrap_or(usize::MAX));
-    offered.retain(|identity| !judged.iter().any(|one| one.is(identity.blob())));
-    let is_at_hand = |one: &&Identity| judged.contains(one) || identities.iter().any(|other| one.is(other.blob()));
+    offered.retain(|identity| !judged.iter().any(|one| one.matches_blob(identity.blob())));
+    let is_at_hand =
+        |one: &&Identity| judged.contains(one) || identities.iter().any(|other| one.matches_blob(other.blob()));
     let apart = first.iter().filter(|one| one.is_certificate() && !is_at_hand(one));
-    let mut attempts: Vec<Attempt> = apart
+    let mut attempts: Vec<AuthOutcome> = apart
         .map(|_| {
-            Attempt::Unusable(
+            AuthOutcome::UnusableCredential(
                 "certificate: libssh2 can't sign for a certificate in a file with a key in an agent. Save the certificate beside the key as \
                  KEY-cert.pub, and run `ssh-add KEY` again"
                     .to_owned(),
@@ -226,14 +243,17 @@ fn with_agent(
         .take(1)
         .collect();
     for identity in offered {
-        let result = attempt(
+        let result = classify_auth_result(
             &format!("agent's key \"{}\"", identity.comment()),
             match HostKey::from_blob(identity.blob()).is_some_and(|key| key.is_security_key()) {
                 true => security_keys::log_in(session, user, socket, identity),
                 false => agent.userauth(user, identity),
             },
         );
-        let last = matches!(result, Attempt::In | Attempt::Unanswered(_) | Attempt::Broken(_));
+        let last = matches!(
+            result,
+            AuthOutcome::LoggedIn | AuthOutcome::DisconnectedAtKey(_) | AuthOutcome::TransportFailed(_)
+        );
         attempts.push(result);
         if last {
             break;
@@ -243,9 +263,9 @@ fn with_agent(
 }
 
 /// `password` first, and only when that was refused `keyboard-interactive`.
-fn with_password(session: &Session, user: &str, password: &Secret) -> Vec<Attempt> {
-    let first = attempt("password", session.userauth_password(user, password.expose()));
-    if matches!(first, Attempt::Refused(_)) {
+fn try_password(session: &Session, user: &str, password: &Secret) -> Vec<AuthOutcome> {
+    let first = classify_auth_result("password", session.userauth_password(user, password.expose()));
+    if matches!(first, AuthOutcome::Refused(_)) {
         vec![first, try_keyboard_interactive(session, user, password)]
     } else {
         vec![first]
@@ -253,7 +273,7 @@ fn with_password(session: &Session, user: &str, password: &Secret) -> Vec<Attemp
 }
 
 /// `keyboard-interactive`, the password as the answer to every hidden question.
-fn try_keyboard_interactive(session: &Session, user: &str, password: &Secret) -> Attempt {
+fn try_keyboard_interactive(session: &Session, user: &str, password: &Secret) -> AuthOutcome {
     struct PasswordResponder<'a>(&'a Secret);
     impl KeyboardInteractivePrompt for PasswordResponder<'_> {
         fn prompt<'a>(&mut self, _username: &str, _instructions: &str, prompts: &[Prompt<'a>]) -> Vec<String> {
@@ -269,7 +289,7 @@ fn try_keyboard_interactive(session: &Session, user: &str, password: &Secret) ->
                 .collect()
         }
     }
-    attempt(
+    classify_auth_result(
         "keyboard-interactive",
         session.userauth_keyboard_interactive(user, &mut PasswordResponder(password)),
     )

@@ -1,21 +1,21 @@
 //! Reads the messages of libssh2, which has one code for several ends of a login with a key (`userauth.c`).
 
 /// What became of a key that did not let the user in.
-pub(super) enum Unverified {
+pub(super) enum KeyLoginFailure {
     /// The server got its signature.
-    Signed,
+    SignatureSent,
     /// The agent or the key file gave no signature.
-    NotSigned,
+    SigningFailed,
     /// The server did not answer.
-    Unanswered,
+    NoResponse,
 }
 
-pub(super) fn classify_key_failure(message: &str) -> Unverified {
+pub(super) fn classify_key_failure(message: &str) -> KeyLoginFailure {
     if message.starts_with("Waiting for") {
-        Unverified::Unanswered
+        KeyLoginFailure::NoResponse
     } else if message.starts_with("Callback returned") {
-        Unverified::NotSigned
+        KeyLoginFailure::SigningFailed
     } else {
-        Unverified::Signed
+        KeyLoginFailure::SignatureSent
     }
 }

@@ -8,14 +8,14 @@ use std::path::Path;
 
 use ssh2::{ErrorCode, PublicKey, Session};
 
-use crate::host::identity::take;
+use crate::host::identity::read_ssh_string;
 use crate::host::platform::{Socket, intercept_agent};
 
 const SIGN_RESPONSE: u8 = 14;
 /// OpenSSH's limit for a message of an agent, in bytes.
-const LONGEST: u64 = 256 * 1024;
+const MAX_AGENT_MESSAGE_BYTES: u64 = 256 * 1024;
 /// `LIBSSH2_ERROR_AGENT_PROTOCOL`.
-const AGENT_PROTOCOL: i32 = -42;
+const AGENT_PROTOCOL_ERROR: i32 = -42;
 
 pub(super) fn log_in(session: &Session, user: &str, socket: Option<&Path>, key: &PublicKey) -> Result<(), ssh2::Error> {
     let mut agent = session.agent()?;
@@ -24,44 +24,44 @@ pub(super) fn log_in(session: &Session, user: &str, socket: Option<&Path>, key: 
     });
     let (near, far) = ends.map_err(|_| {
         ssh2::Error::new(
-            ErrorCode::Session(AGENT_PROTOCOL),
+            ErrorCode::Session(AGENT_PROTOCOL_ERROR),
             "the provider could not use the security key of your SSH agent. Check that SSH_AUTH_SOCK is a Unix socket and that TMPDIR is writable, on \
              the machine that runs Terraform",
         )
     })?;
     // It ends when libssh2 closes its end.
-    std::thread::spawn(move || relay(near, far));
+    std::thread::spawn(move || relay_agent_messages(near, far));
     agent.list_identities()?;
     agent.userauth(user, key)
 }
 
-fn relay(mut near: Socket, mut far: Socket) -> io::Result<()> {
+fn relay_agent_messages(mut near: Socket, mut far: Socket) -> io::Result<()> {
     loop {
-        far.write_all(&string(&message(&mut near)?))?;
-        let answer = message(&mut far)?;
-        near.write_all(&string(&wrapped(&answer).unwrap_or(answer)))?;
+        far.write_all(&encode_ssh_string(&read_agent_message(&mut near)?))?;
+        let answer = read_agent_message(&mut far)?;
+        near.write_all(&encode_ssh_string(&rewrap_sign_response(&answer).unwrap_or(answer)))?;
     }
 }
 
-fn message(from: &mut impl Read) -> io::Result<Vec<u8>> {
+fn read_agent_message(from: &mut impl Read) -> io::Result<Vec<u8>> {
     let (mut length, mut message) = ([0; 4], Vec::new());
     from.read_exact(&mut length)?;
-    from.take(LONGEST.min(u32::from_be_bytes(length).into()))
+    from.take(MAX_AGENT_MESSAGE_BYTES.min(u32::from_be_bytes(length).into()))
         .read_to_end(&mut message)?;
     Ok(message)
 }
 
-fn string(bytes: &[u8]) -> Vec<u8> {
+fn encode_ssh_string(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
 }
 
-fn wrapped(answer: &[u8]) -> Option<Vec<u8>> {
-    let mut signature = take(&mut answer.strip_prefix(&[SIGN_RESPONSE])?)?;
-    let algorithm = take(&mut signature)?;
+fn rewrap_sign_response(answer: &[u8]) -> Option<Vec<u8>> {
+    let mut signature = read_ssh_string(&mut answer.strip_prefix(&[SIGN_RESPONSE])?)?;
+    let algorithm = read_ssh_string(&mut signature)?;
     Some(
         [
             vec![SIGN_RESPONSE],
-            string(&[string(algorithm), string(signature)].concat()),
+            encode_ssh_string(&[encode_ssh_string(algorithm), encode_ssh_string(signature)].concat()),
         ]
         .concat(),
     )

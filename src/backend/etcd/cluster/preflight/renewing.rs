@@ -23,7 +23,7 @@ impl Renewing {
             loop {
                 tokio::time::sleep(EVERY).await;
                 // The server's own step may be the slow one.
-                if let Err(error) = host.run_beside(&script).await {
+                if let Err(error) = host.run_in_separate_shell(&script).await {
                     tracing::debug!(%error, "the preflight's listener was not renewed");
                 }
             }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use super::*;
 use crate::core::membership::preflight::{BulkTransfer, parse_probe_results};
 use crate::core::topology::DialResult;
-use crate::host::{ANSWERS, PRIVILEGE, shells};
+use crate::host::{ANSWERS, PRIVILEGE_FUNCTIONS, test_shells};
 
 fn pair(to: &str, outcome: DialOutcome) -> DialedPair {
     DialedPair {
@@ -50,9 +50,9 @@ fn disks_are_measured_in_every_shell_and_nothing_is_left() {
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::chown(folder.path(), Some(65534), Some(65534)).expect("root may");
     }
-    for shell in shells() {
+    for shell in test_shells() {
         let text = format!(
-            "LC_ALL=C; disk_of='{}'\n{ANSWERS}{PRIVILEGE}{}measure_disk",
+            "LC_ALL=C; disk_of='{}'\n{ANSWERS}{PRIVILEGE_FUNCTIONS}{}measure_disk",
             data.display(),
             include_str!("../../../../core/membership/preflight/disk.sh")
         );

@@ -7,7 +7,7 @@ use crate::fleet::scripts::BINARIES;
 use crate::host::shell::quote;
 use crate::host::{Fragment, Host, Script};
 
-const NOT_OURS: Fragment = Fragment::steps(include_str!("not_ours.sh"), &[BINARIES]);
+const NOT_OURS: Fragment = Fragment::commands(include_str!("not_ours.sh"), &[BINARIES]);
 
 /// The programs that a member's state says were uploaded.
 #[derive(Clone, Debug)]
@@ -79,7 +79,7 @@ pub(super) async fn check_replaceable(
         Some(name) => Err(BinaryError::NotOurs {
             server: member.server.clone(),
             folder: folder.to_string(),
-            name: crate::host::remote_text::name(name),
+            name: crate::host::remote_text::sanitize_name(name),
         }),
     }
 }

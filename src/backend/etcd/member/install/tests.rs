@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::etcd::{program, restoring};
-use crate::host::{ANSWERS, DISK, PRIVILEGE};
+use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS};
 
 const OTHER_USER: Option<u32> = Some(65534);
 
@@ -45,7 +45,7 @@ impl Taken {
     fn run(&self, given: &str, script: &str) -> Output {
         let data = self.data();
         let text = format!(
-            "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{ANSWERS}{DISK}{PRIVILEGE}{}{script}",
+            "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{ANSWERS}{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}{script}",
             self.folder.path().display(),
             data.display(),
             program::SCRIPT

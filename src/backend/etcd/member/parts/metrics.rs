@@ -11,7 +11,7 @@ use crate::config::schema::member::MEMBER;
 use crate::etcd::certificates::parse;
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile::{FOLDER, member_file, render_member_metrics};
-use crate::host::{PRIVILEGE, Script};
+use crate::host::{PRIVILEGE_FUNCTIONS, Script};
 
 pub(super) struct Metrics;
 
@@ -40,7 +40,7 @@ impl Part for Metrics {
         let layout = &on.decoded.layout;
         let script = script
             .set("metrics", FOLDER)
-            .include(PRIVILEGE)
+            .include(PRIVILEGE_FUNCTIONS)
             .line("only_roots \"$metrics\"");
         Ok(match desired_metrics_file(on) {
             Some(file) => file.put(script.line("[ -d \"$metrics\" ] || mkdir -m 0755 \"$metrics\""), layout),

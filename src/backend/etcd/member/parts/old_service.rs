@@ -10,9 +10,9 @@ use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
 use crate::etcd::installation::{drop_in, drop_in_file};
 use crate::etcd::layout::Layout;
-use crate::host::{FileSpec, Fragment, Host, MOUNTS, PRIVILEGE, RunError, Script};
+use crate::host::{FileSpec, Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script};
 
-const SUCCESSOR: Fragment = Fragment::steps(include_str!("successor.sh"), &[MOUNTS, PRIVILEGE]);
+const SUCCESSOR: Fragment = Fragment::commands(include_str!("successor.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 
 pub(super) struct OldService;
 

@@ -18,7 +18,7 @@ use crate::etcd::scheduled::bucket::{self as copying, ca_file, secret_file};
 use crate::etcd::scheduled::{self, Scheduled};
 use crate::etcd::version::Version;
 use crate::fleet::scripts::SCHEDULED_SNAPSHOTS;
-use crate::host::{Host, PRIVILEGE, Script};
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script};
 
 /// The key of a timer that does nothing, in `drift`.
 const TIMER: &str = "snapshot timer";
@@ -136,7 +136,7 @@ fn desired_setup(
         Some(file(
             ca_file(layout),
             0o600,
-            crate::input::tidy(s3.ca_certificate.as_ref()?),
+            crate::input::normalize_whitespace(s3.ca_certificate.as_ref()?),
         ))
     });
     let mut files: Vec<DesiredFile> = secret.into_iter().chain(authority).collect();
@@ -211,7 +211,7 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
         }),
         None => Ok(output
             .value("earlier")
-            .map(|key| format!("s3://{}/{}", s3.bucket, crate::host::remote_text::one_line(key)))),
+            .map(|key| format!("s3://{}/{}", s3.bucket, crate::host::remote_text::to_single_line(key)))),
     }
 }
 
@@ -282,7 +282,7 @@ fn put(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -
 fn make_directory(script: Script, directory: &str) -> Script {
     script
         .set("snapshot_directory", directory)
-        .include(PRIVILEGE)
+        .include(PRIVILEGE_FUNCTIONS)
         .line("only_roots \"$snapshot_directory\"")
         .line("(umask 022; mkdir -p \"$(dirname \"$snapshot_directory\")\")")
         .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")

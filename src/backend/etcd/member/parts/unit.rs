@@ -40,7 +40,7 @@ impl Part for Unit {
             layout.bootstrapped_empty_at_file(),
         ]
         .map(|path| path.to_string());
-        let others = watcher::paths(layout.cluster())
+        let others = watcher::unit_paths(layout.cluster())
             .into_iter()
             .chain([command::file(layout)]);
         own.into_iter().chain(others).collect()
@@ -137,7 +137,7 @@ fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<DesiredFi
         mode: 0o644,
         contents: unit::render(layout, &spec).into(),
     };
-    let units = watcher::units(layout.cluster(), layout.guard_file().as_str());
+    let units = watcher::render_units(layout.cluster(), layout.guard_file().as_str());
     let [service, path] = units.map(|(path, contents)| DesiredFile {
         path,
         mode: 0o644,

@@ -89,7 +89,7 @@ fn a_new_cluster_is_timed_by_what_is_measured() {
     assert!(warnings.is_empty());
     let state = applied(&Value::Null, &config, 212.34, "203.0.113.29");
     assert_eq!(timing_of(&state), [Some(210), Some(2200)]);
-    let pair = &state.at(&["measured", "links"]).as_list().unwrap()[0];
+    let pair = &state.at_path(&["measured", "links"]).as_list().unwrap()[0];
     assert_eq!(pair.get("round_trip_ms"), &Value::Number(Number::Float(212.3)));
     assert_eq!(pair.get("address").as_str(), Some("203.0.113.11:2380"));
     let sources = Value::object([("b1", Value::List(vec!["203.0.113.29".into()]))]);

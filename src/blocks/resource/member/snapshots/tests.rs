@@ -1,6 +1,6 @@
 use super::*;
 use crate::config::schema::member::MEMBER;
-use crate::plugin::schema::check;
+use crate::plugin::schema::run_validators;
 use crate::plugin::value::Value;
 
 fn validation_messages(snapshots: &[(&'static str, Value)], data_dir: Value) -> Vec<String> {
@@ -13,7 +13,7 @@ fn validation_messages(snapshots: &[(&'static str, Value)], data_dir: Value) -> 
         ("data_dir", data_dir),
         ("snapshots", Value::Map(snapshots)),
     ]);
-    let mut diagnostics = check(&MEMBER.attributes(), &config);
+    let mut diagnostics = run_validators(&MEMBER.attributes(), &config);
     validate(&config, &mut diagnostics);
     diagnostics.iter().map(|one| format!("{one:?}")).collect()
 }
@@ -72,7 +72,7 @@ fn where_they_go_is_in_the_plan() {
     let planned = |config: Value, before: Value| {
         let mut planned = block(before);
         refine(&block(config), &mut planned);
-        planned.at(&["snapshots", "directory"]).clone()
+        planned.at_path(&["snapshots", "directory"]).clone()
     };
     let default = Value::from("/var/lib/etcd-snapshots/main");
     assert_eq!(planned(Value::Null, Value::Unknown), default);
@@ -96,7 +96,7 @@ fn a_wrong_bucket_is_refused_at_its_attribute() {
     let said = |name: &'static str, value: Value| {
         let mut s3 = Value::object(good.clone());
         s3.set(name, value);
-        let mut diagnostics = check(&BUCKET.attributes(), &s3);
+        let mut diagnostics = run_validators(&BUCKET.attributes(), &s3);
         validate_bucket(&s3, &Path::from_attribute("s3"), &mut diagnostics);
         diagnostics.iter().map(|one| format!("{one:?}")).collect::<Vec<_>>()
     };

@@ -9,12 +9,12 @@ use crate::etcd::layout::Layout;
 use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS, service_name};
 use crate::etcd::scheduled::sandbox;
 use crate::host::shell::quote;
-use crate::host::{ANSWERS, Fragment, Host, Output, RunError, Script, Secret, TRY_AS_SERVICE};
+use crate::host::{ANSWERS, Fragment, Host, Output, RunError, Script, Secret, TRY_AS_SERVICE_FUNCTION};
 
 /// How long the server may take to write the first object.
 const TRIAL: Duration = Duration::from_secs(180);
 const TRY_BUCKET: &str = include_str!("try_bucket.sh");
-const AS_COPIER: Fragment = Fragment::steps(include_str!("as_copier.sh"), &[TRY_AS_SERVICE]);
+const AS_COPIER: Fragment = Fragment::commands(include_str!("as_copier.sh"), &[TRY_AS_SERVICE_FUNCTION]);
 
 impl BucketModel {
     /// The bucket as this server writes to it.
@@ -51,7 +51,7 @@ impl BucketModel {
             ),
             (
                 "authority",
-                crate::input::tidy(self.ca_certificate.as_deref().unwrap_or_default()),
+                crate::input::normalize_whitespace(self.ca_certificate.as_deref().unwrap_or_default()),
             ),
             ("cluster", cluster.name.clone()),
             ("founded_empty", cluster.founded_empty_at.clone().unwrap_or_default()),
@@ -66,7 +66,7 @@ impl BucketModel {
             variables.concat()
         );
         let script = Script::new("writing to the bucket for snapshots")
-            .allow(TRIAL)
+            .extend_timeout(TRIAL)
             .set("trial", trial)
             .set("copier", service_name(layout.cluster()))
             .set("sandbox", sandbox(&[], None).to_string())

@@ -8,7 +8,7 @@ use crate::etcd::layout::{Layout, ServerPath};
 use crate::etcd::scheduled::Scheduled;
 use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS, secret_file};
 use crate::etcd::version::Version;
-use crate::host::{ANSWERS, shells};
+use crate::host::{ANSWERS, test_shells};
 
 /// A network drive may be mounted at the same place on all servers.
 #[test]
@@ -24,7 +24,11 @@ fn a_folder_belongs_to_one_server() {
             .replace("/etc/etcd", &etc.display().to_string());
         let text = format!(
             "set -eu; service_do() {{ :; }}; timer_forget() {{ :; }}\n{}\n{}{}{functions}{call}",
-            [crate::host::DISK, include_str!("../../../../../host/files.sh")].concat(),
+            [
+                crate::host::DISK_SYNC_FUNCTIONS,
+                include_str!("../../../../../host/files.sh")
+            ]
+            .concat(),
             include_str!("../../../../../host/init/units.sh"),
             crate::etcd::snapshot::name::SCRIPT
         );
@@ -158,7 +162,7 @@ fn no_secret_of_the_bucket_is_in_the_arguments_of_a_process() {
     let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
     for access_key in [Some("id"), None] {
         for (script, last) in bucket_scripts(access_key) {
-            for shell in shells() {
+            for shell in test_shells() {
                 let mut command = Command::new(shell[0]);
                 command.args(&shell[1..]).arg("-c").arg(format!("{BEFORE}{script}"));
                 let output = command.current_dir(folder.path()).output().unwrap();

@@ -1,16 +1,16 @@
 //! The file or the folder that a snapshot goes to.
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum SnapshotDestination {
     File(String),
     /// Into this folder, each under a name of its own.
-    Folder(String),
+    Directory(String),
 }
 
-impl Place {
+impl SnapshotDestination {
     /// The file or the folder.
     pub fn path(&self) -> &str {
-        let (Self::File(path) | Self::Folder(path)) = self;
+        let (Self::File(path) | Self::Directory(path)) = self;
         path
     }
 }

@@ -11,47 +11,50 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::host::platform::{Socket, Stream, socket_pair};
 
 #[derive(Debug)]
-pub struct Near {
+pub struct ChannelStream {
     /// Goes before the stream does: so the other end knows that one which ended is gone altogether.
-    _held: Arc<()>,
+    _alive_token: Arc<()>,
     stream: Stream,
     /// Its place among the channels of its connection, where those are counted.
-    pub(in crate::host) place: Option<OwnedSemaphorePermit>,
+    pub(in crate::host) session_slot: Option<OwnedSemaphorePermit>,
 }
 
 /// The end of the thread that carries the bytes.
 #[derive(Debug)]
-pub(super) struct Far {
+pub(super) struct IoThreadEnd {
     pub(super) socket: Socket,
-    caller: Weak<()>,
+    caller_alive_token: Weak<()>,
 }
 
 /// Both ends, neither of which blocks.
-pub(super) fn ends() -> io::Result<(Near, Far)> {
+pub(super) fn channel_socket_pair() -> io::Result<(ChannelStream, IoThreadEnd)> {
     let (near, socket) = socket_pair()?;
     near.set_nonblocking(true)?;
     socket.set_nonblocking(true)?;
     let held = Arc::new(());
-    let caller = Arc::downgrade(&held);
+    let caller_alive_token = Arc::downgrade(&held);
     let stream = Stream::from_std(near)?;
     Ok((
-        Near {
-            _held: held,
+        ChannelStream {
+            _alive_token: held,
             stream,
-            place: None,
+            session_slot: None,
         },
-        Far { socket, caller },
+        IoThreadEnd {
+            socket,
+            caller_alive_token,
+        },
     ))
 }
 
-impl Far {
+impl IoThreadEnd {
     /// Whether the caller has dropped its end, and not only shut down its writing. Systems differ in whether a socket tells that.
-    pub(super) fn is_abandoned(&self) -> bool {
-        self.caller.strong_count() == 0
+    pub(super) fn caller_dropped_stream(&self) -> bool {
+        self.caller_alive_token.strong_count() == 0
     }
 }
 
-impl AsyncRead for Near {
+impl AsyncRead for ChannelStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -61,7 +64,7 @@ impl AsyncRead for Near {
     }
 }
 
-impl AsyncWrite for Near {
+impl AsyncWrite for ChannelStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
@@ -85,11 +88,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_shutdown_differs_from_a_dropped_stream() {
-        let (mut near, far) = ends().expect("sockets");
+        let (mut near, far) = channel_socket_pair().expect("sockets");
         near.shutdown().await.expect("shut");
         assert_eq!((&far.socket).read(&mut [0]).expect("the end"), 0);
-        assert!(!far.is_abandoned());
+        assert!(!far.caller_dropped_stream());
         drop(near);
-        assert!(far.is_abandoned());
+        assert!(far.caller_dropped_stream());
     }
 }

@@ -2,8 +2,8 @@
 
 use futures::FutureExt as _;
 
-use super::catalog::ByName;
-use super::{Service, misfit};
+use super::catalog::EntriesByName;
+use super::{Service, schema_mismatch_error};
 use crate::plugin::codec::{decode, decode_optional, encode};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::plan;
@@ -12,12 +12,12 @@ use crate::plugin::proto::tfplugin6::{
     call_function, configure_provider, get_functions, get_metadata, get_provider_schema, get_resource_identity_schemas,
     validate_provider_config,
 };
-use crate::plugin::schema::check;
+use crate::plugin::schema::run_validators;
 use crate::plugin::value::Value;
 use crate::plugin::wire;
 
 /// How the provider block is called in messages.
-const PROVIDER: &str = "provider";
+const PROVIDER_BLOCK_NAME: &str = "provider";
 
 impl Service {
     fn capabilities() -> pb::ServerCapabilities {
@@ -30,7 +30,7 @@ impl Service {
     }
 
     pub(super) fn metadata(&self) -> get_metadata::Response {
-        fn names<T>(all: &std::collections::HashMap<&'static str, T>) -> Vec<get_metadata::TypeMetadata> {
+        fn type_metadata<T>(all: &std::collections::HashMap<&'static str, T>) -> Vec<get_metadata::TypeMetadata> {
             let one = |name: &&str| get_metadata::TypeMetadata {
                 type_name: (*name).to_owned(),
             };
@@ -41,32 +41,32 @@ impl Service {
         };
         get_metadata::Response {
             server_capabilities: Some(Self::capabilities()),
-            resources: names(&self.catalog.resources),
-            data_sources: names(&self.catalog.data_sources),
+            resources: type_metadata(&self.catalog.resources),
+            data_sources: type_metadata(&self.catalog.data_sources),
             functions: self.catalog.functions.keys().map(function).collect(),
-            ephemeral_resources: names(&self.catalog.ephemerals),
-            list_resources: names(&self.catalog.lists),
-            actions: names(&self.catalog.actions),
+            ephemeral_resources: type_metadata(&self.catalog.ephemeral_resources),
+            list_resources: type_metadata(&self.catalog.list_resources),
+            actions: type_metadata(&self.catalog.actions),
             diagnostics: Vec::new(),
         }
     }
 
     pub(super) fn schemas(&self) -> get_provider_schema::Response {
         let resources = self.catalog.resources.iter();
-        fn schemas<B: ?Sized>(all: &ByName<B>) -> impl Iterator<Item = (String, pb::Schema)> {
+        fn encode_schemas<B: ?Sized>(all: &EntriesByName<B>) -> impl Iterator<Item = (String, pb::Schema)> {
             all.iter()
-                .map(|(name, one)| ((*name).to_owned(), wire::schema(&one.schema)))
+                .map(|(name, one)| ((*name).to_owned(), wire::encode_schema(&one.schema)))
         }
         let action = |(name, schema)| (name, pb::ActionSchema { schema: Some(schema) });
         get_provider_schema::Response {
-            provider: Some(wire::schema(&self.catalog.provider)),
+            provider: Some(wire::encode_schema(&self.catalog.provider_schema)),
             resource_schemas: resources
-                .map(|(name, one)| ((*name).to_owned(), wire::schema(&one.schema)))
+                .map(|(name, one)| ((*name).to_owned(), wire::encode_schema(&one.schema)))
                 .collect(),
-            data_source_schemas: schemas(&self.catalog.data_sources).collect(),
-            ephemeral_resource_schemas: schemas(&self.catalog.ephemerals).collect(),
-            list_resource_schemas: schemas(&self.catalog.lists).collect(),
-            action_schemas: schemas(&self.catalog.actions).map(action).collect(),
+            data_source_schemas: encode_schemas(&self.catalog.data_sources).collect(),
+            ephemeral_resource_schemas: encode_schemas(&self.catalog.ephemeral_resources).collect(),
+            list_resource_schemas: encode_schemas(&self.catalog.list_resources).collect(),
+            action_schemas: encode_schemas(&self.catalog.actions).map(action).collect(),
             functions: self.functions().functions,
             server_capabilities: Some(Self::capabilities()),
             ..Default::default()
@@ -75,7 +75,7 @@ impl Service {
 
     pub(super) fn identity_schemas(&self) -> get_resource_identity_schemas::Response {
         let one = |(name, one): (&&str, &std::sync::Arc<super::catalog::ResourceEntry>)| {
-            wire::identity_schema(&one.identity).map(|schema| ((*name).to_owned(), schema))
+            wire::encode_identity_schema(&one.identity_attributes).map(|schema| ((*name).to_owned(), schema))
         };
         get_resource_identity_schemas::Response {
             identity_schemas: self.catalog.resources.iter().filter_map(one).collect(),
@@ -87,41 +87,44 @@ impl Service {
         let functions = self.provider.functions().iter();
         get_functions::Response {
             functions: functions
-                .map(|one| (one.name().to_owned(), wire::function(&**one)))
+                .map(|one| (one.name().to_owned(), wire::encode_function(&**one)))
                 .collect(),
             diagnostics: Vec::new(),
         }
     }
 
-    fn provider_config(&self, message: Option<&pb::DynamicValue>) -> Result<Value, Diagnostics> {
-        decode_optional(message, &self.catalog.provider_type).map_err(|error| misfit(PROVIDER, "configuration", &error))
+    fn decode_provider_config(&self, message: Option<&pb::DynamicValue>) -> Result<Value, Diagnostics> {
+        decode_optional(message, &self.catalog.provider_type)
+            .map_err(|error| schema_mismatch_error(PROVIDER_BLOCK_NAME, "configuration", &error))
     }
 
-    pub(super) async fn validate_own(
+    pub(super) async fn validate_provider(
         &self,
         request: validate_provider_config::Request,
     ) -> Result<Diagnostics, Diagnostics> {
-        let config = self.provider_config(request.config.as_ref())?;
+        let config = self.decode_provider_config(request.config.as_ref())?;
         let task = move |provider: std::sync::Arc<dyn super::Provider>, _| {
             async move {
-                let mut found = check(&provider.schema().attributes, &config);
+                let mut found = run_validators(&provider.schema().attributes, &config);
                 found.append(provider.validate(&config).await);
                 found
             }
             .boxed()
         };
-        Ok(self.run("ValidateProviderConfig", PROVIDER, task).await?)
+        Ok(self
+            .run_in_task("ValidateProviderConfig", PROVIDER_BLOCK_NAME, task)
+            .await?)
     }
 
     pub(super) async fn configure(&self, request: configure_provider::Request) -> Result<Diagnostics, Diagnostics> {
         tracing::debug!(terraform = request.terraform_version, "configured");
-        self.client.begins(request.client_capabilities);
-        let config = self.provider_config(request.config.as_ref())?;
+        self.client.record_capabilities(request.client_capabilities);
+        let config = self.decode_provider_config(request.config.as_ref())?;
         if !request
             .client_capabilities
             .is_some_and(|client| client.write_only_attributes_allowed)
         {
-            let refused = plan::refuse_write_only(&self.catalog.provider, &config);
+            let refused = plan::refuse_write_only(&self.catalog.provider_schema, &config);
             if refused.has_errors() {
                 return Err(refused);
             }
@@ -129,11 +132,14 @@ impl Service {
         let task = move |provider: std::sync::Arc<dyn super::Provider>, context| {
             async move { provider.configure(&context, &config).await }.boxed()
         };
-        Ok(self.run("ConfigureProvider", PROVIDER, task).await?)
+        Ok(self.run_in_task("ConfigureProvider", PROVIDER_BLOCK_NAME, task).await?)
     }
 
-    pub(super) async fn call(&self, request: call_function::Request) -> Result<pb::DynamicValue, pb::FunctionError> {
-        let failed = |text: String, argument| wire::function_error(&text, argument);
+    pub(super) async fn handle_call_function(
+        &self,
+        request: call_function::Request,
+    ) -> Result<pb::DynamicValue, pb::FunctionError> {
+        let failed = |text: String, argument| wire::encode_function_error(&text, argument);
         let name = request.name;
         let Some(entry) = self.catalog.functions.get(name.as_str()).cloned() else {
             return Err(failed(
@@ -141,8 +147,8 @@ impl Service {
                 None,
             ));
         };
-        let (wanted, given) = (entry.parameters.len(), request.arguments.len());
-        let most = wanted + usize::from(entry.optional.is_some());
+        let (wanted, given) = (entry.parameter_types.len(), request.arguments.len());
+        let most = wanted + usize::from(entry.optional_parameter_type.is_some());
         if !(wanted..=most).contains(&given) {
             let wanted = if most == wanted {
                 wanted.to_string()
@@ -157,17 +163,17 @@ impl Service {
         let arguments = request
             .arguments
             .iter()
-            .zip(entry.parameters.iter().chain(&entry.optional))
+            .zip(entry.parameter_types.iter().chain(&entry.optional_parameter_type))
             .zip(0..)
             .map(|((argument, of), at)| decode(argument, of).map_err(|error| failed(format!("{error}."), Some(at))));
         let arguments: Vec<Value> = arguments.collect::<Result<_, _>>()?;
-        let returns = entry.returns.clone();
+        let returns = entry.return_type.clone();
         let task = move |provider: std::sync::Arc<dyn super::Provider>, _| {
             async move { entry.block(&*provider).call(&arguments) }.boxed()
         };
-        let result = self.run("CallFunction", &name, task).await;
+        let result = self.run_in_task("CallFunction", &name, task).await;
         let result = result.map_err(|bug| failed(format!("{}: {}", bug.summary, bug.detail), None))?;
-        let value = result.map_err(|error| failed(error.message, error.argument))?;
+        let value = result.map_err(|error| failed(error.message, error.argument_index))?;
         encode(&value, &returns).map_err(|error| failed(format!("{name} returned an invalid value: {error}."), None))
     }
 }

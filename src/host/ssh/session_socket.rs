@@ -12,42 +12,42 @@ use super::ConnectionStatus;
 use crate::host::platform::{Socket, Stream, has_room_for, socket_pair};
 
 /// Bytes that are carried at once between a peer and its session.
-const PUMPED: usize = 128 * 1024;
+const COPY_BUFFER_BYTES: usize = 128 * 1024;
 /// The longest packet of SSH's that libssh2 writes, with room to spare: 32 KiB of a channel and what is around them.
-const PACKET: usize = 40 * 1024;
+const MAX_PACKET_BYTES: usize = 40 * 1024;
 
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct SessionSocket {
     /// For libssh2. It blocks.
     pub socket: Socket,
     /// Can be read each time that bytes from the peer have got into `socket`. libssh2 takes in all that is there, for whichever channel it is,
     /// so `socket` alone does not tell that a channel has something new.
-    pub(super) came: Socket,
+    pub(super) data_arrived_signal: Socket,
     /// The other end, as long as it is carried.
-    other: Weak<Stream>,
+    relay_end: Weak<Stream>,
 }
 
-impl Wire {
+impl SessionSocket {
     /// A wire whose other end is carried to and from `peer`, until either ends or the peer has sent too much.
     ///
     /// # Errors
     /// If the system has no more sockets.
-    pub(crate) fn to(
+    pub(crate) fn connected_to(
         peer: impl AsyncRead + AsyncWrite + Send + 'static,
         fate: Arc<ConnectionStatus>,
     ) -> io::Result<Self> {
         let (socket, other) = socket_pair()?;
         other.set_nonblocking(true)?;
         let other = Arc::new(Stream::from_std(other)?);
-        let (came, tell) = socket_pair()?;
-        came.set_nonblocking(true)?;
+        let (data_arrived_signal, tell) = socket_pair()?;
+        data_arrived_signal.set_nonblocking(true)?;
         tell.set_nonblocking(true)?;
         let wire = Self {
             socket,
-            came,
-            other: Arc::downgrade(&other),
+            data_arrived_signal,
+            relay_end: Arc::downgrade(&other),
         };
-        tokio::spawn(carry(peer, other, tell, fate));
+        tokio::spawn(relay_bytes(peer, other, tell, fate));
         Ok(wire)
     }
 
@@ -58,8 +58,8 @@ impl Wire {
     pub(crate) fn try_clone(&self) -> io::Result<Self> {
         Ok(Self {
             socket: self.socket.try_clone()?,
-            came: self.came.try_clone()?,
-            other: Weak::clone(&self.other),
+            data_arrived_signal: self.data_arrived_signal.try_clone()?,
+            relay_end: Weak::clone(&self.relay_end),
         })
     }
 
@@ -70,28 +70,28 @@ impl Wire {
         poll(&mut polled, Some(&now)).is_ok()
             && polled[0].revents().contains(PollFlags::OUT)
             // Once nothing carries them, it doesn't matter what becomes of bytes.
-            && self.other.upgrade().is_none_or(|other| has_room_for(&other, PACKET))
+            && self.relay_end.upgrade().is_none_or(|other| has_room_for(&other, MAX_PACKET_BYTES))
     }
 }
 
-async fn carry(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell: Socket, fate: Arc<ConnectionStatus>) {
+async fn relay_bytes(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell: Socket, fate: Arc<ConnectionStatus>) {
     let (from_peer, mut to_peer) = tokio::io::split(peer);
-    let mut from_peer = BufReader::with_capacity(PUMPED, from_peer);
+    let mut from_peer = BufReader::with_capacity(COPY_BUFFER_BYTES, from_peer);
     let inbound = async {
-        while fate.ended().is_none() {
+        while fate.abort_reason().is_none() {
             let bytes = from_peer.fill_buf().await?;
             let count = bytes.len();
             if count == 0 {
                 break;
             }
-            fate.came(count);
-            write_all(&local, &tell, bytes).await?;
+            fate.record_received(count);
+            write_all_and_signal(&local, &tell, bytes).await?;
             from_peer.consume(count);
         }
         Ok::<_, io::Error>(())
     };
     let outbound = async {
-        let mut bytes = vec![0; PUMPED];
+        let mut bytes = vec![0; COPY_BUFFER_BYTES];
         loop {
             let count = read(&local, &mut bytes).await?;
             if count == 0 {
@@ -103,11 +103,11 @@ async fn carry(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell: Sock
     };
     tokio::select! {
         result = inbound => match result {
-            Ok(()) => fate.seal("the server closed the connection"),
-            Err(error) => fate.seal(error.to_string()),
+            Ok(()) => fate.record_close_reason("the server closed the connection"),
+            Err(error) => fate.record_close_reason(error.to_string()),
         },
         result = outbound => if let Err(error) = result {
-            fate.seal(error.to_string());
+            fate.record_close_reason(error.to_string());
         },
     }
 }
@@ -122,7 +122,7 @@ async fn read(local: &Stream, bytes: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-async fn write_all(local: &Stream, mut tell: &Socket, mut bytes: &[u8]) -> io::Result<()> {
+async fn write_all_and_signal(local: &Stream, mut tell: &Socket, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         local.writable().await?;
         match local.try_write(bytes) {
@@ -150,14 +150,14 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_socket_with_room_takes_a_complete_packet() {
         let (peer, _silent) = tokio::io::duplex(1);
-        let wire = Wire::to(peer, Arc::default()).expect("sockets");
+        let wire = SessionSocket::connected_to(peer, Arc::default()).expect("sockets");
         wire.socket.set_nonblocking(true).expect("set");
-        let packet = vec![7; PACKET];
+        let packet = vec![7; MAX_PACKET_BYTES];
         let mut sent = 0;
         while wire.can_send_whole_packet() {
             assert_eq!(
                 (&wire.socket).write(&packet).expect("room"),
-                PACKET,
+                MAX_PACKET_BYTES,
                 "after {sent} packets"
             );
             sent += 1;

@@ -56,14 +56,14 @@ pub(super) const MACS: &[&str] = &[
 ];
 
 /// The longest packet that has to be understood (RFC 4253, 6.1).
-const LONGEST: usize = 35_000;
+const MAX_PACKET_BYTES: usize = 35_000;
 /// Messages that may come before the one that is looked for: IGNORE and DEBUG.
-const PASSED_OVER: [u8; 2] = [2, 4];
+const SKIPPED_MESSAGE_TYPES: [u8; 2] = [2, 4];
 const KEXINIT: u8 = 20;
 
 /// The algorithms that a server offers (`SSH_MSG_KEXINIT`; RFC 4253, 7.1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Offer {
+pub struct ServerOffer {
     key_exchanges: Vec<String>,
     host_keys: Vec<String>,
     /// To the server, and from it.
@@ -73,35 +73,35 @@ pub struct Offer {
 
 /// The result of parsing a server's first bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reading {
+pub enum OfferParseResult {
     Incomplete,
     /// All of it is there.
-    Complete(Offer),
+    Complete(ServerOffer),
     /// It is no offer, and will be none.
-    Nonsense,
+    Invalid,
 }
 
 /// A kind of method of which both sides have none in common.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gap {
+pub struct AlgorithmMismatch {
     pub kind: &'static str,
     pub offered: Vec<String>,
     /// The algorithms that the provider accepts.
-    pub taken: &'static [&'static str],
+    pub supported: &'static [&'static str],
 }
 
-impl Offer {
+impl ServerOffer {
     /// Reads what a server sends first: its version, and its offer.
     #[must_use]
-    pub fn read(bytes: &[u8]) -> Reading {
+    pub fn parse(bytes: &[u8]) -> OfferParseResult {
         let mut rest = bytes;
         // Other lines may come before the version.
         loop {
             let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
-                return if bytes.len() > LONGEST {
-                    Reading::Nonsense
+                return if bytes.len() > MAX_PACKET_BYTES {
+                    OfferParseResult::Invalid
                 } else {
-                    Reading::Incomplete
+                    OfferParseResult::Incomplete
                 };
             };
             let line = &rest[..end];
@@ -112,21 +112,21 @@ impl Offer {
         }
         loop {
             let Some((length, after)) = rest.split_first_chunk::<4>() else {
-                return Reading::Incomplete;
+                return OfferParseResult::Incomplete;
             };
             let length = u32::from_be_bytes(*length) as usize;
-            if !(2..=LONGEST).contains(&length) {
-                return Reading::Nonsense;
+            if !(2..=MAX_PACKET_BYTES).contains(&length) {
+                return OfferParseResult::Invalid;
             }
             let Some((packet, next)) = after.split_at_checked(length) else {
-                return Reading::Incomplete;
+                return OfferParseResult::Incomplete;
             };
             match packet[1..] {
                 [KEXINIT, ref lists @ ..] => {
-                    return Self::parse_name_lists(lists).map_or(Reading::Nonsense, Reading::Complete);
+                    return Self::parse_name_lists(lists).map_or(OfferParseResult::Invalid, OfferParseResult::Complete);
                 }
-                [message, ..] if PASSED_OVER.contains(&message) => rest = next,
-                _ => return Reading::Nonsense,
+                [message, ..] if SKIPPED_MESSAGE_TYPES.contains(&message) => rest = next,
+                _ => return OfferParseResult::Invalid,
             }
         }
     }
@@ -153,14 +153,14 @@ impl Offer {
 
     /// The kinds of which this side takes nothing that the server offers.
     #[must_use]
-    pub fn gaps(&self) -> Vec<Gap> {
+    pub fn mismatches(&self) -> Vec<AlgorithmMismatch> {
         let mut gaps = Vec::new();
-        let mut compare = |kind, offered: &Vec<String>, taken: &'static [&'static str]| {
-            let agreed = taken.iter().find(|method| offered.iter().any(|one| one == *method));
-            let gap = Gap {
+        let mut compare = |kind, offered: &Vec<String>, supported: &'static [&'static str]| {
+            let agreed = supported.iter().find(|method| offered.iter().any(|one| one == *method));
+            let gap = AlgorithmMismatch {
                 kind,
                 offered: offered.clone(),
-                taken,
+                supported,
             };
             if agreed.is_none() && !gaps.contains(&gap) {
                 gaps.push(gap);
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     /// As a server sends it.
-    fn sent(lists: [&str; 6]) -> Vec<u8> {
+    fn encode_server_offer(lists: [&str; 6]) -> Vec<u8> {
         let mut payload = vec![KEXINIT];
         payload.extend([7; 16]);
         for list in lists.into_iter().chain(["none", "none", "", ""]) {
@@ -196,11 +196,11 @@ mod tests {
         }
         payload.extend([0; 5]);
         let mut bytes = b"a greeting\r\nSSH-2.0-test\r\n".to_vec();
-        bytes.extend(packet(&payload));
+        bytes.extend(encode_packet(&payload));
         bytes
     }
 
-    fn packet(payload: &[u8]) -> Vec<u8> {
+    fn encode_packet(payload: &[u8]) -> Vec<u8> {
         let padding = [0; 4];
         let length = 1 + payload.len() + padding.len();
         let mut bytes = u32::try_from(length).expect("short").to_be_bytes().to_vec();
@@ -210,38 +210,44 @@ mod tests {
         bytes
     }
 
-    fn kinds(lists: [&str; 6]) -> Vec<&'static str> {
-        let Reading::Complete(offer) = Offer::read(&sent(lists)) else {
+    fn mismatched_kinds(lists: [&str; 6]) -> Vec<&'static str> {
+        let OfferParseResult::Complete(offer) = ServerOffer::parse(&encode_server_offer(lists)) else {
             panic!("it is whole")
         };
-        offer.gaps().iter().map(|gap| gap.kind).collect()
+        offer.mismatches().iter().map(|gap| gap.kind).collect()
     }
 
     #[test]
     fn a_missing_algorithm_is_named_by_its_kind() {
         let (kex, key, cipher, mac) = ("curve25519-sha256", "ssh-ed25519", "aes128-ctr", "hmac-sha2-256");
-        assert!(kinds([kex, key, cipher, cipher, mac, mac]).is_empty());
+        assert!(mismatched_kinds([kex, key, cipher, cipher, mac, mac]).is_empty());
         assert_eq!(
-            kinds(["diffie-hellman-group1-sha1", key, cipher, cipher, mac, mac]),
+            mismatched_kinds(["diffie-hellman-group1-sha1", key, cipher, cipher, mac, mac]),
             ["key exchange"]
         );
         assert_eq!(
-            kinds([kex, "ssh-rsa,ssh-dss", cipher, cipher, mac, mac]),
+            mismatched_kinds([kex, "ssh-rsa,ssh-dss", cipher, cipher, mac, mac]),
             ["host key algorithm"]
         );
-        assert_eq!(kinds([kex, key, "aes256-cbc", "aes256-cbc", mac, mac]), ["cipher"]);
-        assert_eq!(kinds([kex, key, cipher, "3des-cbc", mac, mac]), ["cipher"]);
-        assert_eq!(kinds([kex, key, cipher, cipher, "hmac-sha1", "hmac-sha1"]), ["MAC"]);
-        let gcm = "aes256-gcm@openssh.com";
-        assert!(kinds([kex, key, gcm, gcm, "hmac-sha1", "hmac-sha1"]).is_empty());
         assert_eq!(
-            kinds(["", "", "", "", "", ""]),
+            mismatched_kinds([kex, key, "aes256-cbc", "aes256-cbc", mac, mac]),
+            ["cipher"]
+        );
+        assert_eq!(mismatched_kinds([kex, key, cipher, "3des-cbc", mac, mac]), ["cipher"]);
+        assert_eq!(
+            mismatched_kinds([kex, key, cipher, cipher, "hmac-sha1", "hmac-sha1"]),
+            ["MAC"]
+        );
+        let gcm = "aes256-gcm@openssh.com";
+        assert!(mismatched_kinds([kex, key, gcm, gcm, "hmac-sha1", "hmac-sha1"]).is_empty());
+        assert_eq!(
+            mismatched_kinds(["", "", "", "", "", ""]),
             ["key exchange", "host key algorithm", "cipher", "MAC"]
         );
     }
 
     #[test]
-    fn nothing_old_is_taken() {
+    fn no_legacy_algorithm_is_accepted() {
         let all = [KEY_EXCHANGES, CIPHERS, MACS, HOST_KEYS].into_iter().flatten();
         for method in all {
             let old = [
@@ -252,36 +258,43 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_is_read_as_it_comes() {
-        let greeting = sent(["a,b", "c", "d", "e", "f", "g\u{1b}[2J,h"]);
+    fn an_offer_is_parsed_incrementally() {
+        let greeting = encode_server_offer(["a,b", "c", "d", "e", "f", "g\u{1b}[2J,h"]);
         for length in 0..greeting.len() - 4 {
-            assert_eq!(Offer::read(&greeting[..length]), Reading::Incomplete, "{length}");
+            assert_eq!(
+                ServerOffer::parse(&greeting[..length]),
+                OfferParseResult::Incomplete,
+                "{length}"
+            );
         }
-        let Reading::Complete(offer) = Offer::read(&greeting) else {
+        let OfferParseResult::Complete(offer) = ServerOffer::parse(&greeting) else {
             panic!("it is whole")
         };
         assert_eq!(offer.key_exchanges, ["a", "b"]);
         assert_eq!(offer.macs[1], ["h"], "a name that would reach the terminal raw");
         let mut later = b"SSH-2.0-test\r\n".to_vec();
-        later.extend(packet(&[4, 0, 0]));
+        later.extend(encode_packet(&[4, 0, 0]));
         let start = greeting.iter().position(|byte| *byte == 0).expect("a length");
         later.extend(&greeting[start..]);
-        assert_eq!(Offer::read(&later), Reading::Complete(offer));
+        assert_eq!(ServerOffer::parse(&later), OfferParseResult::Complete(offer));
         assert_eq!(
-            Offer::read(b"SSH-2.0-test\r\n\0\0\0\x05\x04\x01\0\0\0"),
-            Reading::Nonsense
+            ServerOffer::parse(b"SSH-2.0-test\r\n\0\0\0\x05\x04\x01\0\0\0"),
+            OfferParseResult::Invalid
         );
-        assert_eq!(Offer::read(b"SSH-2.0-test\r\n\xff\xff\xff\xff"), Reading::Nonsense);
-        assert_eq!(Offer::read(&[b'x'; 40_000]), Reading::Nonsense);
+        assert_eq!(
+            ServerOffer::parse(b"SSH-2.0-test\r\n\xff\xff\xff\xff"),
+            OfferParseResult::Invalid
+        );
+        assert_eq!(ServerOffer::parse(&[b'x'; 40_000]), OfferParseResult::Invalid);
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(bytes in proptest::collection::vec(any::<u8>(), 0..300), version in any::<bool>()) {
+        fn no_bytes_make_the_parser_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300), version in any::<bool>()) {
             let mut all = if version { b"SSH-2.0-x\n".to_vec() } else { Vec::new() };
             all.extend(bytes);
-            if let Reading::Complete(offer) = Offer::read(&all) {
-                let _ = offer.gaps();
+            if let OfferParseResult::Complete(offer) = ServerOffer::parse(&all) {
+                let _ = offer.mismatches();
             }
         }
     }

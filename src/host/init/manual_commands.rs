@@ -6,7 +6,7 @@
 use super::unit::unit_path;
 
 /// Has systemd read its unit files again.
-pub const RELOAD: &str = "systemctl daemon-reload";
+pub const DAEMON_RELOAD: &str = "systemctl daemon-reload";
 
 /// With systemd. The service starts again at the next boot.
 pub fn stop(unit: &str) -> String {
@@ -24,7 +24,7 @@ pub fn start(unit: &str) -> String {
 
 /// Prints the log, with systemd or OpenRC. OpenRC's logs are in `/var/log` or `/var/lib` (`openrc/state.sh`).
 /// A wider pattern would match `/var/tmp`, where every user may write.
-pub fn log(unit: &str) -> String {
+pub fn show_log(unit: &str) -> String {
     format!("journalctl -u {unit} || tail /var/l??/etcd-services/{unit}.log")
 }
 
@@ -34,12 +34,12 @@ pub fn restart(unit: &str) -> String {
 }
 
 /// Has systemd forget that a unit failed. It would list the unit as failed even without the unit's file.
-pub fn reset(unit: &str) -> String {
+pub fn reset_failed(unit: &str) -> String {
     format!("systemctl reset-failed {unit}")
 }
 
 /// Prints the properties of a unit.
-pub fn show(unit: &str) -> String {
+pub fn show_properties(unit: &str) -> String {
     format!("systemctl show {unit}")
 }
 
@@ -49,7 +49,7 @@ pub fn disable(units: &str) -> String {
 }
 
 /// Stops units for good, with systemd or OpenRC.
-pub fn retire(units: &[String]) -> String {
+pub fn disable_on_any_init_system(units: &[String]) -> String {
     let units = units.join(" ");
     format!(
         "{} || for u in {units}; do u=${{u%.service}}; rc-service $u stop && rc-update del $u && rm /etc/init.d/$u; done",
@@ -63,11 +63,11 @@ pub fn remove(patterns: &[String]) -> String {
         "(cd {} && for f in {}; do [ -e \"$f\" ] || continue; {}; rm -f \"$f\"; done)",
         unit_path(""),
         patterns.join(" "),
-        retire(&["$f".to_owned()])
+        disable_on_any_init_system(&["$f".to_owned()])
     )
 }
 
 /// Prints the part of a service's main command that follows this argument.
-pub fn arguments_after(argument: &str, unit: &str) -> String {
+pub fn print_arguments_after(argument: &str, unit: &str) -> String {
     format!("sed -n 's/^ExecStart=.* {argument} //p' {}", unit_path(unit))
 }

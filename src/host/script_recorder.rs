@@ -8,13 +8,13 @@ use super::target::Target;
 use crate::ambient::clock;
 
 /// Writes it into the folder that `ACCEPTANCE_SCRIPTS` names, if it names one.
-pub(super) fn keep(target: &Target, script: &Script) {
+pub(super) fn record(target: &Target, script: &Script) {
     let Some(folder) = std::env::var_os("ACCEPTANCE_SCRIPTS") else {
         return;
     };
-    let text = script.own_text();
+    let text = script.render_body();
     // Several processes of the provider write into it, one after the other.
-    let now = clock::since_1970().as_nanos();
+    let now = clock::since_unix_epoch().as_nanos();
     let name = format!("{now:024} {target} {}", script.title());
     if let Err(error) = std::fs::write(Path::new(&folder).join(name.replace('/', "_")), text) {
         tracing::warn!("the script is not recorded: {error}");

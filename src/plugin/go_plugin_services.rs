@@ -19,24 +19,24 @@ use super::proto::health::{HealthCheckRequest, HealthCheckResponse};
 /// The name under which go-plugin asks for health.
 const PLUGIN_SERVICE: &str = "plugin";
 
-type Events<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// All four services; each ends when `ending` is cancelled, and the controller is what cancels it.
 #[derive(Debug, Clone)]
-pub struct Companions {
-    ending: CancellationToken,
+pub struct GoPluginServices {
+    shutdown_token: CancellationToken,
 }
 
-impl Companions {
+impl GoPluginServices {
     /// Services that live until `ending`.
     #[must_use]
-    pub fn new(ending: CancellationToken) -> Self {
-        Self { ending }
+    pub fn new(shutdown_token: CancellationToken) -> Self {
+        Self { shutdown_token }
     }
 
     /// `first`, then nothing until the process ends.
-    fn open_until_the_end<T: Send + 'static>(&self, first: Option<T>) -> Events<T> {
-        let ending = self.ending.clone();
+    fn stream_until_shutdown<T: Send + 'static>(&self, first: Option<T>) -> ResponseStream<T> {
+        let ending = self.shutdown_token.clone();
         let until_closed = futures::stream::once(async move {
             ending.cancelled().await;
             None
@@ -46,26 +46,26 @@ impl Companions {
 }
 
 #[tonic::async_trait]
-impl GrpcController for Companions {
+impl GrpcController for GoPluginServices {
     async fn shutdown(&self, _request: Request<Empty>) -> Result<Response<Empty>, Status> {
         tracing::debug!("Terraform asked for the end");
-        self.ending.cancel();
+        self.shutdown_token.cancel();
         Ok(Response::new(Empty {}))
     }
 }
 
 #[tonic::async_trait]
-impl GrpcStdio for Companions {
-    type StreamStdioStream = Events<StdioData>;
+impl GrpcStdio for GoPluginServices {
+    type StreamStdioStream = ResponseStream<StdioData>;
 
     async fn stream_stdio(&self, _request: Request<Empty>) -> Result<Response<Self::StreamStdioStream>, Status> {
-        Ok(Response::new(self.open_until_the_end(None)))
+        Ok(Response::new(self.stream_until_shutdown(None)))
     }
 }
 
 #[tonic::async_trait]
-impl GrpcBroker for Companions {
-    type StartStreamStream = Events<ConnInfo>;
+impl GrpcBroker for GoPluginServices {
+    type StartStreamStream = ResponseStream<ConnInfo>;
 
     /// Nothing is brokered: the client's messages are read and dropped.
     async fn start_stream(
@@ -73,22 +73,22 @@ impl GrpcBroker for Companions {
         request: Request<Streaming<ConnInfo>>,
     ) -> Result<Response<Self::StartStreamStream>, Status> {
         let mut incoming = request.into_inner();
-        let ending = self.ending.clone();
+        let ending = self.shutdown_token.clone();
         tokio::spawn(async move {
             let drain = async { while let Ok(Some(_)) = incoming.message().await {} };
             tokio::select! { () = drain => {}, () = ending.cancelled() => {} }
         });
-        Ok(Response::new(self.open_until_the_end(None)))
+        Ok(Response::new(self.stream_until_shutdown(None)))
     }
 }
 
 #[tonic::async_trait]
-impl Health for Companions {
-    type WatchStream = Events<HealthCheckResponse>;
+impl Health for GoPluginServices {
+    type WatchStream = ResponseStream<HealthCheckResponse>;
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         match request.into_inner().service.as_str() {
-            "" | PLUGIN_SERVICE => Ok(Response::new(status(ServingStatus::Serving))),
+            "" | PLUGIN_SERVICE => Ok(Response::new(health_response(ServingStatus::Serving))),
             other => Err(Status::not_found(format!("unknown service {other:?}"))),
         }
     }
@@ -100,10 +100,10 @@ impl Health for Companions {
         } else {
             ServingStatus::ServiceUnknown
         };
-        Ok(Response::new(self.open_until_the_end(Some(status(first)))))
+        Ok(Response::new(self.stream_until_shutdown(Some(health_response(first)))))
     }
 }
 
-fn status(status: ServingStatus) -> HealthCheckResponse {
+fn health_response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }

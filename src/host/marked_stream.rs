@@ -1,0 +1,334 @@
+//! Reads one stream of a shell in pieces, and keeps the text between a frame's marks, up to a limit. PURE.
+//!
+//! The search goes on where it stopped, so each byte is looked at once, however small the pieces are.
+
+use std::fmt;
+
+use memchr::memmem::find;
+
+/// The limit on output before the start mark, which comes from login scripts. A long greeting has some 10 kB.
+pub const MAX_BYTES_BEFORE_START_MARK: usize = 256 << 10;
+/// The most on standard output. The longest answer is that of a status where 10,000 connections are held to a member's port for peers and
+/// the server keeps 5,000 snapshots: 1 MB.
+pub const MAX_STDOUT_BYTES: usize = 2 << 20;
+/// The most on standard error: some hundred lines, from scripts that fail.
+pub const MAX_STDERR_BYTES: usize = 1 << 20;
+/// How many bytes before the start mark are kept. If the mark never comes, they have sudo's error.
+const KEPT_BYTES_BEFORE_START_MARK: usize = 16 << 10;
+/// An exit code and the end of its line.
+const MAX_END_MARK_SUFFIX_BYTES: usize = 16;
+
+/// One stream of one frame.
+#[derive(Debug)]
+pub struct MarkedStream {
+    start_mark: Vec<u8>,
+    end_mark: Vec<u8>,
+    max_bytes: usize,
+    stage: ParseStage,
+    /// Before the start mark the last of what came; after that everything since it.
+    buffer: Vec<u8>,
+    /// How far `bytes` has been searched for the next mark.
+    search_offset: usize,
+    /// How much came before the start mark, as long as there is none.
+    bytes_before_start_mark: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ParseStage {
+    BeforeStartMark,
+    BetweenMarks,
+    /// The end mark begins here, and its line is not whole yet.
+    InEndMarkLine(usize),
+    /// As before, and the line is this long.
+    Complete(usize, usize),
+}
+
+/// Where there was too much.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutputLimitExceeded {
+    BeforeStartMark,
+    /// Between the marks: more than this.
+    BetweenMarks(usize),
+    /// On the line of the end mark.
+    InEndMarkLine,
+}
+
+impl fmt::Display for OutputLimitExceeded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BeforeStartMark => write!(
+                f,
+                "more than {} KiB before its output began",
+                MAX_BYTES_BEFORE_START_MARK >> 10
+            ),
+            Self::BetweenMarks(most) => write!(f, "more than {} KiB of output", most >> 10),
+            Self::InEndMarkLine => f.write_str("output whose last line does not end"),
+        }
+    }
+}
+
+impl MarkedStream {
+    /// `start` is the whole line of the start mark, `end` what the line of the end mark begins with, and the line break before it.
+    pub fn new(start_mark: Vec<u8>, end_mark: Vec<u8>, max_bytes: usize) -> Self {
+        Self {
+            start_mark,
+            end_mark,
+            max_bytes,
+            stage: ParseStage::BeforeStartMark,
+            buffer: Vec::new(),
+            search_offset: 0,
+            bytes_before_start_mark: 0,
+        }
+    }
+
+    /// Takes the next piece. Drops everything after the line of the end mark.
+    ///
+    /// # Errors
+    /// [`OutputLimitExceeded`]; nothing more may be taken in then.
+    pub fn feed(&mut self, piece: &[u8]) -> Result<(), OutputLimitExceeded> {
+        if matches!(self.stage, ParseStage::Complete(..)) {
+            return Ok(());
+        }
+        self.reserve_buffer(piece.len());
+        self.buffer.extend_from_slice(piece);
+        if self.stage == ParseStage::BeforeStartMark {
+            self.scan_for_start_mark(piece.len())?;
+        }
+        if self.stage == ParseStage::BetweenMarks {
+            self.scan_for_end_mark()?;
+        }
+        if let ParseStage::InEndMarkLine(at) = self.stage {
+            self.scan_for_final_newline(at)?;
+        }
+        Ok(())
+    }
+
+    /// Grows by half and no further than needed: a vector that doubles would take twice of what is allowed.
+    fn reserve_buffer(&mut self, more: usize) {
+        let needed = self.buffer.len() + more;
+        if needed > self.buffer.capacity() {
+            let room = needed
+                .max(self.buffer.len() * 3 / 2)
+                .min(self.max_bytes + self.end_mark.len() + more);
+            self.buffer.reserve_exact(room.max(needed) - self.buffer.len());
+        }
+    }
+
+    fn scan_for_start_mark(&mut self, came: usize) -> Result<(), OutputLimitExceeded> {
+        self.bytes_before_start_mark += came;
+        let at = find(&self.buffer[self.search_offset..], &self.start_mark).map(|at| self.search_offset + at);
+        // Where the mark begins, or could at the earliest.
+        let from = at.unwrap_or((self.buffer.len() + 1).saturating_sub(self.start_mark.len()));
+        if self.bytes_before_start_mark - (self.buffer.len() - from) > MAX_BYTES_BEFORE_START_MARK {
+            return Err(OutputLimitExceeded::BeforeStartMark);
+        }
+        if let Some(at) = at {
+            self.buffer.drain(..at + self.start_mark.len());
+            self.search_offset = 0;
+            self.stage = ParseStage::BetweenMarks;
+            return Ok(());
+        }
+        if self.buffer.len() > 2 * KEPT_BYTES_BEFORE_START_MARK {
+            self.buffer.drain(..self.buffer.len() - KEPT_BYTES_BEFORE_START_MARK);
+        }
+        self.search_offset = (self.buffer.len() + 1).saturating_sub(self.start_mark.len());
+        Ok(())
+    }
+
+    fn scan_for_end_mark(&mut self) -> Result<(), OutputLimitExceeded> {
+        let at = find(&self.buffer[self.search_offset..], &self.end_mark).map(|at| self.search_offset + at);
+        let text = at.unwrap_or((self.buffer.len() + 1).saturating_sub(self.end_mark.len()));
+        if text > self.max_bytes {
+            return Err(OutputLimitExceeded::BetweenMarks(self.max_bytes));
+        }
+        self.search_offset = text;
+        if at.is_some() {
+            self.stage = ParseStage::InEndMarkLine(text);
+        }
+        Ok(())
+    }
+
+    fn scan_for_final_newline(&mut self, at: usize) -> Result<(), OutputLimitExceeded> {
+        let line = &self.buffer[at + self.end_mark.len()..];
+        match line
+            .iter()
+            .take(MAX_END_MARK_SUFFIX_BYTES + 1)
+            .position(|&byte| byte == b'\n')
+        {
+            Some(length) => {
+                self.buffer.truncate(at + self.end_mark.len() + length);
+                self.stage = ParseStage::Complete(at, length);
+                Ok(())
+            }
+            None if line.len() > MAX_END_MARK_SUFFIX_BYTES => Err(OutputLimitExceeded::InEndMarkLine),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the start mark has been seen: the shell runs.
+    pub fn has_start_mark(&self) -> bool {
+        self.stage != ParseStage::BeforeStartMark
+    }
+
+    /// The bytes after the start mark. Until that mark comes, the most recent bytes.
+    pub fn buffered_bytes(&self) -> &[u8] {
+        &self.buffer
+    }
+
+    /// The text between the marks, and the rest of the end mark's line. `None` while the end mark is not there yet.
+    pub fn text_and_exit_code(&self) -> Option<(&[u8], &[u8])> {
+        let ParseStage::Complete(at, length) = self.stage else {
+            return None;
+        };
+        let word = at + self.end_mark.len();
+        Some((&self.buffer[..at], &self.buffer[word..word + length]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const MAX_BYTES: usize = 300;
+
+    fn new_parser() -> MarkedStream {
+        MarkedStream::new(b"ab<\n".to_vec(), b"\nab>".to_vec(), MAX_BYTES)
+    }
+
+    type ParseOutcome = Result<(bool, Option<(Vec<u8>, Vec<u8>)>), OutputLimitExceeded>;
+
+    fn parse_chunks(pieces: &[&[u8]]) -> ParseOutcome {
+        let mut marked = new_parser();
+        for piece in pieces {
+            marked.feed(piece)?;
+        }
+        let text = marked
+            .text_and_exit_code()
+            .map(|(text, word)| (text.to_vec(), word.to_vec()));
+        Ok((marked.has_start_mark(), text))
+    }
+
+    /// A reference implementation that reads the whole stream at once.
+    fn parse_with_reference(stream: &[u8]) -> ParseOutcome {
+        let at = |bytes: &[u8], mark: &[u8]| bytes.windows(mark.len()).position(|window| window == mark);
+        let Some(start) = at(stream, b"ab<\n") else {
+            // The mark may have begun already.
+            let too_much = stream.len() > MAX_BYTES_BEFORE_START_MARK + 3;
+            return if too_much {
+                Err(OutputLimitExceeded::BeforeStartMark)
+            } else {
+                Ok((false, None))
+            };
+        };
+        if start > MAX_BYTES_BEFORE_START_MARK {
+            return Err(OutputLimitExceeded::BeforeStartMark);
+        }
+        let rest = &stream[start + 4..];
+        let Some(end) = at(rest, b"\nab>") else {
+            let too_much = rest.len() > MAX_BYTES + 3;
+            return if too_much {
+                Err(OutputLimitExceeded::BetweenMarks(MAX_BYTES))
+            } else {
+                Ok((true, None))
+            };
+        };
+        if end > MAX_BYTES {
+            return Err(OutputLimitExceeded::BetweenMarks(MAX_BYTES));
+        }
+        let line = &rest[end + 4..];
+        match line.iter().position(|byte| *byte == b'\n') {
+            Some(length) if length <= MAX_END_MARK_SUFFIX_BYTES => {
+                Ok((true, Some((rest[..end].to_vec(), line[..length].to_vec()))))
+            }
+            None if line.len() <= MAX_END_MARK_SUFFIX_BYTES => Ok((true, None)),
+            _ => Err(OutputLimitExceeded::InEndMarkLine),
+        }
+    }
+
+    /// Streams of pieces of marks, in which marks are found often, and nearly so more often.
+    fn arbitrary_streams() -> impl Strategy<Value = Vec<u8>> {
+        let part = prop_oneof![
+            Just(b"ab<\n".to_vec()),
+            Just(b"\nab>".to_vec()),
+            Just(b"\na".to_vec()),
+            Just(b"ab".to_vec()),
+            Just(b"\n".to_vec()),
+            Just(b"0\n".to_vec()),
+            prop::collection::vec(any::<u8>(), 0..40),
+        ];
+        prop::collection::vec(part, 0..30).prop_map(|parts| parts.concat())
+    }
+
+    proptest! {
+        #[test]
+        fn chunked_parsing_matches_parsing_at_once(stream in arbitrary_streams(), cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..12)) {
+            let unsplit = parse_chunks(&[&stream]);
+            prop_assert_eq!(&unsplit, &parse_with_reference(&stream));
+            let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(stream.len() + 1)).collect();
+            cuts.sort_unstable();
+            let mut from = 0;
+            let mut pieces = Vec::new();
+            for cut in cuts {
+                pieces.push(&stream[from..cut]);
+                from = cut;
+            }
+            pieces.push(&stream[from..]);
+            prop_assert_eq!(parse_chunks(&pieces), unsplit.clone());
+            let bytes: Vec<&[u8]> = stream.chunks(1).collect();
+            prop_assert_eq!(parse_chunks(&bytes), unsplit);
+        }
+    }
+
+    #[test]
+    fn the_start_mark_is_found_wherever_pieces_end() {
+        let chatter = b"welcome to this machine\n".repeat(4000);
+        let stream = [&chatter[..], b"ab<\ntext\nab>0\n"].concat();
+        for size in [1, 2, 3, 5, 4096, 16_384, 32_769, stream.len()] {
+            let pieces: Vec<&[u8]> = stream.chunks(size).collect();
+            let (_, text) = parse_chunks(&pieces).unwrap();
+            assert_eq!(text, Some((b"text".to_vec(), b"0".to_vec())), "pieces of {size}");
+        }
+    }
+
+    #[test]
+    fn the_limit_before_the_start_mark_is_exact() {
+        let mark = b"ab<\n";
+        for (before, fits) in [
+            (MAX_BYTES_BEFORE_START_MARK, true),
+            (MAX_BYTES_BEFORE_START_MARK + 1, false),
+        ] {
+            let stream = [&vec![b'x'; before][..], mark].concat();
+            for cut in before - 2..=stream.len() {
+                let outcome = parse_chunks(&[&stream[..cut], &stream[cut..]]);
+                assert_eq!(outcome.is_ok(), fits, "{before}, cut at {cut}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_end_of_the_text_before_the_mark_is_stored() {
+        let mut marked = new_parser();
+        let piece = vec![b'x'; 4096];
+        let mut taken = 0;
+        while marked.feed(&piece).is_ok() {
+            taken += piece.len();
+            assert!(marked.buffered_bytes().len() <= 2 * KEPT_BYTES_BEFORE_START_MARK + piece.len());
+        }
+        assert_eq!(taken, MAX_BYTES_BEFORE_START_MARK);
+        let mut other = super::MarkedStream::new(b"ab<\n".to_vec(), b"\nab>".to_vec(), MAX_BYTES);
+        other.feed(&vec![b'x'; 100_000]).unwrap();
+        other.feed(b"sudo: a password is required\n").unwrap();
+        assert!(other.buffered_bytes().ends_with(b"sudo: a password is required\n"));
+    }
+
+    #[test]
+    fn the_buffer_stays_within_its_limit() {
+        let mut marked = MarkedStream::new(b"ab<\n".to_vec(), b"\nab>".to_vec(), MAX_STDOUT_BYTES);
+        marked.feed(b"ab<\n").unwrap();
+        let piece = vec![b'x'; 10_000];
+        while marked.feed(&piece).is_ok() {
+            assert!(marked.buffer.capacity() <= MAX_STDOUT_BYTES + piece.len() + 4);
+        }
+    }
+}

@@ -1,0 +1,378 @@
+//! One channel, and the local socket that its bytes come from and go to.
+
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::sync::Arc;
+
+use rustix::event::{PollFd, PollFlags};
+use tokio::sync::oneshot;
+
+use crate::host::ssh::channel_socket::IoThreadEnd;
+
+/// Bytes are moved in pieces of this size: two of SSH's largest packets.
+const BUFFER_BYTES: usize = 64 * 1024;
+
+pub(super) struct ChannelPump {
+    channel: ssh2::Channel,
+    /// The command that is being started; `None` once it runs (a tunnel needs none).
+    starting_command: Option<String>,
+    open_result: Option<oneshot::Sender<Result<(), String>>>,
+    outgoing: OutgoingBuffer,
+    stdout: IncomingBuffer,
+    stderr: Option<IncomingBuffer>,
+    is_closing: bool,
+}
+
+/// From the local socket to the channel.
+struct OutgoingBuffer {
+    local_socket: Arc<IoThreadEnd>,
+    buffer: Box<[u8]>,
+    pending_start: usize,
+    pending_end: usize,
+    reached_eof: bool,
+    eof_was_sent: bool,
+    /// The other end of the local socket is gone altogether, not only done with writing.
+    caller_dropped_stream: bool,
+}
+
+/// From the channel to a local socket.
+struct IncomingBuffer {
+    local_socket: Arc<IoThreadEnd>,
+    buffer: Box<[u8]>,
+    pending_start: usize,
+    pending_end: usize,
+    reached_eof: bool,
+}
+
+/// The result of one step of a lane.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PumpResult {
+    /// Something moved; it is worth another step.
+    pub made_progress: bool,
+    /// The session's socket has no room.
+    pub send_buffer_is_full: bool,
+    /// The lane is done with.
+    pub channel_is_closed: bool,
+    /// How many bytes of the channel were taken in.
+    pub delivered_bytes: usize,
+}
+
+/// A failure of the whole connection.
+pub(super) struct FatalSessionError(pub String);
+
+/// libssh2's errors that concern the session and not the channel (`libssh2.h`).
+const FATAL_ERROR_CODES: [i32; 9] = [-1, -4, -7, -9, -12, -13, -14, -30, -43];
+
+/// Whether the same call is to be made again later.
+fn is_retryable_io_error(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
+}
+
+/// Whether libssh2 wants the same call again later.
+pub(super) fn would_block(error: &ssh2::Error) -> bool {
+    error.code() == ssh2::ErrorCode::Session(-37)
+}
+
+/// Whether the error ends the session.
+pub(super) fn is_fatal(error: &ssh2::Error) -> bool {
+    matches!(error.code(), ssh2::ErrorCode::Session(code) if FATAL_ERROR_CODES.contains(&code))
+}
+
+impl ChannelPump {
+    pub(super) fn new(
+        channel: ssh2::Channel,
+        starting_command: Option<String>,
+        local_socket: IoThreadEnd,
+        local_stderr: Option<IoThreadEnd>,
+        opened: oneshot::Sender<Result<(), String>>,
+    ) -> Self {
+        // Both directions share the socket: a copy of it would need a descriptor that may not be left.
+        let local_socket = Arc::new(local_socket);
+        let mut lane = Self {
+            channel,
+            starting_command,
+            open_result: Some(opened),
+            stdout: IncomingBuffer::new(Arc::clone(&local_socket)),
+            outgoing: OutgoingBuffer {
+                local_socket,
+                buffer: vec![0; BUFFER_BYTES].into(),
+                pending_start: 0,
+                pending_end: 0,
+                reached_eof: false,
+                eof_was_sent: false,
+                caller_dropped_stream: false,
+            },
+            stderr: local_stderr.map(|local_socket| IncomingBuffer::new(Arc::new(local_socket))),
+            is_closing: false,
+        };
+        if lane.starting_command.is_none() {
+            lane.report_open_result(Ok(()));
+        }
+        lane
+    }
+
+    fn report_open_result(&mut self, result: Result<(), String>) {
+        if let Some(opened) = self.open_result.take() {
+            // The caller may have given up.
+            let _ = opened.send(result);
+        }
+    }
+
+    /// Moves what can be moved now, a bounded amount. `room` says whether the session's socket has room for a whole packet.
+    pub(super) fn step(
+        &mut self,
+        session: &ssh2::Session,
+        room: &mut dyn FnMut() -> bool,
+    ) -> Result<PumpResult, FatalSessionError> {
+        let mut progress = PumpResult::default();
+        if self.is_closing {
+            self.close(session, &mut progress)?;
+            return Ok(progress);
+        }
+        if let Some(command) = &self.starting_command {
+            match self.channel.exec(command) {
+                Ok(()) => {
+                    self.starting_command = None;
+                    self.report_open_result(Ok(()));
+                    progress.made_progress = true;
+                }
+                Err(error) if would_block(&error) => {
+                    progress.send_buffer_is_full |= is_blocked_on_write(session);
+                    if progress.send_buffer_is_full {
+                        return Ok(progress);
+                    }
+                    // The request is already sent, so data can follow it now.
+                }
+                Err(error) if is_fatal(&error) => return Err(FatalSessionError(error.message().to_owned())),
+                Err(error) => {
+                    self.report_open_result(Err(error.message().to_owned()));
+                    self.is_closing = true;
+                    progress.made_progress = true;
+                    return Ok(progress);
+                }
+            }
+        }
+        self.send(session, room, &mut progress)?;
+        self.receive(session, &mut progress)?;
+        Ok(progress)
+    }
+
+    fn send(
+        &mut self,
+        session: &ssh2::Session,
+        room: &mut dyn FnMut() -> bool,
+        progress: &mut PumpResult,
+    ) -> Result<(), FatalSessionError> {
+        let outgoing = &mut self.outgoing;
+        outgoing.fill_from_socket(progress);
+        while outgoing.pending_start < outgoing.pending_end {
+            // libssh2 must not be left with half a packet: anything but the same write again would then fail.
+            if !room() {
+                progress.send_buffer_is_full = true;
+                return Ok(());
+            }
+            match self
+                .channel
+                .write(&outgoing.buffer[outgoing.pending_start..outgoing.pending_end])
+            {
+                Ok(written) => {
+                    outgoing.pending_start += written;
+                    progress.made_progress |= written > 0;
+                }
+                Err(error) if is_retryable_io_error(&error) => {
+                    progress.send_buffer_is_full |= is_blocked_on_write(session);
+                    return Ok(());
+                }
+                Err(_) => return self.handle_io_error(session, progress),
+            }
+        }
+        if outgoing.reached_eof && !outgoing.eof_was_sent {
+            match self.channel.send_eof() {
+                Ok(()) => outgoing.eof_was_sent = true,
+                Err(error) if would_block(&error) => {
+                    progress.send_buffer_is_full |= is_blocked_on_write(session);
+                    return Ok(());
+                }
+                Err(_) => return self.handle_io_error(session, progress),
+            }
+        }
+        if outgoing.caller_dropped_stream && outgoing.eof_was_sent {
+            self.is_closing = true;
+            progress.made_progress = true;
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, session: &ssh2::Session, progress: &mut PumpResult) -> Result<(), FatalSessionError> {
+        let mut result = self.stdout.copy_to_socket(&mut self.channel.stream(0), progress);
+        if let (Ok(()), Some(stderr)) = (&result, &mut self.stderr) {
+            result = stderr.copy_to_socket(&mut self.channel.stderr(), progress);
+        }
+        if result.is_err() {
+            return self.handle_io_error(session, progress);
+        }
+        progress.send_buffer_is_full |= is_blocked_on_write(session);
+        let complete = self.stdout.is_complete() && self.stderr.as_ref().is_none_or(IncomingBuffer::is_complete);
+        let command = self.stderr.is_some();
+        if complete && (command || self.outgoing.eof_was_sent) {
+            self.is_closing = true;
+            progress.made_progress = true;
+        }
+        Ok(())
+    }
+
+    /// Ends the connection when the error is of the session, and otherwise only this lane.
+    fn handle_io_error(&mut self, session: &ssh2::Session, progress: &mut PumpResult) -> Result<(), FatalSessionError> {
+        // As an I/O error it has lost its code, but the session remembers.
+        if let Some(error) = ssh2::Error::last_session_error(session).filter(is_fatal) {
+            return Err(FatalSessionError(error.message().to_owned()));
+        }
+        self.is_closing = true;
+        progress.made_progress = true;
+        Ok(())
+    }
+
+    fn close(&mut self, session: &ssh2::Session, progress: &mut PumpResult) -> Result<(), FatalSessionError> {
+        self.outgoing.shut_down_socket();
+        match self.channel.close() {
+            Err(error) if would_block(&error) => progress.send_buffer_is_full |= is_blocked_on_write(session),
+            Err(error) if is_fatal(&error) => return Err(FatalSessionError(error.message().to_owned())),
+            Ok(()) | Err(_) => {
+                progress.channel_is_closed = true;
+                progress.made_progress = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the peer has yet to say that the command runs.
+    pub(super) fn is_starting(&self) -> bool {
+        self.starting_command.is_some()
+    }
+
+    /// Whether bytes from the peer would be taken: if no lane does, the session's socket isn't worth waking up for.
+    pub(super) fn wants_incoming_data(&self) -> bool {
+        self.is_closing
+            || self.starting_command.is_some()
+            || self.stdout.wants_more()
+            || self.stderr.as_ref().is_some_and(IncomingBuffer::wants_more)
+            || self.outgoing.pending_start < self.outgoing.pending_end
+    }
+
+    /// The local sockets that are worth waking up for.
+    pub(super) fn add_poll_fds<'a>(&'a self, polled: &mut Vec<PollFd<'a>>) {
+        if self.is_closing {
+            return;
+        }
+        let mut flags = PollFlags::empty();
+        if self.outgoing.pending_start == self.outgoing.pending_end && !self.outgoing.reached_eof {
+            flags |= PollFlags::IN;
+        }
+        if self.stdout.pending_start < self.stdout.pending_end {
+            flags |= PollFlags::OUT;
+        }
+        if !flags.is_empty() {
+            polled.push(PollFd::new(&self.outgoing.local_socket.socket, flags));
+        }
+        if let Some(stderr) = self
+            .stderr
+            .as_ref()
+            .filter(|stderr| stderr.pending_start < stderr.pending_end)
+        {
+            polled.push(PollFd::new(&stderr.local_socket.socket, PollFlags::OUT));
+        }
+    }
+}
+
+impl OutgoingBuffer {
+    fn fill_from_socket(&mut self, progress: &mut PumpResult) {
+        if self.pending_start < self.pending_end || self.reached_eof {
+            return;
+        }
+        match (&self.local_socket.socket).read(&mut self.buffer) {
+            Ok(0) => self.mark_eof(),
+            Ok(count) => {
+                (self.pending_start, self.pending_end) = (0, count);
+                progress.made_progress = true;
+            }
+            Err(error) if is_retryable_io_error(&error) => {}
+            Err(_) => self.mark_eof(),
+        }
+    }
+
+    fn mark_eof(&mut self) {
+        self.reached_eof = true;
+        self.caller_dropped_stream = self.local_socket.caller_dropped_stream();
+    }
+
+    /// Ends the local socket. Discards the caller's unread bytes first. Otherwise closing would make the caller's read fail before it has all data.
+    fn shut_down_socket(&mut self) {
+        // It may be gone already.
+        let _ = self.local_socket.socket.shutdown(Shutdown::Both);
+        while matches!((&self.local_socket.socket).read(&mut self.buffer), Ok(count) if count > 0) {}
+    }
+}
+
+impl IncomingBuffer {
+    fn new(local_socket: Arc<IoThreadEnd>) -> Self {
+        Self {
+            local_socket,
+            buffer: vec![0; BUFFER_BYTES].into(),
+            pending_start: 0,
+            pending_end: 0,
+            reached_eof: false,
+        }
+    }
+
+    fn wants_more(&self) -> bool {
+        self.pending_start == self.pending_end && !self.reached_eof
+    }
+
+    fn is_complete(&self) -> bool {
+        self.reached_eof && self.pending_start == self.pending_end
+    }
+
+    /// Moves up to a few pieces.
+    fn copy_to_socket(&mut self, channel: &mut ssh2::Stream, progress: &mut PumpResult) -> io::Result<()> {
+        for _ in 0..8 {
+            if self.pending_start == self.pending_end {
+                if self.reached_eof {
+                    return Ok(());
+                }
+                match channel.read(&mut self.buffer) {
+                    Ok(0) => {
+                        self.reached_eof = true;
+                        progress.made_progress = true;
+                        // The caller may have closed its end already.
+                        let _ = self.local_socket.socket.shutdown(Shutdown::Write);
+                        return Ok(());
+                    }
+                    Ok(count) => {
+                        (self.pending_start, self.pending_end) = (0, count);
+                        progress.made_progress = true;
+                        progress.delivered_bytes += count;
+                    }
+                    Err(error) if is_retryable_io_error(&error) => return Ok(()),
+                    Err(error) => return Err(error),
+                }
+            }
+            match (&self.local_socket.socket).write(&self.buffer[self.pending_start..self.pending_end]) {
+                Ok(count) => {
+                    self.pending_start += count;
+                    progress.made_progress = true;
+                }
+                Err(error) if is_retryable_io_error(&error) => return Ok(()),
+                // The caller has closed its end. Drop incoming data until the outgoing side notices too.
+                Err(_) => (self.pending_start, self.pending_end) = (0, 0),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_blocked_on_write(session: &ssh2::Session) -> bool {
+    matches!(
+        session.block_directions(),
+        ssh2::BlockDirections::Outbound | ssh2::BlockDirections::Both
+    )
+}

@@ -1,0 +1,312 @@
+//! The thread that owns a session and carries the bytes of all its channels.
+//!
+//! Two rules of libssh2 shape it. A write that got half a packet out must be repeated before anything else is written: so nothing is
+//! written unless the socket has room for a whole packet ([`SessionSocket`]). And the session's incoming
+//! packets are only taken in by an operation on a channel: so a spare channel is kept while there is no other.
+
+use std::collections::VecDeque;
+use std::io::Read as _;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, TryRecvError};
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, Timespec};
+
+use super::channel_pump::{ChannelPump, FatalSessionError, is_fatal, would_block};
+use crate::host::platform::Socket;
+use crate::host::ssh::{ChannelDestination, ConnectionStatus, IoThreadContext, OpenChannelRequest, SessionSocket};
+
+pub(super) struct SessionLoop {
+    session: ssh2::Session,
+    session_socket: SessionSocket,
+    channel_requests: Receiver<OpenChannelRequest>,
+    wakeup_socket: Socket,
+    status: Arc<ConnectionStatus>,
+    pending_requests: VecDeque<OpenChannelRequest>,
+    pumps: Vec<ChannelPump>,
+    spare_channel: SpareChannel,
+    keep_alive_interval: Duration,
+    last_received_at: Instant,
+    next_keep_alive: Instant,
+}
+
+/// A session channel that was opened ahead: it saves the first command a round trip, and takes packets in while there is no other channel.
+enum SpareChannel {
+    None,
+    Opening,
+    Ready(ssh2::Channel),
+    Refused,
+}
+
+/// The result of one pass over all channels.
+#[derive(Default)]
+struct PassResult {
+    made_progress: bool,
+    send_buffer_is_full: bool,
+}
+
+impl SessionLoop {
+    pub(super) fn new(session: ssh2::Session, channels: IoThreadContext) -> Self {
+        let IoThreadContext {
+            session_socket,
+            channel_requests,
+            wakeup_socket,
+            keep_alive_interval,
+            status,
+            opens_spare_channel,
+        } = channels;
+        session.set_blocking(false);
+        // libssh2 counts in whole seconds, and takes none for never.
+        let keep_alive_interval = round_up_to_seconds(keep_alive_interval);
+        session.set_keepalive(true, u32::try_from(keep_alive_interval.as_secs()).unwrap_or(u32::MAX));
+        let now = Instant::now();
+        Self {
+            session,
+            session_socket,
+            channel_requests,
+            wakeup_socket,
+            status,
+            pending_requests: VecDeque::new(),
+            pumps: Vec::new(),
+            spare_channel: if opens_spare_channel {
+                SpareChannel::Opening
+            } else {
+                SpareChannel::None
+            },
+            keep_alive_interval,
+            last_received_at: now,
+            next_keep_alive: now + keep_alive_interval,
+        }
+    }
+
+    /// Runs until the last handle of the link is dropped, or the connection ends. All local sockets are closed then.
+    pub(super) fn run(mut self) {
+        let reason = match self.loop_until_closed() {
+            Ok(()) => "closed".to_owned(),
+            Err(FatalSessionError(reason)) => reason,
+        };
+        tracing::debug!(reason, "SSH connection ended");
+        self.status.record_close_reason(reason);
+        for command in self.pending_requests.drain(..).chain(self.channel_requests.try_iter()) {
+            let _ = command
+                .open_result
+                .send(Err(self.status.close_reason().unwrap_or_default().to_owned()));
+        }
+        // A courtesy; the peer notices the end of the connection anyway.
+        let _ = self.session.disconnect(None, "done", None);
+    }
+
+    fn loop_until_closed(&mut self) -> Result<(), FatalSessionError> {
+        loop {
+            match self.channel_requests.try_recv() {
+                Ok(command) => {
+                    self.pending_requests.push_back(command);
+                    continue;
+                }
+                Err(TryRecvError::Empty) => {}
+                // Lanes that are still in use (a bastion's tunnel) keep the connection.
+                Err(TryRecvError::Disconnected) if self.pumps.is_empty() && self.pending_requests.is_empty() => {
+                    return Ok(());
+                }
+                Err(TryRecvError::Disconnected) => {}
+            }
+            if let Some(reason) = self.status.abort_reason() {
+                return Err(FatalSessionError(reason.to_owned()));
+            }
+            let round = self.pump_all_channels()?;
+            self.send_keep_alive()?;
+            if !round.made_progress {
+                self.wait_for_events(round.send_buffer_is_full)?;
+            }
+        }
+    }
+
+    fn pump_all_channels(&mut self) -> Result<PassResult, FatalSessionError> {
+        let mut round = PassResult::default();
+        self.open_pending_channels(&mut round)?;
+        let (session, wire) = (&self.session, &self.session_socket);
+        let mut finished = Vec::new();
+        for (index, lane) in self.pumps.iter_mut().enumerate() {
+            let progress = lane.step(session, &mut || wire.can_send_whole_packet())?;
+            self.status.record_delivered(progress.delivered_bytes);
+            round.made_progress |= progress.made_progress;
+            round.send_buffer_is_full |= progress.send_buffer_is_full;
+            if progress.channel_is_closed {
+                finished.push(index);
+            }
+        }
+        for index in finished.into_iter().rev() {
+            self.pumps.swap_remove(index);
+        }
+        if self.pumps.is_empty()
+            && let SpareChannel::Ready(channel) = &mut self.spare_channel
+        {
+            let mut nothing = [0; 1];
+            match channel.read(&mut nothing) {
+                Ok(0) => self.spare_channel = SpareChannel::Refused,
+                Ok(_) => {}
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        std::io::ErrorKind::WouldBlock | std::io::ErrorKind::Interrupted
+                    ) => {}
+                Err(error) => return Err(FatalSessionError(error.to_string())),
+            }
+        }
+        Ok(round)
+    }
+
+    /// libssh2 opens one channel at a time: the one that is being opened must be seen through before the next.
+    fn open_pending_channels(&mut self, round: &mut PassResult) -> Result<(), FatalSessionError> {
+        if matches!(self.spare_channel, SpareChannel::Opening) {
+            match self.session.channel_session() {
+                Ok(channel) => self.spare_channel = SpareChannel::Ready(channel),
+                Err(error) if would_block(&error) => {
+                    round.send_buffer_is_full |= self.is_blocked_on_write();
+                    return Ok(());
+                }
+                Err(error) if is_fatal(&error) => return Err(FatalSessionError(error.message().to_owned())),
+                Err(_) => self.spare_channel = SpareChannel::Refused,
+            }
+            round.made_progress = true;
+        }
+        while let Some(command) = self.pending_requests.front() {
+            // The same holds for commands: libssh2 loses a channel's answer if it reads another channel's first.
+            if matches!(command.destination, ChannelDestination::Command(_))
+                && self.pumps.iter().any(ChannelPump::is_starting)
+            {
+                return Ok(());
+            }
+            let channel = match &command.destination {
+                ChannelDestination::Command(_) => {
+                    match std::mem::replace(&mut self.spare_channel, SpareChannel::None) {
+                        SpareChannel::Ready(channel) => Ok(channel),
+                        other => {
+                            self.spare_channel = other;
+                            self.session.channel_session()
+                        }
+                    }
+                }
+                ChannelDestination::Tcp { host, port } => self.session.channel_direct_tcpip(host, *port, None),
+            };
+            if let Err(error) = &channel {
+                if would_block(error) {
+                    round.send_buffer_is_full |= self.is_blocked_on_write();
+                    return Ok(());
+                }
+                if is_fatal(error) {
+                    return Err(FatalSessionError(error.message().to_owned()));
+                }
+            }
+            round.made_progress = true;
+            let Some(command) = self.pending_requests.pop_front() else {
+                break;
+            };
+            match channel {
+                Ok(channel) => {
+                    let starting = match command.destination {
+                        ChannelDestination::Command(text) => Some(text),
+                        ChannelDestination::Tcp { .. } => None,
+                    };
+                    let (local, local_stderr) = (command.local_socket, command.local_stderr_socket);
+                    self.pumps.push(ChannelPump::new(
+                        channel,
+                        starting,
+                        local,
+                        local_stderr,
+                        command.open_result,
+                    ));
+                }
+                Err(error) => {
+                    let _ = command.open_result.send(Err(error.message().to_owned()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_blocked_on_write(&self) -> bool {
+        matches!(
+            self.session.block_directions(),
+            ssh2::BlockDirections::Outbound | ssh2::BlockDirections::Both
+        )
+    }
+
+    fn send_keep_alive(&mut self) -> Result<(), FatalSessionError> {
+        if self.keep_alive_interval.is_zero() {
+            return Ok(());
+        }
+        let now = Instant::now();
+        let patience = self.keep_alive_interval.saturating_mul(3);
+        if now.duration_since(self.last_received_at) > patience {
+            return Err(FatalSessionError(format!(
+                "the server sent nothing for {} s, not even answers to keep-alives",
+                patience.as_secs()
+            )));
+        }
+        if now >= self.next_keep_alive && self.session_socket.can_send_whole_packet() {
+            let seconds = self
+                .session
+                .keepalive_send()
+                .map_err(|error| FatalSessionError(error.message().to_owned()))?;
+            self.next_keep_alive = now + Duration::from_secs(u64::from(seconds.max(1)));
+        }
+        Ok(())
+    }
+
+    /// Waits for the peer, a local socket, a command or the next keep-alive.
+    fn wait_for_events(&mut self, outbound_full: bool) -> Result<(), FatalSessionError> {
+        let opening = !self.pending_requests.is_empty() || matches!(self.spare_channel, SpareChannel::Opening);
+        let idle = self.pumps.is_empty();
+        let listens = opening
+            || self.pumps.iter().any(ChannelPump::wants_incoming_data)
+            || (idle && !matches!(self.spare_channel, SpareChannel::Refused));
+        let mut flags = PollFlags::empty();
+        flags.set(PollFlags::IN, listens);
+        flags.set(PollFlags::OUT, outbound_full);
+        let mut polled = vec![
+            PollFd::new(&self.session_socket.socket, flags),
+            PollFd::new(&self.wakeup_socket, PollFlags::IN),
+            PollFd::new(&self.session_socket.data_arrived_signal, PollFlags::IN),
+        ];
+        for lane in &self.pumps {
+            lane.add_poll_fds(&mut polled);
+        }
+        let until = if self.keep_alive_interval.is_zero() {
+            Duration::from_secs(3600)
+        } else {
+            self.next_keep_alive.saturating_duration_since(Instant::now())
+        };
+        // Never less than a moment: a keep-alive that finds no room must not spin.
+        let until = until.max(Duration::from_millis(10));
+        let timeout = Timespec::try_from(until).ok();
+        match rustix::event::poll(&mut polled, timeout.as_ref()) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(FatalSessionError(format!("poll: {error}"))),
+        }
+        let of_socket = polled[0].revents();
+        let came = polled[2].revents().contains(PollFlags::IN);
+        drop(polled);
+        if came {
+            self.last_received_at = Instant::now();
+        }
+        // Neither blocks, and only that there was a byte counts.
+        for mut waker in [&self.wakeup_socket, &self.session_socket.data_arrived_signal] {
+            let _ = waker.read(&mut [0; 64]);
+        }
+        if of_socket.contains(PollFlags::IN) {
+            if idle && !opening && matches!(self.spare_channel, SpareChannel::None) {
+                self.spare_channel = SpareChannel::Opening;
+            }
+        } else if of_socket.intersects(PollFlags::HUP | PollFlags::ERR) {
+            return Err(FatalSessionError("the connection was closed".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+/// A duration in whole seconds, none of it lost; an hour at most, so that no time is out of reach.
+fn round_up_to_seconds(time: Duration) -> Duration {
+    let more = u64::from(time.subsec_nanos() > 0);
+    Duration::from_secs(time.as_secs().saturating_add(more).min(3600))
+}
