@@ -11,6 +11,6 @@ fn main() -> ExitCode {
         source: "crossnet/etcd",
         version: env!("CARGO_PKG_VERSION"),
     };
-    run_notes::share();
+    run_notes::enable_sharing();
     serve(about, provider::provider())
 }

@@ -31,10 +31,10 @@ use crate::blocks::resource::server::ServerResource;
 use crate::blocks::resource::snapshot::SnapshotResource;
 use crate::blocks::resource::user::UserResource;
 use crate::config::provider::PROVIDER;
-use crate::config::refusals::stops_destroy;
-use crate::config::ssh_settings::{ConfigError, SSH, SshConfig};
+use crate::config::refusals::refusal_applies_to_destroy;
+use crate::config::ssh_settings::{SSH, SshConfig, SshConfigError};
 use crate::fleet::servers::connections::{CaKeysModel, Connections};
-use crate::fleet::{command, run_notes};
+use crate::fleet::{run_notes, terraform_command};
 use crate::plugin::block::{
     Action, Context, DataSource, Deferral, EphemeralResource, Function, ListResource, Provider, Resource,
 };
@@ -119,7 +119,7 @@ impl Provider for EtcdProvider {
 
     async fn configure(&self, context: &Context, config: &Value) -> Diagnostics {
         self.connections
-            .configure_stores(crate::config::provider::stores(config, context.stop.clone()));
+            .configure_stores(crate::config::provider::snapshot_stores(config, context.stop.clone()));
         let Some(ssh) = decode_ssh_config(config) else {
             // Known only after apply: blocks say so if they need a server before.
             return Diagnostics::new();
@@ -134,7 +134,7 @@ impl Provider for EtcdProvider {
         };
         match (ssh, authorities) {
             (Ok(ssh), Ok(authorities)) => {
-                let faults = ssh.faults();
+                let faults = ssh.unreadable_key_file_error();
                 let allowed = allows_unreachable(config);
                 self.connections
                     .configure(ssh, authorities, allowed, context.stop.clone());
@@ -148,11 +148,11 @@ impl Provider for EtcdProvider {
     }
 
     fn deferral(&self) -> Option<Deferral> {
-        self.connections.defers()
+        self.connections.deferral()
     }
 
     fn on_new_run(&self) {
-        self.connections.new_run();
+        self.connections.begin_run();
     }
 
     fn on_refresh(&self) {
@@ -161,11 +161,12 @@ impl Provider for EtcdProvider {
 
     /// A destroy begins with a plan of the configuration, which is never applied. A refusal of that plan would only stop the destroy.
     fn filter_plan_diagnostics(&self, findings: Diagnostics, deletes: bool) -> Diagnostics {
-        let concerns_destroy =
-            |one: &Diagnostic| one.code.is_some_and(stops_destroy) || (deletes && one.severity == Severity::Warning);
+        let concerns_destroy = |one: &Diagnostic| {
+            one.code.is_some_and(refusal_applies_to_destroy) || (deletes && one.severity == Severity::Warning)
+        };
         let kept = findings
             .into_iter()
-            .filter(|one| !command::is_destroy() || concerns_destroy(one));
+            .filter(|one| !terraform_command::is_destroy() || concerns_destroy(one));
         kept.collect()
     }
 
@@ -200,14 +201,16 @@ fn allows_unreachable(config: &Value) -> bool {
     config.known(PROVIDER.allow_unreachable()).unwrap_or_else(variable)
 }
 
-fn ssh_config_diagnostic(error: &ConfigError) -> Diagnostic {
+fn ssh_config_diagnostic(error: &SshConfigError) -> Diagnostic {
     let ssh = PROVIDER.ssh().to_path();
     let at = match error {
-        ConfigError::KeyText(_) => ssh.join(SSH.private_key()),
-        ConfigError::Duration { name, .. } | ConfigError::NoPath { name, .. } => ssh.join(**name),
-        ConfigError::KeyFile { .. } => ssh.join(SSH.private_key_file()),
-        ConfigError::OpenSsh { .. } => ssh.join(SSH.config_file()),
-        ConfigError::Value { .. } => ssh,
+        SshConfigError::DamagedPrivateKey(_) => ssh.join(SSH.private_key()),
+        SshConfigError::InvalidDuration { attribute, .. } | SshConfigError::ContentsInsteadOfPath { attribute, .. } => {
+            ssh.join(**attribute)
+        }
+        SshConfigError::KeyFileUnreadable { .. } => ssh.join(SSH.private_key_file()),
+        SshConfigError::OpenSshConfigFailed { .. } => ssh.join(SSH.config_file()),
+        SshConfigError::InvalidValue { .. } => ssh,
     };
     Diagnostic::error("Invalid SSH configuration", error.to_string()).at(at)
 }

@@ -335,7 +335,7 @@ fn each_foreign_program_has_one_reader_of_its_messages() {
         // The upgrade of old states, which have sentences without a code.
         "blocks/resource/member/drift/sentences.rs",
         "core/topology/dial_result.rs",
-        "etcd/api/reason.rs",
+        "etcd/api/rejection_reason.rs",
         "host/shell_tunnel.rs",
         "host/framing.rs",
         "host/ssh/libssh2/reason.rs",

@@ -215,7 +215,7 @@ fn one_function_decides_whether_a_member_has_data() {
         "etcd/wal/has_log.sh",
         "backend/etcd/member/old_entries.sh",
         "backend/etcd/member/old_api.sh",
-        "etcd/foreign.rs",
+        "etcd/foreign_member.rs",
     ];
     only_in("use has_log", &allowed, |line| {
         line.contains("member/wal") || line.contains("*.wal")
@@ -255,7 +255,7 @@ fn files_are_renamed_and_not_moved_into_folders() {
 fn one_file_knows_how_to_sync() {
     only_in(
         "use host/disk.sh",
-        &["host/disk.sh", "etcd/restoring/restore_data.sh"],
+        &["host/disk.sh", "etcd/restore/restore_data.sh"],
         |line| {
             let mut commands = line.split([';', '{', '|', '&', '"']).map(str::trim_start);
             commands.any(|command| command.starts_with("sync ") || command == "sync")
@@ -285,8 +285,8 @@ fn changes_of_files_outlast_a_power_cut() {
     let unsynced = [
         "etcd/program.sh",
         "etcd/textfile.sh",
-        "etcd/scheduled/bucket.rs",
-        "etcd/scheduled/copy.sh",
+        "etcd/scheduled_snapshots/bucket.rs",
+        "etcd/scheduled_snapshots/copy.sh",
         "backend/k3s/translation.sh",
         "host/files.sh",
         "host/privilege.sh",
@@ -322,7 +322,7 @@ fn nothing_is_deleted_through_mounts() {
         "etcd/release/fetch.sh",
         "etcd/program.sh",
         "host/hosts_file/edit.sh",
-        "etcd/restoring/restore_data.sh",
+        "etcd/restore/restore_data.sh",
         "etcd/manual_cleanup.rs",
         "backend/k3s/unit.rs",
     ];

@@ -3,7 +3,7 @@
 use crate::host::manual_commands;
 
 /// `etcdctl` as a client of the etcd in the k3s on the same server. k3s does not bring that program.
-const K3S_ETCDCTL: &str = "etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/var/lib/rancher/k3s/server/tls/etcd/server-ca.crt \
+const K3S_ETCDCTL_COMMAND: &str = "etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/var/lib/rancher/k3s/server/tls/etcd/server-ca.crt \
     --cert=/var/lib/rancher/k3s/server/tls/etcd/client.crt --key=/var/lib/rancher/k3s/server/tls/etcd/client.key";
 
 /// The program that runs the members.
@@ -16,21 +16,21 @@ pub enum Distribution {
 }
 
 impl Distribution {
-    pub(crate) fn cluster(self) -> &'static str {
+    pub(crate) fn cluster_noun(self) -> &'static str {
         match self {
             Self::Etcd => "cluster",
             Self::K3s => "k3s cluster",
         }
     }
 
-    pub(crate) fn member(self) -> &'static str {
+    pub(crate) fn member_noun(self) -> &'static str {
         match self {
             Self::Etcd => "etcd member",
             Self::K3s => "k3s server",
         }
     }
 
-    pub(crate) fn program(self) -> &'static str {
+    pub(crate) fn binary_name(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",
             Self::K3s => "k3s",
@@ -38,7 +38,7 @@ impl Distribution {
     }
 
     /// The process on a server.
-    pub(crate) fn process(self) -> &'static str {
+    pub(crate) fn process_noun(self) -> &'static str {
         match self {
             Self::Etcd => "The member",
             Self::K3s => "k3s",
@@ -46,7 +46,7 @@ impl Distribution {
     }
 
     /// The block of the cluster.
-    pub fn cluster_block(self) -> &'static str {
+    pub fn cluster_resource_type(self) -> &'static str {
         match self {
             Self::Etcd => "etcd_cluster",
             Self::K3s => "etcd_k3s_cluster",
@@ -62,14 +62,14 @@ impl Distribution {
     }
 
     /// The resource type of such a member.
-    pub fn block(self) -> &'static str {
+    pub fn member_resource_type(self) -> &'static str {
         match self {
             Self::Etcd => "etcd_member",
             Self::K3s => "etcd_k3s_server",
         }
     }
 
-    pub(crate) fn renews(self) -> &'static str {
+    pub(crate) fn certificate_renewal_advice(self) -> &'static str {
         match self {
             Self::Etcd => {
                 "`terraform apply` renews the certificates first, which needs no restart, and then makes all other changes."
@@ -80,7 +80,7 @@ impl Distribution {
         }
     }
 
-    pub(crate) fn lost_for_good(self) -> &'static str {
+    pub(crate) fn permanent_loss_advice(self) -> &'static str {
         match self {
             Self::Etcd => {
                 "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"."
@@ -92,15 +92,15 @@ impl Distribution {
     }
 
     /// The command of root on a server.
-    pub(crate) fn etcdctl(self) -> &'static str {
+    pub(crate) fn etcdctl_command(self) -> &'static str {
         match self {
             Self::Etcd => "etcdctl-<cluster>",
-            Self::K3s => K3S_ETCDCTL,
+            Self::K3s => K3S_ETCDCTL_COMMAND,
         }
     }
 
     /// The command that stops a member of the cluster with this name.
-    pub(crate) fn stop(self, cluster: &str) -> String {
+    pub(crate) fn stop_member_command(self, cluster: &str) -> String {
         match self {
             Self::Etcd => manual_commands::stop_member(&format!("etcd-{cluster}")),
             Self::K3s => manual_commands::stop("k3s"),
@@ -108,14 +108,14 @@ impl Distribution {
     }
 
     /// What disarms the alarm CORRUPT.
-    pub(crate) fn disarm(self) -> String {
+    pub(crate) fn disarm_corrupt_alarm_advice(self) -> String {
         match self {
             Self::Etcd => "the action etcd_disarm_alarms with corrupt = true".to_owned(),
-            Self::K3s => format!("install etcdctl on a server, and run as root: {K3S_ETCDCTL} alarm disarm"),
+            Self::K3s => format!("install etcdctl on a server, and run as root: {K3S_ETCDCTL_COMMAND} alarm disarm"),
         }
     }
 
-    pub(crate) fn full_database(self) -> String {
+    pub(crate) fn full_database_advice(self) -> String {
         match self {
             Self::Etcd => "see the guide \"When the database is full\".".to_owned(),
             Self::K3s => format!(

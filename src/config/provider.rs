@@ -6,7 +6,7 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::ssh_settings::{SshConfig, provider_attributes};
-use crate::etcd::scheduled::bucket::Part;
+use crate::etcd::scheduled_snapshots::bucket::BucketSetting;
 use crate::host::Secret;
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
@@ -17,7 +17,7 @@ use crate::store::stores::Stores;
 
 attributes! {
     /// The provider block.
-    pub struct Provider as PROVIDER {
+    pub struct ProviderModel as PROVIDER {
         /// The SSH settings with which the provider connects to the servers.
         ssh: SshConfig [nested(provider_attributes())],
         /// Whether a refresh or a delete continues if no server of a cluster can be reached, as after the loss of all machines, and whether a plan continues if a
@@ -28,20 +28,20 @@ attributes! {
         /// provider configurations.
         certificate_authorities: BTreeMap<String, CaKeysModel>,
         /// The S3 settings with which the machine that runs Terraform reaches snapshots whose paths begin with `s3://`.
-        s3: Store,
+        s3: S3Model,
         /// Private keys for age encryption, one on each line. Only a `restore` from an encrypted snapshot needs them. Environment: `ETCD_AGE_IDENTITY`.
         age_identity: String [sensitive],
     }
 
     /// The attribute `s3`.
-    pub struct Store as S3 {
+    pub struct S3Model as S3 {
         /// The URL of the S3 store, with `https://` and without a bucket. Environment: `AWS_ENDPOINT_URL_S3`. Default: Amazon S3.
-        endpoint: String [check(|value| part(value, S3.endpoint(), Part::Endpoint))],
+        endpoint: String [check(|value| check_s3_setting(value, S3.endpoint(), BucketSetting::Endpoint))],
         /// The region of the S3 store. Environment: `AWS_REGION`. Default: `us-east-1`.
-        region: String [check(|value| part(value, S3.region(), Part::Region))],
+        region: String [check(|value| check_s3_setting(value, S3.region(), BucketSetting::Region))],
         /// The S3 access key ID. Environment: `AWS_ACCESS_KEY_ID`. Default: the web identity, container role or instance profile of the machine that runs
         /// Terraform.
-        access_key: String [check(|value| part(value, S3.access_key(), Part::AccessKey))],
+        access_key: String [check(|value| check_s3_setting(value, S3.access_key(), BucketSetting::AccessKey))],
         /// The S3 secret access key. Environment: `AWS_SECRET_ACCESS_KEY`.
         secret_key: String [sensitive],
         /// The session token of temporary S3 credentials. Environment: `AWS_SESSION_TOKEN`.
@@ -60,12 +60,12 @@ attributes! {
     }
 }
 
-fn part(value: &Value, field: Field<String>, part: Part) -> Option<Diagnostic> {
+fn check_s3_setting(value: &Value, field: Field<String>, part: BucketSetting) -> Option<Diagnostic> {
     let detail = format!("`{field}` can't be used: {}.", part.check(value.as_str()?).err()?);
     Some(Diagnostic::error("Invalid S3 configuration", detail))
 }
 
-fn settings(s3: &Value) -> Settings {
+fn s3_settings(s3: &Value) -> Settings {
     let text = |name: Field<String>| s3.known(name).map(str::to_owned);
     // Credentials come from files, and none has white space.
     let credential = |name: Field<String>| text(name).map(|text| text.trim_start_matches('\u{feff}').trim().to_owned());
@@ -80,7 +80,7 @@ fn settings(s3: &Value) -> Settings {
 }
 
 /// The stores of snapshots, by the provider's configuration and the environment.
-pub fn stores(config: &Value, stop: CancellationToken) -> Stores {
+pub fn snapshot_stores(config: &Value, stop: CancellationToken) -> Stores {
     let (s3, identity) = (config.get(PROVIDER.s3()), config.get(PROVIDER.age_identity()));
     let inherited = || {
         std::env::var("ETCD_AGE_IDENTITY")
@@ -89,7 +89,7 @@ pub fn stores(config: &Value, stop: CancellationToken) -> Stores {
             .map(Secret::from)
     };
     Stores::new(
-        (s3.is_wholly_known() && !identity.is_unknown()).then(|| settings(s3)),
+        (s3.is_wholly_known() && !identity.is_unknown()).then(|| s3_settings(s3)),
         identity.as_str().map(Secret::from).or_else(inherited),
         !identity.is_unknown(),
         stop,
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_secret_key_from_a_file_reads_like_a_clean_one() {
-        let settings = settings(&Value::object([("secret_key", "\u{feff}key\r\n".into())]));
+        let settings = s3_settings(&Value::object([("secret_key", "\u{feff}key\r\n".into())]));
         assert_eq!(settings.secret_key.as_ref().map(Secret::expose), Some("key"));
     }
 }

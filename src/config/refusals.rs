@@ -10,24 +10,24 @@ use crate::plugin::diagnostics::Diagnostic;
 /// The codes of refusals whose text comes from the check that makes them.
 #[derive(Clone, Copy, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
-pub(crate) enum Code {
+pub(crate) enum RefusalCode {
     AccessNoQuorum,
     AccessOtherCluster,
     AccessCertificateExpired,
     #[strum(serialize = "action-alarm-stays")]
-    ActionAlarmStays,
+    ActionAlarmStillRaised,
     #[strum(serialize = "action-no-successor")]
-    ActionNoSuccessor,
+    ActionNoLeaderCandidate,
     ActionRebootFailed,
     ActionRevisionInFuture,
     #[strum(serialize = "action-unreached")]
-    ActionUnreached,
+    ActionUnreachable,
     #[strum(serialize = "adoption-access-control")]
-    AdoptionAccessControl,
+    AdoptionAuthEnabled,
     #[strum(serialize = "adoption-cluster-unfit")]
-    AdoptionClusterUnfit,
+    AdoptionClusterUnsuitable,
     #[strum(serialize = "adoption-member-unfit")]
-    AdoptionMemberUnfit,
+    AdoptionMemberUnsuitable,
     AdoptionMemberUnresponsive,
     #[strum(serialize = "adoption-unsupported-authority")]
     AdoptionUnsupportedCa,
@@ -40,13 +40,13 @@ pub(crate) enum Code {
     ImportClusterUnusable,
     ImportMemberUnusable,
     #[strum(serialize = "import-unreached")]
-    ImportUnreached,
+    ImportUnreachable,
     KubeconfigMissing,
     ServerDiskNotMounted,
     ServerHasMounts,
     DeleteTimedOut,
     #[strum(serialize = "server-unreached")]
-    ServerUnreached,
+    ServerUnreachable,
     #[strum(serialize = "snapshot-no-room")]
     SnapshotNoFreeSpace,
 }
@@ -55,29 +55,29 @@ pub(crate) enum Code {
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum SharedRefusal<'a> {
     BastionRelayChanged {
-        home: &'a str,
+        outbound_only_server: &'a str,
         relay: &'a str,
-        way: String,
+        advice: String,
     },
     ClusterDeletionProtected {
-        block: &'a str,
-        name: &'a str,
+        resource_type: &'a str,
+        cluster_name: &'a str,
     },
     /// `cluster` and `member` are the types of the blocks.
     ClusterReplacedByEmpty {
-        cluster: &'a str,
-        member: &'a str,
-        old: &'a str,
-        new: &'a str,
+        cluster_resource_type: &'a str,
+        member_resource_type: &'a str,
+        old_name: &'a str,
+        new_name: &'a str,
     },
     ResourceAtTwoAddresses {
-        block: &'a str,
+        resource_type: &'a str,
         name: &'a str,
     },
     MemberServerChanged {
-        block: &'a str,
-        before: &'a str,
-        after: &'a str,
+        resource_type: &'a str,
+        old_server: &'a str,
+        new_server: &'a str,
     },
     #[strum(serialize = "authority-swapped")]
     CaRolesSwapped {
@@ -85,37 +85,40 @@ pub(crate) enum SharedRefusal<'a> {
     },
     /// `kind` is the type of the block without `etcd_`.
     #[strum(serialize = "access-block-moved")]
-    AccessBlockMoved {
+    AccessResourceMoved {
         resource_type: &'a str,
         description: String,
     },
     #[strum(serialize = "no-tunnels")]
-    NoTunnels {
-        name: &'a str,
+    SshForwardingDisabled {
+        server: &'a str,
     },
     ServerAccessDenied {
-        name: &'a str,
+        server: &'a str,
         error: &'a str,
     },
     #[strum(serialize = "quorum-unreached")]
-    QuorumUnreached {
+    UnreachableServersKeepQuorum {
         cluster: &'a str,
         servers: Vec<&'a str>,
     },
     /// `errors` is by server.
     #[strum(serialize = "cluster-unreached")]
-    ClusterUnreached {
+    ClusterUnreachable {
         cluster: &'a str,
         errors: &'a BTreeMap<&'a str, String>,
     },
 }
 
 /// Whether a plan's refusal with this code holds for a destroy too.
-pub(crate) fn stops_destroy(code: &str) -> bool {
+pub(crate) fn refusal_applies_to_destroy(code: &str) -> bool {
     let refusals = [
-        SharedRefusal::ClusterDeletionProtected { block: "", name: "" },
-        SharedRefusal::ServerAccessDenied { name: "", error: "" },
-        SharedRefusal::NoTunnels { name: "" },
+        SharedRefusal::ClusterDeletionProtected {
+            resource_type: "",
+            cluster_name: "",
+        },
+        SharedRefusal::ServerAccessDenied { server: "", error: "" },
+        SharedRefusal::SshForwardingDisabled { server: "" },
     ];
     refusals.iter().any(|one| <&str>::from(one) == code)
 }
@@ -124,66 +127,83 @@ impl From<SharedRefusal<'_>> for Diagnostic {
     fn from(refusal: SharedRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            SharedRefusal::BastionRelayChanged { home, relay, way } => {
+            SharedRefusal::BastionRelayChanged {
+                outbound_only_server,
+                relay,
+                advice,
+            } => {
                 let detail = format!(
-                    "Terraform reaches server {home} through the SSH link that {home} keeps to server {relay}. This plan removes {relay}, or gives \
-                     it a different address or machine. Only an apply that reaches {home} can set up a new link. This step changed nothing. {way}."
+                    "Terraform reaches server {outbound_only_server} through the SSH link that {outbound_only_server} keeps to server {relay}. This plan removes {relay}, or gives \
+                     it a different address or machine. Only an apply that reaches {outbound_only_server} can set up a new link. This step changed nothing. {advice}."
                 );
-                Diagnostic::error(format!("Terraform would lose SSH access to server {home}"), detail)
+                Diagnostic::error(
+                    format!("Terraform would lose SSH access to server {outbound_only_server}"),
+                    detail,
+                )
             }
-            SharedRefusal::ClusterDeletionProtected { block, name } => {
+            SharedRefusal::ClusterDeletionProtected {
+                resource_type,
+                cluster_name,
+            } => {
                 let detail = format!(
                     "The cluster has `deletion_protection = true`. This step changed nothing. To destroy the cluster, set `deletion_protection = false` in \
-                     {block}, run `terraform apply`, and then repeat this command."
+                     {resource_type}, run `terraform apply`, and then repeat this command."
                 );
-                let summary = format!("The cluster {name} is protected from being destroyed");
+                let summary = format!("The cluster {cluster_name} is protected from being destroyed");
                 Diagnostic::error(summary, detail).at(CLUSTER.deletion_protection())
             }
             SharedRefusal::ClusterReplacedByEmpty {
-                cluster,
-                member,
-                old,
-                new,
+                cluster_resource_type,
+                member_resource_type,
+                old_name,
+                new_name,
             } => {
-                let renamed = if old == new {
+                let renamed = if old_name == new_name {
                     String::new()
                 } else {
                     format!(
-                        "The new cluster is named {new} and the existing cluster {old}, but a cluster can't be renamed. Write `name = {old:?}` \
+                        "The new cluster is named {new_name} and the existing cluster {old_name}, but a cluster can't be renamed. Write `name = {old_name:?}` \
                          again. "
                     )
                 };
                 let detail = format!(
-                    "The plan destroys the existing cluster {old} and creates the cluster {new} in its place. The existing members would be stopped, \
+                    "The plan destroys the existing cluster {old_name} and creates the cluster {new_name} in its place. The existing members would be stopped, \
                      and the new cluster would be empty. This step changed nothing.\n\n{renamed}If only the Terraform addresses of the resources changed, \
-                     write a `moved` block for each {cluster}, {member} and etcd_server that the plan destroys and creates. Use the addresses that \
-                     the plan shows:\n\nmoved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\nmoved {{\n  from = {member}.<old>\n  to   \
-                     = {member}.<new>\n}}\nmoved {{\n  from = etcd_server.<old>\n  to   = etcd_server.<new>\n}}\n\nFor a module: `from = module.<old>`, `to = module.<new>`. If you passed `-replace`, leave it out: it \
+                     write a `moved` block for each {cluster_resource_type}, {member_resource_type} and etcd_server that the plan destroys and creates. Use the addresses that \
+                     the plan shows:\n\nmoved {{\n  from = {cluster_resource_type}.<old>\n  to   = {cluster_resource_type}.<new>\n}}\nmoved {{\n  from = {member_resource_type}.<old>\n  to   \
+                     = {member_resource_type}.<new>\n}}\nmoved {{\n  from = etcd_server.<old>\n  to   = etcd_server.<new>\n}}\n\nFor a module: `from = module.<old>`, `to = module.<new>`. If you passed `-replace`, leave it out: it \
                      would bootstrap an empty cluster. If you do want to discard the data, remove the old cluster in one apply, and add the new \
                      cluster in the next."
                 );
-                let summary = format!("The existing cluster {old} would be replaced by an empty one");
+                let summary = format!("The existing cluster {old_name} would be replaced by an empty one");
                 Diagnostic::error(summary, detail).at(CLUSTER.name())
             }
-            SharedRefusal::ResourceAtTwoAddresses { block, name } => {
+            SharedRefusal::ResourceAtTwoAddresses {
+                resource_type,
+                name: cluster_name,
+            } => {
                 let detail = format!(
-                    "The state has {name} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
-                     that would delete {name} itself. This step changed nothing. Only the old address has everything, such as the keys of the CAs. Remove the \
+                    "The state has {cluster_name} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
+                     that would delete {cluster_name} itself. This step changed nothing. Only the old address has everything, such as the keys of the CAs. Remove the \
                      `import` block. If `terraform state list` shows the new address, run `terraform state rm` with it. Then write this block, and \
-                     apply:\n\n  moved {{\n    from = {block}.<old>\n    to   = {block}.<new>\n  }}"
+                     apply:\n\n  moved {{\n    from = {resource_type}.<old>\n    to   = {resource_type}.<new>\n  }}"
                 );
                 Diagnostic::error(
-                    format!("The plan would delete {name}, which is in the state twice"),
+                    format!("The plan would delete {cluster_name}, which is in the state twice"),
                     detail,
                 )
             }
-            SharedRefusal::MemberServerChanged { block, before, after } => {
+            SharedRefusal::MemberServerChanged {
+                resource_type,
+                old_server,
+                new_server,
+            } => {
                 let detail = format!(
-                    "The member runs on server {before}, but the configuration now has server {after} for it, which would replace the member. If \
+                    "The member runs on server {old_server}, but the configuration now has server {new_server} for it, which would replace the member. If \
                      this happens to all members, all would be replaced at once, and the cluster's data would be moved aside. This step \
                      changed nothing.\n\nWith `count`, the indexes shift when you remove a server that is not the last. Use `for_each` with the names of the \
-                     servers as keys, and write this block for each member that stays:\n\n  moved {{\n    from = {block}.<name>[<number>]\n    to   \
-                     = {block}.<name>[\"<server>\"]\n  }}\n\nTo run the member on a different server, remove it in one apply, and add the new member \
+                     servers as keys, and write this block for each member that stays:\n\n  moved {{\n    from = {resource_type}.<name>[<number>]\n    to   \
+                     = {resource_type}.<name>[\"<server>\"]\n  }}\n\nTo run the member on a different server, remove it in one apply, and add the new member \
                      in the next."
                 );
                 Diagnostic::error("A member can't move to a different server", detail).at(MEMBER.server())
@@ -195,48 +215,66 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("Peers and clients need separate CAs", detail).at(CLUSTER.tls())
             }
-            SharedRefusal::AccessBlockMoved {
-                resource_type,
+            SharedRefusal::AccessResourceMoved {
+                resource_type: kind,
                 description,
             } => {
                 let detail = format!(
                     "The plan deletes {description} and creates it again. Between these two steps, clients would have different permissions. If only the \
                      Terraform address of the block has changed, write this block with the old and the new address:\n\n  moved {{\n    from = \
-                     etcd_{resource_type}.<old>\n    to   = etcd_{resource_type}.<new>\n  }}\n\nIf both addresses are the same, an earlier apply was interrupted. In \
+                     etcd_{kind}.<old>\n    to   = etcd_{kind}.<new>\n  }}\n\nIf both addresses are the same, an earlier apply was interrupted. In \
                      that case run `terraform state rm` with the address, and apply again.\n\nWith `count`, the indexes shift when you add or remove \
                      an element that is not the last. Use `for_each` with the names as keys, and write a `moved` block for each index."
                 );
                 Diagnostic::error(
-                    format!("The address of an etcd_{resource_type} block changed without a `moved` block"),
+                    format!("The address of an etcd_{kind} block changed without a `moved` block"),
                     detail,
                 )
             }
-            SharedRefusal::NoTunnels { name } => {
+            SharedRefusal::SshForwardingDisabled { server: cluster_name } => {
                 let detail = "The SSH server there does not forward TCP connections. Without forwarding, the provider needs bash on the server, and \
                     `MaxSessions 4` or more. This step changed nothing. Install bash and set `MaxSessions`, or write `AllowTcpForwarding local` into the \
                     server's sshd_config. Then run the command again.";
-                Diagnostic::error(format!("etcd on server {name} could not be reached over SSH"), detail)
+                Diagnostic::error(
+                    format!("etcd on server {cluster_name} could not be reached over SSH"),
+                    detail,
+                )
             }
-            SharedRefusal::ServerAccessDenied { name, error } => {
+            SharedRefusal::ServerAccessDenied {
+                server: cluster_name,
+                error,
+            } => {
                 let detail = format!(
-                    "The provider has no SSH access to server {name}, so it can't check the server's state. This step changed nothing.\n\n{error}.\n\nIf \
+                    "The provider has no SSH access to server {cluster_name}, so it can't check the server's state. This step changed nothing.\n\n{error}.\n\nIf \
                      the login failed, correct the user and the credentials in `ssh`, or the server's authorized keys. To continue without this \
                      server, give it the addresses of a different machine, remove it from the configuration, or set ETCD_ALLOW_UNREACHABLE=true for \
                      this command."
                 );
-                Diagnostic::error(format!("No access to server {name}"), detail).at(SERVER.ssh())
+                Diagnostic::error(format!("No access to server {cluster_name}"), detail).at(SERVER.ssh())
             }
-            SharedRefusal::QuorumUnreached { cluster, servers } => {
+            SharedRefusal::UnreachableServersKeepQuorum {
+                cluster: cluster_resource_type,
+                servers,
+            } => {
                 let detail = format!(
                     "The cluster has a quorum, and these servers were not reached: {}. Their members would keep accepting writes after the destroy. \
                      This member was not changed. Restore SSH access to those servers, and run the command again. To leave them running instead, set \
                      ETCD_ALLOW_UNREACHABLE=true.",
                     servers.join(", ")
                 );
-                Diagnostic::error(format!("The destroy would leave the cluster {cluster} running"), detail)
+                Diagnostic::error(
+                    format!("The destroy would leave the cluster {cluster_resource_type} running"),
+                    detail,
+                )
             }
-            SharedRefusal::ClusterUnreached { cluster, errors } => {
-                let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();
+            SharedRefusal::ClusterUnreachable {
+                cluster: cluster_resource_type,
+                errors,
+            } => {
+                let each: Vec<String> = errors
+                    .iter()
+                    .map(|(cluster_name, why)| format!("{cluster_name}: {why}"))
+                    .collect();
                 let detail = format!(
                     "The provider can't check the state of the cluster. This step changed nothing.\n\nIf all servers have new addresses or new `ssh` settings, \
                      such as another port, and the configuration has them, run `terraform apply` once with ETCD_ALLOW_UNREACHABLE=true: a refresh knows only those in the \
@@ -247,7 +285,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                      run the command again.",
                     each.join("\n")
                 );
-                let summary = format!("No server of the cluster {cluster} could be reached");
+                let summary = format!("No server of the cluster {cluster_resource_type} could be reached");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers())
             }
         };

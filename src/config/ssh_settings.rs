@@ -8,7 +8,7 @@ mod schema;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use crate::config::schema::durations::{CONNECT, KEEP_ALIVE, Range};
+use crate::config::schema::durations::{CONNECT_TIMEOUT_RANGE, DurationRange, KEEP_ALIVE_RANGE};
 use crate::config::schema::server::SERVER;
 pub use crate::config::schema::server::{BastionOverrides, SshOverrides};
 use crate::host::platform::{system_known_hosts, with_home};
@@ -16,41 +16,41 @@ use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, Sudo, Target};
 use crate::input::{self, KeyTextError};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
-use openssh::{HostQuery, HostSettings, Jump};
+use openssh::{HostQuery, HostSettings, JumpHost};
 
 pub use schema::{SSH, SshConfig, provider_attributes};
 
 /// The most machines that one `ProxyJump` may lead to by the next.
-const MOST_JUMPS: usize = 8;
+const MAX_PROXY_JUMP_DEPTH: usize = 8;
 
 /// The host keys that a server's state has pinned.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pins<'a> {
+pub struct PinnedHostKeys<'a> {
     /// The server's own, as a line such as `ssh-ed25519 AAAA…`.
     pub server: Option<&'a str>,
-    /// Its bastion's, as in [`ShownKeys`].
+    /// Its bastion's, as in [`PresentedHostKeys`].
     pub bastion: Option<&'a str>,
 }
 
 /// The host keys that a server and its bastion showed, as the server's state pins them.
 #[derive(Clone, Debug, Default)]
-pub struct ShownKeys {
+pub struct PresentedHostKeys {
     /// The server's own, as a line such as `ssh-ed25519 AAAA…`.
     pub server: String,
     /// Its bastion's, as in a known_hosts file, with the name that it is right for: at another place another key may be.
     pub bastion: Option<String>,
     /// Its `machine_revision`, if an import has asked for it.
-    pub machine: Option<String>,
+    pub machine_revision: Option<String>,
 }
 
-impl ShownKeys {
+impl PresentedHostKeys {
     /// The host keys of a connected server and its bastion.
     pub fn from_host(host: &Host) -> Self {
         let bastion = host.target().bastion.as_deref().zip(host.bastion_key());
         Self {
             server: host.host_key().to_openssh_line(),
             bastion: bastion.map(|(at, key)| format!("{} {}", at.known_hosts_name(), key.to_openssh_line())),
-            machine: None,
+            machine_revision: None,
         }
     }
 
@@ -58,18 +58,18 @@ impl ShownKeys {
     ///
     /// # Errors
     /// If the script can't run.
-    pub async fn with_machine(host: &Host) -> Result<Self, RunError> {
+    pub async fn with_machine_revision(host: &Host) -> Result<Self, RunError> {
         Ok(Self {
-            machine: Some(host.machine_identity().await?),
+            machine_revision: Some(host.machine_identity().await?),
             ..Self::from_host(host)
         })
     }
 
     /// Writes them into a server's attributes.
-    pub fn pin(&self, server: &mut Value) {
+    pub fn pin_in_state(&self, server: &mut Value) {
         server.set(SERVER.host_key(), self.server.as_str());
         server.set(SERVER.bastion_host_key(), self.bastion.clone());
-        if let Some(machine) = &self.machine {
+        if let Some(machine) = &self.machine_revision {
             server.set(SERVER.machine_revision(), machine.as_str());
         }
     }
@@ -77,28 +77,28 @@ impl ShownKeys {
 
 /// Why the SSH configuration is of no use.
 #[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
+pub enum SshConfigError {
     /// The private key file can't be read.
     #[error("the private key file {path} can't be read: {source}")]
-    KeyFile {
+    KeyFileUnreadable {
         /// The path, with the home folder put in.
         path: String,
         source: std::io::Error,
     },
     /// A path has the contents of a file. They are not repeated.
-    #[error("ssh.{name} (or {variable}) has the contents of a file, but must be the path of the \
-        file{}", if **name == SSH.private_key_file() { ". The text of a key belongs in ssh.private_key (or ETCD_SSH_PRIVATE_KEY)" } else { "" })]
-    NoPath {
+    #[error("ssh.{attribute} (or {environment_variable}) has the contents of a file, but must be the path of the \
+        file{}", if **attribute == SSH.private_key_file() { ". The text of a key belongs in ssh.private_key (or ETCD_SSH_PRIVATE_KEY)" } else { "" })]
+    ContentsInsteadOfPath {
         /// The attribute of `ssh`.
-        name: Box<Field<String>>,
-        variable: &'static str,
+        attribute: Box<Field<String>>,
+        environment_variable: &'static str,
     },
     /// The text of the private key is damaged in a usual way.
     #[error("ssh.private_key (or ETCD_SSH_PRIVATE_KEY) can't be read: {0}{hint}", hint = if *.0 == KeyTextError::PathInsteadOfContents { ", or set ssh.private_key_file" } else { "" })]
-    KeyText(KeyTextError),
+    DamagedPrivateKey(KeyTextError),
     /// An attribute or environment variable has a value that it can't have.
     #[error("{name} is {value:?}, which is {problem}")]
-    Value {
+    InvalidValue {
         /// Attribute or variable.
         name: &'static str,
         value: String,
@@ -106,12 +106,12 @@ pub enum ConfigError {
     },
     /// OpenSSH's client can't say how it would connect to a machine.
     #[error("ssh.config_file: `ssh -G {host}` failed: {detail}")]
-    OpenSsh { host: String, detail: String },
+    OpenSshConfigFailed { host: String, detail: String },
     /// An attribute has a duration that it can't have.
-    #[error("ssh.{name}: {problem}")]
-    Duration {
+    #[error("ssh.{attribute}: {problem}")]
+    InvalidDuration {
         /// The attribute of `ssh`.
-        name: Box<Field<String>>,
+        attribute: Box<Field<String>>,
         problem: String,
     },
 }
@@ -121,7 +121,7 @@ impl SshConfig {
     ///
     /// # Errors
     /// If a variable or attribute has a value that it can't have.
-    pub fn with_environment(mut self, variable: impl Fn(&str) -> Option<String>) -> Result<Self, ConfigError> {
+    pub fn with_environment(mut self, variable: impl Fn(&str) -> Option<String>) -> Result<Self, SshConfigError> {
         let text = |slot: &mut Option<String>, name: &str| {
             if slot.is_none() {
                 *slot = variable(name).filter(|value| !value.is_empty());
@@ -145,13 +145,15 @@ impl SshConfig {
         word(&mut self.config_file, "ETCD_SSH_CONFIG_FILE");
         word(&mut self.host_key_checking, "ETCD_SSH_HOST_KEY_CHECKING");
         if self.port.is_none() {
-            self.port = parsed("ETCD_SSH_PORT", "not a port number", &variable)?.map(NonZeroU16::get);
+            self.port =
+                parse_environment_variable("ETCD_SSH_PORT", "not a port number", &variable)?.map(NonZeroU16::get);
         }
         if self.agent.is_none() {
-            self.agent = parsed("ETCD_SSH_AGENT", "neither true nor false", &variable)?;
+            self.agent = parse_environment_variable("ETCD_SSH_AGENT", "neither true nor false", &variable)?;
         }
         if self.identities_only.is_none() {
-            self.identities_only = parsed("ETCD_SSH_IDENTITIES_ONLY", "neither true nor false", &variable)?;
+            self.identities_only =
+                parse_environment_variable("ETCD_SSH_IDENTITIES_ONLY", "neither true nor false", &variable)?;
         }
         let mut sudo = self.sudo.take().unwrap_or_default();
         text(&mut sudo.password, "ETCD_SSH_SUDO_PASSWORD");
@@ -162,19 +164,19 @@ impl SshConfig {
             .as_deref()
             .filter(|mode| !["strict", "accept_new"].contains(mode))
         {
-            return Err(ConfigError::Value {
+            return Err(SshConfigError::InvalidValue {
                 name: "ssh.host_key_checking",
                 value: mode.to_owned(),
                 problem: "neither \"strict\" nor \"accept_new\"",
             });
         }
         for (name, value, range) in [
-            (SSH.keep_alive(), &self.keep_alive, KEEP_ALIVE),
-            (SSH.connect_timeout(), &self.connect_timeout, CONNECT),
+            (SSH.keep_alive(), &self.keep_alive, KEEP_ALIVE_RANGE),
+            (SSH.connect_timeout(), &self.connect_timeout, CONNECT_TIMEOUT_RANGE),
         ] {
             if let Some(Err(problem)) = value.as_deref().map(|value| range.parse(value)) {
-                return Err(ConfigError::Duration {
-                    name: Box::new(name),
+                return Err(SshConfigError::InvalidDuration {
+                    attribute: Box::new(name),
                     problem,
                 });
             }
@@ -182,8 +184,8 @@ impl SshConfig {
         Ok(self)
     }
 
-    fn check_paths_and_key(&self) -> Result<(), ConfigError> {
-        for (name, variable, path) in [
+    fn check_paths_and_key(&self) -> Result<(), SshConfigError> {
+        for (attribute, environment_variable, path) in [
             (
                 SSH.private_key_file(),
                 "ETCD_SSH_PRIVATE_KEY_FILE",
@@ -197,25 +199,30 @@ impl SshConfig {
             (SSH.config_file(), "ETCD_SSH_CONFIG_FILE", &self.config_file),
         ] {
             if path.as_deref().is_some_and(input::resembles_file_contents) {
-                let name = Box::new(name);
-                return Err(ConfigError::NoPath { name, variable });
+                let attribute = Box::new(attribute);
+                return Err(SshConfigError::ContentsInsteadOfPath {
+                    attribute,
+                    environment_variable,
+                });
             }
         }
         // With another credential the login may work all the same, and only its error names the flaw.
         let is_alone = self.private_key_file.is_none() && self.password.is_none() && self.config_file.is_none();
         match self.private_key.as_deref().and_then(input::diagnose_key_text) {
             Some(flaw) if flaw != KeyTextError::Empty && is_alone && self.agent != Some(true) => {
-                Err(ConfigError::KeyText(flaw))
+                Err(SshConfigError::DamagedPrivateKey(flaw))
             }
             _ => self.bastion.as_deref().map_or(Ok(()), Self::check_paths_and_key),
         }
     }
 
     /// Checks the credentials. A key file that is not there yet may be made by the same apply, so only an attempt to connect says that it is missing.
-    pub fn faults(&self) -> Option<ConfigError> {
+    pub fn unreadable_key_file_error(&self) -> Option<SshConfigError> {
         let of = |ssh: &Self| match ssh.credentials(None) {
-            Err(ConfigError::KeyFile { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error @ ConfigError::KeyFile { .. }) => Some(error),
+            Err(SshConfigError::KeyFileUnreadable { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
+                None
+            }
+            Err(error @ SshConfigError::KeyFileUnreadable { .. }) => Some(error),
             _ => None,
         };
         of(self).or_else(|| of(self.bastion.as_deref()?))
@@ -228,50 +235,55 @@ impl SshConfig {
 
     /// How long one attempt to connect may take.
     pub fn connect_timeout(&self) -> Duration {
-        duration(self.connect_timeout.as_deref(), CONNECT)
+        parse_duration_or_default(self.connect_timeout.as_deref(), CONNECT_TIMEOUT_RANGE)
     }
 
     /// How to connect to a server. Its own settings win over the provider's.
     ///
     /// # Errors
     /// If a private key file can't be read, or an attribute has a value that it can't have.
-    pub fn target(&self, own: &SshOverrides, address: &str, pins: Pins<'_>) -> Result<Target, ConfigError> {
+    pub fn resolve_target(
+        &self,
+        own: &SshOverrides,
+        address: &str,
+        pins: PinnedHostKeys<'_>,
+    ) -> Result<Target, SshConfigError> {
         let bastion = match (&self.bastion, &own.bastion) {
             (None, None) => None,
             (ours, theirs) => {
                 let ours = ours.as_deref().cloned().unwrap_or_default();
                 let theirs = theirs.clone().unwrap_or_default();
-                let merged = ours.inherit(self);
+                let merged = ours.inherit_for_bastion(self);
                 // The provider's key is that of the provider's bastion.
                 let key_of_provider = merged.host_key.clone().filter(|_| theirs.host.is_none());
                 let host = theirs.host.or(merged.host.clone()).unwrap_or_default();
                 let key = theirs.host_key.or(key_of_provider);
-                let mut bastion = merged.machine(host, theirs.port, theirs.user, key, 1)?;
+                let mut bastion = merged.resolve_host(host, theirs.port, theirs.user, key, 1)?;
                 bastion.sudo = Sudo::Disabled;
                 bastion.host_key_origin.is_bastion_key = true;
-                pin_bastion(&mut bastion, pins.bastion)?;
+                pin_bastion_host_key(&mut bastion, pins.bastion)?;
                 Some(Box::new(bastion))
             }
         };
         let host = own.host.clone().unwrap_or_else(|| address.to_owned());
         let key = own.host_key.clone().or_else(|| pins.server.map(str::to_owned));
-        let mut target = self.machine(host, own.port, own.user.clone(), key, 0)?;
+        let mut target = self.resolve_host(host, own.port, own.user.clone(), key, 0)?;
         target.host_key_origin.is_pinned_in_state = own.host_key.is_none();
         if bastion.is_some() {
             target.bastion = bastion;
             target.proxy_command = None;
         } else if let Some(bastion) = &mut target.bastion {
-            pin_bastion(bastion, pins.bastion)?;
+            pin_bastion_host_key(bastion, pins.bastion)?;
         }
         Ok(target)
     }
 
     /// The last of the machines that `ProxyJump` names, each behind the one before it. `so_far` counts those that led here.
-    fn jumps(&self, jumps: &[Jump], so_far: usize) -> Result<Option<Box<Target>>, ConfigError> {
+    fn resolve_proxy_jumps(&self, jumps: &[JumpHost], so_far: usize) -> Result<Option<Box<Target>>, SshConfigError> {
         let mut hop = Self {
             config_file: self.config_file.clone(),
             openssh: self.openssh.clone(),
-            ..Self::default().inherit(self)
+            ..Self::default().inherit_for_bastion(self)
         };
         (hop.user, hop.port) = (None, None);
         let mut reached: Option<Box<Target>> = None;
@@ -279,7 +291,7 @@ impl SshConfig {
             let is_last = position + 1 == jumps.len();
             // Only the machine before the server is pinned in a state.
             hop.host_key_checking = self.host_key_checking.clone().filter(|_| is_last && so_far == 0);
-            let mut machine = hop.machine(jump.host.clone(), jump.port, jump.user.clone(), None, so_far + 1)?;
+            let mut machine = hop.resolve_host(jump.host.clone(), jump.port, jump.user.clone(), None, so_far + 1)?;
             machine.sudo = Sudo::Disabled;
             machine.host_key_origin.is_bastion_key = true;
             if position > 0 {
@@ -292,19 +304,24 @@ impl SshConfig {
     }
 
     /// A machine's settings from the configuration of OpenSSH's client, if `config_file` is set.
-    fn openssh(&self, host: &str, port: Option<u16>, user: Option<&str>) -> Result<Option<HostSettings>, ConfigError> {
+    fn openssh_host_settings(
+        &self,
+        host: &str,
+        port: Option<u16>,
+        user: Option<&str>,
+    ) -> Result<Option<HostSettings>, SshConfigError> {
         let Some(file) = &self.config_file else { return Ok(None) };
         let asked = HostQuery {
             host: host.to_owned(),
             user: user.map(str::to_owned),
             port,
         };
-        self.openssh.about(file, &asked).map(Some)
+        self.openssh.get_or_query(file, &asked).map(Some)
     }
 
     /// A bastion inherits the settings of the servers. But a password goes to the machine that it is for and to no other, and a bastion
     /// that has credentials of its own gets no others.
-    fn inherit(mut self, from: &Self) -> Self {
+    fn inherit_for_bastion(mut self, from: &Self) -> Self {
         let has_own = self.private_key.is_some()
             || self.private_key_file.is_some()
             || self.password.is_some()
@@ -329,18 +346,18 @@ impl SshConfig {
     }
 
     /// Resolves one machine. Its own settings come first, then the provider's `ssh`, then OpenSSH's configuration. `jumps` led here.
-    fn machine(
+    fn resolve_host(
         &self,
         host: String,
         port: Option<u16>,
         user: Option<String>,
         pinned: Option<String>,
         jumps: usize,
-    ) -> Result<Target, ConfigError> {
+    ) -> Result<Target, SshConfigError> {
         let (port, user) = (port.or(self.port), user.or_else(|| self.user.clone()));
-        let said = self.openssh(&host, port, user.as_deref())?;
+        let said = self.openssh_host_settings(&host, port, user.as_deref())?;
         if let Some(file) = said.as_ref().and_then(|said| said.revoked_host_keys.as_ref()) {
-            return Err(ConfigError::OpenSsh {
+            return Err(SshConfigError::OpenSshConfigFailed {
                 host,
                 detail: format!(
                     "RevokedHostKeys is {file}, but the provider can't read such a list. Write each key of that list as a line `@revoked * <key>` \
@@ -363,8 +380,8 @@ impl SshConfig {
             host,
             ..HostSettings::default()
         });
-        if jumps > MOST_JUMPS {
-            return Err(ConfigError::OpenSsh {
+        if jumps > MAX_PROXY_JUMP_DEPTH {
+            return Err(SshConfigError::OpenSshConfigFailed {
                 host: said.host,
                 detail: "the ProxyJump of this host forms a loop".to_owned(),
             });
@@ -373,11 +390,11 @@ impl SshConfig {
         let mut target = Target::new(said.host, user, policy);
         target.port = port.or(said.port).unwrap_or(22);
         target.credentials = credentials;
-        target.bastion = self.jumps(&said.jumps, jumps)?;
+        target.bastion = self.resolve_proxy_jumps(&said.proxy_jumps, jumps)?;
         target.proxy_command = said.proxy_command;
-        target.host_key_alias = said.known_as;
+        target.host_key_alias = said.host_key_alias;
         target.host_key_origin.known_hosts_is_explicit = self.known_hosts_file.is_some();
-        target.keep_alive_interval = duration(self.keep_alive.as_deref(), KEEP_ALIVE);
+        target.keep_alive_interval = parse_duration_or_default(self.keep_alive.as_deref(), KEEP_ALIVE_RANGE);
         let sudo = self.sudo.clone().unwrap_or_default();
         target.sudo = if sudo.enabled == Some(false) {
             Sudo::Disabled
@@ -391,11 +408,11 @@ impl SshConfig {
 }
 
 /// Pins the key that a server's state has for this bastion, unless the configuration gives one.
-fn pin_bastion(bastion: &mut Target, line: Option<&str>) -> Result<(), ConfigError> {
+fn pin_bastion_host_key(bastion: &mut Target, line: Option<&str>) -> Result<(), SshConfigError> {
     let Some(line) = line else { return Ok(()) };
     let parts = line.trim().split_once(' ');
     let Some((name, key)) = parts.filter(|(_, key)| HostKey::from_line(key).is_some()) else {
-        return Err(ConfigError::Value {
+        return Err(SshConfigError::InvalidValue {
             name: SERVER.bastion_host_key().as_str(),
             value: line.to_owned(),
             problem: "not a known_hosts line, such as \"bastion.example.com ssh-ed25519 AAAA…\"",
@@ -408,11 +425,11 @@ fn pin_bastion(bastion: &mut Target, line: Option<&str>) -> Result<(), ConfigErr
     Ok(())
 }
 
-fn parsed<T: std::str::FromStr>(
+fn parse_environment_variable<T: std::str::FromStr>(
     name: &'static str,
     problem: &'static str,
     variable: impl Fn(&str) -> Option<String>,
-) -> Result<Option<T>, ConfigError> {
+) -> Result<Option<T>, SshConfigError> {
     let Some(value) = variable(name).filter(|value| !value.is_empty()) else {
         return Ok(None);
     };
@@ -420,10 +437,10 @@ fn parsed<T: std::str::FromStr>(
         .trim()
         .parse()
         .map(Some)
-        .map_err(|_| ConfigError::Value { name, value, problem })
+        .map_err(|_| SshConfigError::InvalidValue { name, value, problem })
 }
 
-fn duration(text: Option<&str>, range: Range) -> Duration {
+fn parse_duration_or_default(text: Option<&str>, range: DurationRange) -> Duration {
     text.and_then(|text| range.parse(text).ok())
         .unwrap_or(Duration::from_secs(15))
 }

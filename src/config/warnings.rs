@@ -18,50 +18,50 @@ use crate::plugin::path::Path;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
-pub(crate) enum Warning<'a> {
+pub(crate) enum SharedWarning<'a> {
     /// `place` is the bucket, or a path in it.
     BucketNotEncrypted {
-        place: &'a str,
+        location: &'a str,
     },
     #[strum(serialize = "plaintext-copies-stay")]
-    PlaintextCopiesStay {
-        place: &'a str,
+    PlaintextCopiesRemain {
+        location: &'a str,
     },
     LifetimeInMinutes {
-        text: &'a str,
+        lifetime: &'a str,
     },
     NoQuorum {
         distribution: Distribution,
-        name: &'a str,
+        cluster_name: &'a str,
         voters: usize,
-        well: usize,
+        healthy_voters: usize,
         /// How many voters were only not reached.
-        unreached: usize,
-        down: String,
-        way_out: String,
+        unreachable_voters: usize,
+        down_members_text: String,
+        advice: String,
     },
     #[strum(serialize = "cluster-split")]
-    Split {
+    SplitBrain {
         distribution: Distribution,
-        name: &'a str,
-        listed: BTreeSet<String>,
-        apart: Vec<&'a str>,
+        cluster_name: &'a str,
+        first_group: BTreeSet<String>,
+        second_group: Vec<&'a str>,
     },
     #[strum(serialize = "alarm")]
-    Alarm {
+    AlarmRaised {
         distribution: Distribution,
-        name: &'a str,
-        raised: Vec<(u64, String)>,
-        names: BTreeMap<u64, String>,
+        cluster_name: &'a str,
+        alarms: Vec<(u64, String)>,
+        member_names: BTreeMap<u64, String>,
     },
     CertificatesExpired {
         distribution: Distribution,
-        name: &'a str,
+        cluster_name: &'a str,
         server: &'a str,
-        ended: &'a BTreeMap<&'static str, OffsetDateTime>,
+        expiry_by_purpose: &'a BTreeMap<&'static str, OffsetDateTime>,
     },
     #[strum(serialize = "member-crash-loop")]
-    ProcessEnds {
+    CrashLoop {
         distribution: Distribution,
         server: &'a str,
         log: String,
@@ -69,66 +69,66 @@ pub(crate) enum Warning<'a> {
     },
     /// A member answers and knows no leader, and the others may have one.
     #[strum(serialize = "member-cut-off")]
-    MemberCutOff {
+    MemberHasNoLeader {
         server: &'a str,
     },
     #[strum(serialize = "members-still-run")]
-    MembersStillRun {
-        what: &'a str,
+    LastMembersStillRun {
+        member_noun: &'a str,
         server: &'a str,
         cluster: &'a str,
     },
     #[strum(serialize = "owned-by-another-resource")]
-    OwnedByAnother {
-        what: &'a str,
+    OwnedByAnotherResource {
+        member_noun: &'a str,
         server: &'a str,
     },
     /// A delete found only servers with another token.
     NotDeletedFromOtherCluster {
-        what: &'a str,
+        resource_description: &'a str,
         servers: &'a [String],
     },
     #[strum(serialize = "cluster-lost")]
-    ClusterLost {
+    ClusterDataLost {
         distribution: Distribution,
-        name: &'a str,
+        cluster_name: &'a str,
     },
     #[strum(serialize = "founded-empty")]
     BootstrappedWithoutEarlierData {
         distribution: Distribution,
         cluster: &'a str,
-        aside: &'a BTreeMap<String, Vec<String>>,
+        moved_aside_by_server: &'a BTreeMap<String, Vec<String>>,
     },
     /// `leaving` and `coming` list the servers.
     #[strum(serialize = "few-servers-stay")]
-    FewServersStay {
+    ClusterShrinksFirst {
         cluster: &'a str,
-        staying: usize,
-        leaving: String,
-        coming: String,
+        remaining_members: usize,
+        removed_servers: String,
+        added_servers: String,
     },
     ServerNotObserved {
-        name: &'a str,
-        what: String,
+        server: &'a str,
+        consequence: String,
         error: String,
     },
     #[strum(serialize = "server-unreached")]
-    ServerUnreached {
-        name: &'a str,
-        what: String,
+    ServerUnreachable {
+        server: &'a str,
+        consequence: String,
         error: String,
     },
     ServerClockFarOff {
         server: &'a str,
-        what: String,
+        clock_description: String,
     },
     ProviderNotConfigured,
     LinkServicesStopped {
         server: &'a str,
-        stopped: &'a [String],
+        stopped_services: &'a [String],
     },
     #[strum(serialize = "link-keys-due")]
-    LinkKeysDue {
+    LinkKeysDueForRotation {
         server: &'a str,
     },
     /// An error if the user has `given` the authority, since the provider can't replace that one.
@@ -136,19 +136,19 @@ pub(crate) enum Warning<'a> {
     CaExpired {
         subject: &'a str,
         role: String,
-        end: String,
-        at: &'a Path,
-        given: bool,
-        runs: bool,
+        expiry: String,
+        attribute_path: &'a Path,
+        is_user_supplied: bool,
+        is_in_use: bool,
     },
     #[strum(serialize = "authority-expires-soon")]
     CaExpiresSoon {
         subject: &'a str,
         role: String,
-        end: String,
-        at: &'a Path,
-        given: bool,
-        days: i64,
+        expiry: String,
+        attribute_path: &'a Path,
+        is_user_supplied: bool,
+        days_left: i64,
     },
     #[strum(serialize = "authority-shared")]
     PeersAndClientsShareCa {
@@ -157,68 +157,72 @@ pub(crate) enum Warning<'a> {
     },
     #[strum(serialize = "authority-of-unknown-issuer")]
     ClientCaHasUnknownIssuer {
-        client: &'a CertificateInfo,
-        peer: &'a CertificateInfo,
+        client_ca: &'a CertificateInfo,
+        peer_ca: &'a CertificateInfo,
     },
     SnapshotMayBeOld {
         member: &'a str,
         revision: i64,
     },
     BastionRelayMayChange {
-        home: &'a str,
+        outbound_only_server: &'a str,
         relay: &'a str,
-        way: String,
+        advice: String,
     },
     #[strum(serialize = "earlier-snapshots-stay")]
-    EarlierSnapshotsStay {
+    EarlierClusterSnapshotsKept {
         file: &'a str,
         count: usize,
     },
     /// `newest` has a lower revision than the older snapshot `before`. `taken`: the data source gives the newest all the same.
     SnapshotRevisionDropped {
         newest: &'a str,
-        before: &'a str,
-        taken: bool,
+        older: &'a str,
+        is_selected: bool,
     },
     #[strum(serialize = "old-snapshots-not-deleted")]
-    OldSnapshotsStay {
+    OldSnapshotsNotDeleted {
         file: &'a str,
         error: &'a std::io::Error,
     },
 }
 
-impl From<Warning<'_>> for Diagnostic {
-    fn from(warning: Warning<'_>) -> Self {
+impl From<SharedWarning<'_>> for Diagnostic {
+    fn from(warning: SharedWarning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::BucketNotEncrypted { place } => {
+            SharedWarning::BucketNotEncrypted { location } => {
                 let detail = "The plan has no `age_recipients` for this bucket, so anyone who can read it gets all keys and values of the cluster. Set \
                     `age_recipients`, and check its spelling: Terraform drops an unknown name in a nested attribute. If the snapshots are meant to be \
                     unencrypted, set `plaintext = true`.";
-                Diagnostic::warning(code, format!("Snapshots in {place} are not encrypted"), detail)
+                Diagnostic::warning(code, format!("Snapshots in {location} are not encrypted"), detail)
             }
-            Warning::PlaintextCopiesStay { place } => {
+            SharedWarning::PlaintextCopiesRemain { location } => {
                 let detail = "Only new snapshots are encrypted. The earlier ones stay readable until `keep` or `max_age` deletes them. Once an encrypted \
                     snapshot is stored, delete the objects whose names end in `.db`, and their versions if the bucket keeps any.";
-                Diagnostic::warning(code, format!("Earlier snapshots in {place} stay unencrypted"), detail)
+                Diagnostic::warning(
+                    code,
+                    format!("Earlier snapshots in {location} stay unencrypted"),
+                    detail,
+                )
             }
-            Warning::LifetimeInMinutes { text } => {
+            SharedWarning::LifetimeInMinutes { lifetime } => {
                 let detail = format!(
-                    "In `lifetime = {text:?}`, the `m` means minutes, not months. Write months as days, such as `365d`. If you mean minutes, write `min`."
+                    "In `lifetime = {lifetime:?}`, the `m` means minutes, not months. Write months as days, such as `365d`. If you mean minutes, write `min`."
                 );
                 Diagnostic::warning(code, "The certificate is valid only for minutes", detail)
             }
-            Warning::NoQuorum {
+            SharedWarning::NoQuorum {
                 distribution,
-                name,
+                cluster_name,
                 voters,
-                well,
-                unreached,
-                down,
-                way_out,
+                healthy_voters,
+                unreachable_voters,
+                down_members_text,
+                advice: way_out,
             } => {
                 let needed = quorum(voters);
-                let (has, effect) = match unreached >= needed {
+                let (has, effect) = match unreachable_voters >= needed {
                     true => (
                         "may have",
                         "The members that were not reached may still form a quorum without the others",
@@ -226,42 +230,42 @@ impl From<Warning<'_>> for Diagnostic {
                     false => ("has", "The cluster accepts no writes"),
                 };
                 let detail = format!(
-                    "{well} of its {voters} members are healthy, and a quorum needs {needed}. {effect}. These members are \
-                     not healthy:{down}\n\n{way_out}"
+                    "{healthy_voters} of its {voters} members are healthy, and a quorum needs {needed}. {effect}. These members are \
+                     not healthy:{down_members_text}\n\n{way_out}"
                 );
                 let summary = format!(
-                    "The {} {name} {has} no quorum at the time of this plan",
-                    distribution.cluster()
+                    "The {} {cluster_name} {has} no quorum at the time of this plan",
+                    distribution.cluster_noun()
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster())
             }
-            Warning::Split {
+            SharedWarning::SplitBrain {
                 distribution,
-                name,
-                listed,
-                apart,
+                cluster_name,
+                first_group,
+                second_group,
             } => {
                 let detail = format!(
                     "One part of the cluster has {}, and the other part has {}. Each part has a leader and accepts writes, so their data differs. \
                      This happens after `--force-new-cluster` or a restore on one server. An apply can't merge the parts: you have to choose which \
                      part's data to keep. See \"Split brain\" in the guide \"Troubleshooting\".",
-                    Vec::from_iter(listed).join(", "),
-                    apart.join(", ")
+                    Vec::from_iter(first_group).join(", "),
+                    second_group.join(", ")
                 );
                 Diagnostic::warning(
                     code,
-                    format!("The {} {name} has a split brain", distribution.cluster()),
+                    format!("The {} {cluster_name} has a split brain", distribution.cluster_noun()),
                     detail,
                 )
                 .at(MEMBER.cluster())
             }
-            Warning::Alarm {
+            SharedWarning::AlarmRaised {
                 distribution,
-                name,
-                raised,
-                names,
+                cluster_name,
+                alarms,
+                member_names,
             } => {
-                let lines = raised.iter().map(|(id, alarm)| match names.get(id) {
+                let lines = alarms.iter().map(|(id, alarm)| match member_names.get(id) {
                     Some(who) => format!("\n  {who}: {alarm}"),
                     None => format!("\n  the member with the ID {id:x}: {alarm}"),
                 });
@@ -269,31 +273,34 @@ impl From<Warning<'_>> for Diagnostic {
                     "etcd has raised these alarms:{}\n\nWith NOSPACE, the cluster refuses writes: {} With CORRUPT, the members hold different data: \
                      see \"The CORRUPT alarm\" in the guide \"When the database is full\".",
                     lines.collect::<String>(),
-                    distribution.full_database()
+                    distribution.full_database_advice()
                 );
-                let summary = format!("The {} {name} has an alarm", distribution.cluster());
+                let summary = format!("The {} {cluster_name} has an alarm", distribution.cluster_noun());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster())
             }
-            Warning::CertificatesExpired {
+            SharedWarning::CertificatesExpired {
                 distribution,
-                name,
+                cluster_name,
                 server,
-                ended,
+                expiry_by_purpose,
             } => {
-                let lines = ended.iter().map(|(purpose, end)| {
-                    let end = end.format(&Rfc3339).unwrap_or_default();
-                    format!("\n  its certificate for {purpose}: {end}")
+                let lines = expiry_by_purpose.iter().map(|(purpose, expiry)| {
+                    let expiry = expiry.format(&Rfc3339).unwrap_or_default();
+                    format!("\n  its certificate for {purpose}: {expiry}")
                 });
                 let detail = format!(
                     "The member on server {server} has expired certificates, and other members may have too:{}\n\nUntil the certificates are \
                      renewed, new connections fail, including those of this provider. {}",
                     lines.collect::<String>(),
-                    distribution.renews()
+                    distribution.certificate_renewal_advice()
                 );
-                let summary = format!("Certificates of the {} {name} have expired", distribution.cluster());
+                let summary = format!(
+                    "Certificates of the {} {cluster_name} have expired",
+                    distribution.cluster_noun()
+                );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster())
             }
-            Warning::ProcessEnds {
+            SharedWarning::CrashLoop {
                 distribution,
                 server,
                 log,
@@ -303,45 +310,55 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "The process exits after each start, and its service keeps restarting it. The last lines of its log:\n{log}{advice}"
                 );
-                let summary = format!("{} on server {server} is in a crash loop", distribution.process());
+                let summary = format!("{} on server {server} is in a crash loop", distribution.process_noun());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            Warning::MemberCutOff { server } => {
+            SharedWarning::MemberHasNoLeader { server } => {
                 let summary = format!("The member on server {server} has no leader");
                 let detail = "The member runs but serves no clients, so the cluster tolerates one fewer failure. The member may be cut off from the \
                     other members. If a NAT has dropped its connections, the member reconnects by itself. Otherwise check the \
                     network and the firewalls. The data source `etcd_cluster_status` shows which members reach each other.";
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            Warning::MembersStillRun { what, server, cluster } => {
+            SharedWarning::LastMembersStillRun {
+                member_noun,
+                server,
+                cluster,
+            } => {
                 let summary = format!("The last members of cluster {cluster} still run");
                 let detail = format!(
                     "The plan deletes all members of the cluster, and the provider could not tell whether the cluster itself is destroyed too. So \
-                     this delete left {what} on server {server} running, with its data. No action is needed if this run also destroys the \
+                     this delete left {member_noun} on server {server} running, with its data. No action is needed if this run also destroys the \
                      cluster, which stops the member, or if a different block of your configuration manages the member and takes it over. Otherwise, \
                      destroy the cluster to stop the member."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            Warning::OwnedByAnother { what, server } => {
-                let summary = format!("The {what} on server {server} was not removed");
+            SharedWarning::OwnedByAnotherResource { member_noun, server } => {
+                let summary = format!("The {member_noun} on server {server} was not removed");
                 let detail = format!(
-                    "A Terraform resource that was created later now owns the {what} on server {server}, so this delete changed nothing on the \
+                    "A Terraform resource that was created later now owns the {member_noun} on server {server}, so this delete changed nothing on the \
                      server. If your configuration still has that resource, no action is needed. Otherwise, add the resource again and apply: it \
-                     takes over the running {what}. Then remove the resource."
+                     takes over the running {member_noun}. Then remove the resource."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            Warning::NotDeletedFromOtherCluster { what, servers } => {
+            SharedWarning::NotDeletedFromOtherCluster {
+                resource_description: member_noun,
+                servers,
+            } => {
                 let detail = format!(
-                    "{what} was only removed from the state, and this step changed nothing on these servers: {}. They have a different cluster token than \
+                    "{member_noun} was only removed from the state, and this step changed nothing on these servers: {}. They have a different cluster token than \
                      the state, as after a recovery or a restore, so this state may be older than the cluster. To change or destroy the cluster that \
                      runs there, use its newest state, or import it.",
                     servers.join(", ")
                 );
                 Diagnostic::warning(code, "The servers run a different cluster", detail).at(MEMBER.cluster())
             }
-            Warning::ClusterLost { distribution, name } => {
+            SharedWarning::ClusterDataLost {
+                distribution,
+                cluster_name,
+            } => {
                 let ways = match distribution {
                     Distribution::Etcd => lost_cluster::ETCD_DATA_LOST_ADVICE,
                     Distribution::K3s => lost_cluster::K3S_DATA_LOST_ADVICE,
@@ -359,17 +376,20 @@ impl From<Warning<'_>> for Diagnostic {
                      apply first: an interrupted apply may have left the data there. A cluster that may have had a quorum \
                      is never bootstrapped again automatically. {ways}."
                 );
-                let summary = format!("No server has data of the {} {name}", distribution.cluster());
+                let summary = format!(
+                    "No server has data of the {} {cluster_name}",
+                    distribution.cluster_noun()
+                );
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            Warning::BootstrappedWithoutEarlierData {
+            SharedWarning::BootstrappedWithoutEarlierData {
                 distribution,
                 cluster,
-                aside,
+                moved_aside_by_server,
             } => {
-                let places = aside
-                    .iter()
-                    .map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));
+                let places = moved_aside_by_server.iter().map(|(server, moved_aside_by_server)| {
+                    format!("on server {server}: {}", moved_aside_by_server.join(", "))
+                });
                 let previous = match distribution {
                     Distribution::Etcd => "a previous cluster of this name",
                     Distribution::K3s => "a previous k3s",
@@ -383,107 +403,128 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("The cluster {cluster} is bootstrapped without the earlier data");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            Warning::FewServersStay {
+            SharedWarning::ClusterShrinksFirst {
                 cluster,
-                staying,
-                leaving,
-                coming,
+                remaining_members,
+                removed_servers,
+                added_servers,
             } => {
-                let members = if staying == 1 { "member" } else { "members" };
+                let members = if remaining_members == 1 { "member" } else { "members" };
                 let detail = format!(
-                    "Terraform removes {leaving} before it adds {coming}, so the cluster shrinks to {staying} {members} on the way. If a new server can't \
-                     join, the cluster stays that small. Two applies avoid that: add {coming} in the first, and remove {leaving} in the second."
+                    "Terraform removes {removed_servers} before it adds {added_servers}, so the cluster shrinks to {remaining_members} {members} on the way. If a new server can't \
+                     join, the cluster stays that small. Two applies avoid that: add {added_servers} in the first, and remove {removed_servers} in the second."
                 );
                 let summary = format!("This plan shrinks the cluster {cluster} before it adds servers");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            Warning::ServerNotObserved { name, what, error } => {
-                let summary = format!("The state of server {name} could not be read");
-                Diagnostic::warning(code, summary, format!("{what} {error}")).at(CLUSTER.servers().entry_path(name))
+            SharedWarning::ServerNotObserved {
+                server: cluster_name,
+                consequence: member_noun,
+                error,
+            } => {
+                let summary = format!("The state of server {cluster_name} could not be read");
+                Diagnostic::warning(code, summary, format!("{member_noun} {error}"))
+                    .at(CLUSTER.servers().entry_path(cluster_name))
             }
-            Warning::ServerUnreached { name, what, error } => {
+            SharedWarning::ServerUnreachable {
+                server: cluster_name,
+                consequence: member_noun,
+                error,
+            } => {
                 let detail = format!(
-                    "{error}. {what} A refresh uses the addresses in the state. If the configuration has different addresses or `ssh` settings, \
+                    "{error}. {member_noun} A refresh uses the addresses in the state. If the configuration has different addresses or `ssh` settings, \
                      the apply uses the new ones."
                 );
-                Diagnostic::warning(code, format!("Server {name} can't be reached"), detail).at(SERVER.ssh())
+                Diagnostic::warning(code, format!("Server {cluster_name} can't be reached"), detail).at(SERVER.ssh())
             }
-            Warning::ServerClockFarOff { server, what } => {
+            SharedWarning::ServerClockFarOff {
+                server,
+                clock_description: member_noun,
+            } => {
                 let summary = format!("The clock of server {server} is far off");
                 let detail = format!(
                     "An apply changes the member on this server only if the member still responds. The cause of this warning is \
-                    that {what}."
+                    that {member_noun}."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            Warning::ProviderNotConfigured => {
+            SharedWarning::ProviderNotConfigured => {
                 let detail = "The provider's configuration depends on a value that is not known yet. So the plan relies on the state, and only the \
                     apply checks the servers. To check the servers in the plan, first apply the resources that the provider's configuration depends \
                     on (`-target`).";
                 Diagnostic::warning(code, "The plan did not check any server", detail)
             }
-            Warning::LinkServicesStopped { server, stopped } => {
+            SharedWarning::LinkServicesStopped {
+                server,
+                stopped_services,
+            } => {
                 let summary = format!("Services of server {server} are stopped");
                 let detail = format!(
                     "The members need these services to reach each other: {}. The services are not running, or one of their files is damaged. \
                      `terraform apply` repairs and starts them.",
-                    stopped.join(", ")
+                    stopped_services.join(", ")
                 );
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry_path(server))
             }
-            Warning::LinkKeysDue { server } => {
+            SharedWarning::LinkKeysDueForRotation { server } => {
                 let summary = format!("The SSH link keys of server {server} are due for rotation");
                 let detail = "The keys of the SSH links that `outbound_only` servers use are a year old, or their rotation was not finished. `terraform \
                     apply` rotates the keys if it reaches all servers that have links. No other action is needed.";
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry_path(server))
             }
-            Warning::CaExpired {
+            SharedWarning::CaExpired {
                 subject,
                 role: distribution,
-                end,
-                at,
-                given,
-                runs,
+                expiry,
+                attribute_path,
+                is_user_supplied,
+                is_in_use,
             } => {
-                let way = match given {
-                    true => format!("Put the certificate of a new CA into {at}, provide its private key, and apply."),
+                let way = match is_user_supplied {
+                    true => format!(
+                        "Put the certificate of a new CA into {attribute_path}, provide its private key, and apply."
+                    ),
                     false => "Set `tls.ca_rotation` to a new value, and apply.".to_owned(),
                 };
-                let restart = match runs {
+                let restart = match is_in_use {
                     true => {
                         " That apply restarts all members at once, because they can't connect to each other until they have restarted."
                     }
                     false => "",
                 };
                 let detail = format!(
-                    "The {distribution} CA {subject} expired at {end}. No member and no client trusts the certificates that it signed, and it can't sign new \
+                    "The {distribution} CA {subject} expired at {expiry}. No member and no client trusts the certificates that it signed, and it can't sign new \
                      ones. {way}{restart}"
                 );
-                let severity = if given { Severity::Error } else { Severity::Warning };
-                let said = Diagnostic::warning(code, "A CA has expired", detail).at(at.clone());
+                let severity = if is_user_supplied {
+                    Severity::Error
+                } else {
+                    Severity::Warning
+                };
+                let said = Diagnostic::warning(code, "A CA has expired", detail).at(attribute_path.clone());
                 Diagnostic { severity, ..said }
             }
-            Warning::CaExpiresSoon {
+            SharedWarning::CaExpiresSoon {
                 subject,
                 role: distribution,
-                end,
-                at,
-                given,
-                days,
+                expiry,
+                attribute_path,
+                is_user_supplied,
+                days_left,
             } => {
-                let what = match given {
+                let member_noun = match is_user_supplied {
                     true => format!(
-                        "Put the certificate of a new CA into {at}. Append its private key to the key of the old CA, one PEM block after the other"
+                        "Put the certificate of a new CA into {attribute_path}. Append its private key to the key of the old CA, one PEM block after the other"
                     ),
                     false => "Set `tls.ca_rotation` to a new value".to_owned(),
                 };
                 let detail = format!(
-                    "The {distribution} CA {subject} expires at {end}, in {days} days. All certificates that it signed expire with it. {what}, and apply \
+                    "The {distribution} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {member_noun}, and apply \
                      three times. The first and the third apply each do a rolling restart of the members."
                 );
-                Diagnostic::warning(code, "A CA expires soon", detail).at(at.clone())
+                Diagnostic::warning(code, "A CA expires soon", detail).at(attribute_path.clone())
             }
-            Warning::PeersAndClientsShareCa { reason, severity } => {
+            SharedWarning::PeersAndClientsShareCa { reason, severity } => {
                 let detail = format!(
                     "Peers and clients have a CA in common: {reason}. With a shared CA, every client could act as a member of the cluster. Use two \
                      unrelated CAs. Or configure only the two intermediate CAs, without the CA that signed them: members trust an intermediate CA \
@@ -492,40 +533,52 @@ impl From<Warning<'_>> for Diagnostic {
                 let said = Diagnostic::warning(code, "Peers and clients need separate CAs", detail);
                 Diagnostic { severity, ..said }.at(CLUSTER.tls().client_ca_certificate())
             }
-            Warning::ClientCaHasUnknownIssuer { client, peer } => {
+            SharedWarning::ClientCaHasUnknownIssuer { client_ca, peer_ca } => {
                 let detail = format!(
                     "{} signed {}, the client CA. The configuration does not include the certificate of {}. If {}, the peer CA, signed that \
                      certificate, every client can act as a member of the cluster. If you know that the peer CA did not sign that certificate, directly \
                      or through other CAs, no action is needed. To rule it out and clear this warning, use a peer CA that can't sign other CAs \
                      (`pathlen:0`).",
-                    client.issuer, client.subject, client.issuer, peer.subject
+                    client_ca.issuer, client_ca.subject, client_ca.issuer, peer_ca.subject
                 );
                 Diagnostic::warning(code, "Client certificates may chain to the peer CA", detail)
                     .at(CLUSTER.tls().peer_ca_certificate())
             }
-            Warning::SnapshotMayBeOld { member, revision } => {
+            SharedWarning::SnapshotMayBeOld { member, revision } => {
                 let detail = format!(
                     "The member on {member} had no leader when the snapshot was taken. The snapshot holds that member's data, up to revision \
                      {revision}. Other members may have newer data. Keep this snapshot, and take a new one when the cluster has a leader again."
                 );
                 Diagnostic::warning(code, "The snapshot may be out of date", detail).at(SNAPSHOT.member())
             }
-            Warning::BastionRelayMayChange { home, relay, way } => {
+            SharedWarning::BastionRelayMayChange {
+                outbound_only_server,
+                relay,
+                advice: way,
+            } => {
                 let detail = format!(
-                    "Terraform reaches server {home} through the SSH link that {home} keeps to server {relay}, and {relay} may be a new machine \
-                     after this apply. A new machine has no link, so the apply would wait for {home} until it times out. {way}."
+                    "Terraform reaches server {outbound_only_server} through the SSH link that {outbound_only_server} keeps to server {relay}, and {relay} may be a new machine \
+                     after this apply. A new machine has no link, so the apply would wait for {outbound_only_server} until it times out. {way}."
                 );
-                Diagnostic::warning(code, format!("Terraform may lose SSH access to server {home}"), detail)
+                Diagnostic::warning(
+                    code,
+                    format!("Terraform may lose SSH access to server {outbound_only_server}"),
+                    detail,
+                )
             }
-            Warning::EarlierSnapshotsStay { file, count } => {
+            SharedWarning::EarlierClusterSnapshotsKept { file, count } => {
                 let detail = format!(
                     "The directory of {file} has {count} snapshots from before this cluster was bootstrapped empty. They belong to an earlier \
                      cluster with the same name, so `keep` and `max_age` do not apply to them. Move or delete them when you no longer need them."
                 );
                 Diagnostic::warning(code, "Snapshots of an earlier cluster are kept", detail)
             }
-            Warning::SnapshotRevisionDropped { newest, before, taken } => {
-                let choice = match taken {
+            SharedWarning::SnapshotRevisionDropped {
+                newest,
+                older,
+                is_selected,
+            } => {
+                let choice = match is_selected {
                     true => {
                         "The attribute `newest` of this data source is the latest snapshot, with the lower revision. If you need the earlier data, \
                          write the path of the older snapshot into `restore.snapshot_file`."
@@ -536,7 +589,7 @@ impl From<Warning<'_>> for Diagnostic {
                     }
                 };
                 let detail = format!(
-                    "The latest snapshot, {newest}, has a lower revision than the older snapshot {before}. So the cluster was bootstrapped again or \
+                    "The latest snapshot, {newest}, has a lower revision than the older snapshot {older}. So the cluster was bootstrapped again or \
                      restored between the two. {choice}"
                 );
                 Diagnostic::warning(
@@ -545,7 +598,7 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Warning::OldSnapshotsStay { file, error } => {
+            SharedWarning::OldSnapshotsNotDeleted { file, error } => {
                 let detail = format!(
                     "The new snapshot {file} is stored, but older snapshots next to it could not be deleted: {error}. The next snapshot tries again. If \
                      this warning repeats, correct that error, or the snapshots will pile up."

@@ -4,14 +4,14 @@
 
 mod auth;
 mod auth_revision;
-mod bounds;
-mod elsewhere;
 mod errors;
+mod http_pages;
 pub mod keys;
 mod leases;
 mod maintenance;
-mod pages;
-mod reason;
+mod previous_port;
+mod rejection_reason;
+mod response_limits;
 mod snapshots;
 mod transport;
 mod versions;
@@ -27,15 +27,15 @@ use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tonic::transport::Endpoint;
 
-pub use elsewhere::Elsewhere;
 pub use errors::ApiError;
-pub use leases::Created;
-pub use pages::Pages;
+pub use http_pages::HttpPageClient;
+pub use leases::CreateKeyOutcome;
+pub use previous_port::PreviousPortLookup;
 pub use snapshots::SnapshotStream;
 pub use transport::{ApiTarget, TlsMaterial};
 
 use crate::host::{Host, Tunnel, remote_text};
-use transport::{Dialler, Protocol};
+use transport::{AlpnProtocol, Dialer};
 
 /// One member of the cluster, as another or itself lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub struct Status {
     pub member_id: u64,
     pub cluster_id: u64,
     /// The leader's ID; 0 when it knows none.
-    pub leader: u64,
+    pub leader_id: u64,
     pub raft_term: u64,
     pub raft_index: u64,
     pub raft_applied_index: u64,
@@ -72,7 +72,7 @@ pub struct Status {
     /// The minor version whose format its data has. etcd tells it from 3.6 on.
     pub storage_minor: Option<u64>,
     /// The minor version that the cluster is being downgraded to, likewise.
-    pub downgrade_minor: Option<u64>,
+    pub downgrade_target_minor: Option<u64>,
     /// Size of the backend in bytes, if it says one that there can be.
     pub db_size: Option<u64>,
     /// Bytes of it that are in use, likewise.
@@ -84,16 +84,16 @@ pub struct Status {
 
 impl Status {
     pub fn has_leader(&self) -> bool {
-        self.leader != 0
+        self.leader_id != 0
     }
 
     pub fn is_leader(&self) -> bool {
-        self.leader == self.member_id
+        self.leader_id == self.member_id
     }
 
     /// Whether the alarm CORRUPT names this member.
     pub fn is_corrupt(&self) -> bool {
-        let names_it = |error: &String| reason::names_as_corrupt(error, self.member_id);
+        let names_it = |error: &String| rejection_reason::is_corrupt_alarm_of_member(error, self.member_id);
         self.errors.iter().any(names_it)
     }
 }
@@ -117,57 +117,57 @@ impl std::fmt::Display for Alarm {
 
 /// One member's API. Cheap to clone.
 #[derive(Clone)]
-pub struct Api {
+pub struct MemberApi {
     client: Client,
     /// For the calls that `client` lacks.
     channel: tonic::transport::Channel,
-    dialler: Dialler,
-    member: String,
+    dialer: Dialer,
+    member_name: String,
     /// Set once the cluster was seen to have no member of 3.4.
-    past_3_4: Arc<OnceLock<()>>,
+    known_newer_than_3_4: Arc<OnceLock<()>>,
 }
 
-impl Api {
+impl MemberApi {
     /// Connects to a member, TLS included.
     ///
     /// # Errors
     /// [`ApiError`] but `NoLeader` and `Rejected`.
     pub async fn connect(host: &Host, target: &ApiTarget, timeout: Duration) -> Result<Self, ApiError> {
-        Self::connect_over(None, host, target, timeout).await
+        Self::connect_over_tunnel(None, host, target, timeout).await
     }
 
     /// The same over a tunnel to the member's client port, if one is open already.
     ///
     /// # Errors
     /// [`ApiError`] but `NoLeader` and `Rejected`.
-    pub async fn connect_over(
+    pub async fn connect_over_tunnel(
         tunnel: Option<Tunnel>,
         host: &Host,
         target: &ApiTarget,
         timeout: Duration,
     ) -> Result<Self, ApiError> {
-        let member = target.server_name.clone();
-        let dialler = Dialler::new(host, target)?;
+        let member_name = target.server_name.clone();
+        let dialer = Dialer::new(host, target)?;
         let connecting = async {
             // The first connection is made here, where its errors can be told apart; tonic makes the later ones.
             let first = match tunnel {
-                Some(tunnel) => dialler.shake_hands(tunnel, Protocol::Grpc).await?,
-                None => dialler.dial(Protocol::Grpc).await?,
+                Some(tunnel) => dialer.tls_handshake(tunnel, AlpnProtocol::Grpc).await?,
+                None => dialer.dial(AlpnProtocol::Grpc).await?,
             };
             let first = Arc::new(Mutex::new(Some(first)));
-            let again = dialler.clone();
+            let again = dialer.clone();
             let connector = tower::service_fn(move |_| {
                 let cached = first.lock().unwrap_or_else(PoisonError::into_inner).take();
                 let again = again.clone();
                 async move {
                     match cached {
                         Some(stream) => Ok::<_, ApiError>(TokioIo::new(stream)),
-                        None => again.dial(Protocol::Grpc).await.map(TokioIo::new),
+                        None => again.dial(AlpnProtocol::Grpc).await.map(TokioIo::new),
                     }
                 }
             });
             let unusable = |error: &dyn fmt::Display| ApiError::Unreachable {
-                member: member.clone(),
+                member: member_name.clone(),
                 detail: error.to_string(),
             };
             // The name only fills a header: the connector knows where to go, and does the encryption.
@@ -175,12 +175,16 @@ impl Api {
             let channel = endpoint
                 .connect_with_connector(connector)
                 .await
-                .map_err(|error| errors::classify_connect_error(&member, &error))?;
-            let client = Client::from_channel(bounds::bounded(channel.clone(), bounds::MAX_RESPONSE_BYTES), None).await;
+                .map_err(|error| errors::classify_connect_error(&member_name, &error))?;
+            let client = Client::from_channel(
+                response_limits::limited_channel(channel.clone(), response_limits::MAX_RESPONSE_BYTES),
+                None,
+            )
+            .await;
             client.map(|client| (client, channel)).map_err(|error| unusable(&error))
         };
         let late = |_| ApiError::Timeout {
-            member: member.clone(),
+            member: member_name.clone(),
             call: "connect".to_owned(),
             waited: timeout,
         };
@@ -190,9 +194,9 @@ impl Api {
         Ok(Self {
             client,
             channel,
-            dialler,
-            member,
-            past_3_4: Arc::default(),
+            dialer,
+            member_name,
+            known_newer_than_3_4: Arc::default(),
         })
     }
 
@@ -208,7 +212,9 @@ impl Api {
     /// [`ApiError`].
     pub async fn members(&self, timeout: Duration) -> Result<Vec<Member>, ApiError> {
         let mut client = self.client();
-        let answer = self.call("member list", timeout, client.member_list()).await?;
+        let answer = self
+            .call_with_timeout("member list", timeout, client.member_list())
+            .await?;
         Ok(answer.members().iter().map(convert_member).collect())
     }
 
@@ -218,19 +224,19 @@ impl Api {
     /// [`ApiError`].
     pub async fn status(&self, timeout: Duration) -> Result<Status, ApiError> {
         let mut client = self.client();
-        let answer = self.call("status", timeout, client.status()).await?;
+        let answer = self.call_with_timeout("status", timeout, client.status()).await?;
         let header = answer.header();
         Ok(Status {
             member_id: header.map_or(0, etcd_client::ResponseHeader::member_id),
             cluster_id: header.map_or(0, etcd_client::ResponseHeader::cluster_id),
-            leader: answer.leader(),
+            leader_id: answer.leader(),
             raft_term: answer.raft_term(),
             raft_index: answer.raft_index(),
             raft_applied_index: answer.raft_applied_index(),
             revision: header.map_or(0, etcd_client::ResponseHeader::revision),
             version: remote_text::sanitize_name(answer.version()),
             storage_minor: versions::parse_minor_version(answer.storage_version()),
-            downgrade_minor: answer
+            downgrade_target_minor: answer
                 .downgrade_info()
                 .filter(|info| info.enabled())
                 .and_then(|info| versions::parse_minor_version(info.target_version())),
@@ -249,7 +255,7 @@ impl Api {
         let mut client = self.client();
         // The value of that key, if there is one, stays on the server.
         let asked = client.get("health", Some(GetOptions::new().with_count_only()));
-        self.call("get", timeout, asked).await.map(drop)
+        self.call_with_timeout("get", timeout, asked).await.map(drop)
     }
 
     /// Writes a key.
@@ -258,7 +264,9 @@ impl Api {
     /// [`ApiError`].
     pub async fn put(&self, key: &str, value: &[u8], timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
-        self.call("put", timeout, client.put(key, value, None)).await.map(drop)
+        self.call_with_timeout("put", timeout, client.put(key, value, None))
+            .await
+            .map(drop)
     }
 
     /// Reads a key, linearizably.
@@ -267,7 +275,7 @@ impl Api {
     /// [`ApiError`].
     pub async fn get(&self, key: &str, timeout: Duration) -> Result<Option<Vec<u8>>, ApiError> {
         let mut client = self.client();
-        let answer = self.call("get", timeout, client.get(key, None)).await?;
+        let answer = self.call_with_timeout("get", timeout, client.get(key, None)).await?;
         Ok(answer.kvs().first().map(|pair| pair.value().to_vec()))
     }
 
@@ -277,7 +285,9 @@ impl Api {
     /// [`ApiError`].
     pub async fn delete(&self, key: &str, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
-        self.call("delete", timeout, client.delete(key, None)).await.map(drop)
+        self.call_with_timeout("delete", timeout, client.delete(key, None))
+            .await
+            .map(drop)
     }
 
     /// Adds a learner and returns it. A time-out may have added it all the same: list the members again and compare peer URLs.
@@ -288,14 +298,14 @@ impl Api {
         let mut client = self.client();
         let options = MemberAddOptions::new().with_is_learner();
         let answer = self
-            .call(
+            .call_with_timeout(
                 "member add --learner",
                 timeout,
                 client.member_add(peer_urls, Some(options)),
             )
             .await?;
         answer.member().map(convert_member).ok_or_else(|| ApiError::Rejected {
-            member: self.member.clone(),
+            member: self.member_name.clone(),
             call: "member add --learner".to_owned(),
             code: "no member in the answer".to_owned(),
             message: String::new(),
@@ -308,7 +318,7 @@ impl Api {
     /// [`ApiError`].
     pub async fn member_promote(&self, id: u64, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
-        self.call("member promote", timeout, client.member_promote(id))
+        self.call_with_timeout("member promote", timeout, client.member_promote(id))
             .await
             .map(drop)
     }
@@ -319,7 +329,7 @@ impl Api {
     /// [`ApiError`].
     pub async fn member_remove(&self, id: u64, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
-        self.call("member remove", timeout, client.member_remove(id))
+        self.call_with_timeout("member remove", timeout, client.member_remove(id))
             .await
             .map(drop)
     }
@@ -330,7 +340,7 @@ impl Api {
     /// [`ApiError`].
     pub async fn member_update(&self, id: u64, peer_urls: &[String], timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
-        self.call("member update", timeout, client.member_update(id, peer_urls.to_vec()))
+        self.call_with_timeout("member update", timeout, client.member_update(id, peer_urls.to_vec()))
             .await
             .map(drop)
     }
@@ -341,7 +351,7 @@ impl Api {
     /// [`ApiError`].
     pub async fn move_leader(&self, to: u64, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
-        self.call("move-leader", timeout, client.move_leader(to))
+        self.call_with_timeout("move-leader", timeout, client.move_leader(to))
             .await
             .map(drop)
     }
@@ -353,7 +363,7 @@ impl Api {
     pub async fn alarms(&self, timeout: Duration) -> Result<BTreeSet<(u64, Alarm)>, ApiError> {
         let mut client = self.client();
         let answer = self
-            .call(
+            .call_with_timeout(
                 "alarm list",
                 timeout,
                 client.alarm(AlarmAction::Get, AlarmType::None, None),
@@ -371,7 +381,7 @@ impl Api {
             .collect())
     }
 
-    fn call<'a, T>(
+    fn call_with_timeout<'a, T>(
         &'a self,
         call: &'a str,
         timeout: Duration,
@@ -381,30 +391,30 @@ impl Api {
             match tokio::time::timeout(timeout, asking).await {
                 Ok(Ok(answer)) => Ok(answer),
                 Ok(Err(error)) => Err(errors::classify_call_error(
-                    self.member.clone(),
+                    self.member_name.clone(),
                     call,
                     timeout,
                     &error,
-                    &self.dialler.last_tls_error,
+                    &self.dialer.last_tls_error,
                 )),
-                Err(_) => Err(self.late(call, timeout)),
+                Err(_) => Err(self.timeout_error(call, timeout)),
             }
         };
         answer.boxed()
     }
 
-    fn late(&self, call: &str, waited: Duration) -> ApiError {
+    fn timeout_error(&self, call: &str, waited: Duration) -> ApiError {
         ApiError::Timeout {
-            member: self.member.clone(),
+            member: self.member_name.clone(),
             call: call.to_owned(),
             waited,
         }
     }
 }
 
-impl fmt::Debug for Api {
+impl fmt::Debug for MemberApi {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "Api({})", self.member)
+        write!(formatter, "Api({})", self.member_name)
     }
 }
 

@@ -7,10 +7,10 @@
 //!
 //! Nothing here reads a clock: the time is an argument.
 
+pub mod ca_suitability;
 mod issuer;
 mod parse;
 mod revocation;
-pub mod trial;
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -22,22 +22,22 @@ use rcgen::{
 use time::{Duration, OffsetDateTime};
 use x509_parser::pem::Pem;
 
-use super::version::Minor;
+use super::version::MinorVersion;
 use crate::core::topology::{ClusterName, Domain, Server, ServerName};
 use crate::input::{diagnose_key_text, normalize_whitespace};
-pub use parse::{CertificateInfo, count, ended, have_ended, parse, parse_all};
+pub use parse::{CertificateInfo, are_all_expired, count_certificates, expired_by_purpose, parse, parse_all};
 pub use revocation::{Serial, revocation_list};
 
 const CA_LIFETIME: Duration = Duration::days(3650);
 /// How long a client's certificate lives unless something else is asked for.
-pub const LEAF_LIFETIME: Duration = Duration::days(365);
+pub const DEFAULT_LEAF_LIFETIME: Duration = Duration::days(365);
 /// A lifetime that the end of every authority cuts short.
 pub const LIFETIME_UNTIL_CA_EXPIRES: Duration = Duration::days(200 * 365);
 /// etcd's user that may do everything, where access control is on. It takes a client for the user of its certificate's common name, so this
 /// is the name by which the provider talks to members.
-pub const ROOT: &str = "root";
+pub const ETCD_ROOT_USER: &str = "root";
 /// How long before its issue a certificate is valid, for servers whose clock is behind.
-pub const CLOCK_SKEW: Duration = Duration::hours(1);
+pub const CLOCK_SKEW_ALLOWANCE: Duration = Duration::hours(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
@@ -48,18 +48,18 @@ pub enum CertificateError {
         "the certificate of {subject} is not a CA certificate: its basic constraints lack CA:TRUE. Give the certificate of the CA itself"
     )]
     NotACa { subject: String },
-    #[error("the private key of the CA {subject} can't be read. It must be an unencrypted key in PEM form ({why})")]
+    #[error("the private key of the CA {subject} can't be read. It must be an unencrypted key in PEM form ({reason})")]
     UnreadableKey {
         /// The authority's subject.
         subject: String,
         /// The parser's message, which contains nothing of the key.
-        why: String,
+        reason: String,
     },
     /// The key belongs to another certificate.
     #[error(
         "the private key does not match the certificate of the CA {subject}. Give the private key that belongs to this certificate"
     )]
-    OtherKey {
+    KeyMismatch {
         /// The authority's subject.
         subject: String,
     },
@@ -68,11 +68,11 @@ pub enum CertificateError {
          the guide \"TLS\""
     )]
     ExpiredCa { subject: String, not_after: OffsetDateTime },
-    #[error("the certificate of {subject} can't be issued: {why}")]
-    Generate {
+    #[error("the certificate of {subject} can't be issued: {reason}")]
+    GenerationFailed {
         /// Its common name.
         subject: String,
-        why: String,
+        reason: String,
     },
 }
 
@@ -95,7 +95,7 @@ impl PrivateKeyPem {
 
     /// Each block of PEM in the text; none if it has none.
     #[must_use]
-    pub fn each(&self) -> Vec<Self> {
+    pub fn split_pem_blocks(&self) -> Vec<Self> {
         Pem::iter_from_buffer(self.0.as_bytes())
             .filter_map(Result::ok)
             .map(|block| Self(pem::encode(&pem::Pem::new(block.label, block.contents))))
@@ -130,7 +130,7 @@ impl Ca {
     /// Makes a new authority (P-256, ten years).
     ///
     /// # Errors
-    /// [`CertificateError::Generate`].
+    /// [`CertificateError::GenerationFailed`].
     pub fn generate(cluster: &ClusterName, purpose: CaPurpose, now: OffsetDateTime) -> Result<Self, CertificateError> {
         // A common name has 64 characters at most.
         let cluster: String = cluster.as_str().chars().take(48).collect();
@@ -138,9 +138,9 @@ impl Ca {
             CaPurpose::Peers => format!("etcd {cluster} peer CA"),
             CaPurpose::Clients => format!("etcd {cluster} client CA"),
         };
-        let failed = |why: rcgen::Error| generate_error(&common_name, &why);
+        let failed = |why: rcgen::Error| generation_error(&common_name, &why);
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
-        let mut params = params(&common_name, now, now + CA_LIFETIME);
+        let mut params = base_certificate_params(&common_name, now, now + CA_LIFETIME);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let cert_pem = params.self_signed(&key).map_err(failed)?.pem();
@@ -165,10 +165,10 @@ impl Ca {
         }
         let key = KeyPair::from_pem(key_pem.expose()).map_err(|why| CertificateError::UnreadableKey {
             subject: subject.clone(),
-            why: diagnose_key_text(key_pem.expose()).map_or_else(|| why.to_string(), |flaw| flaw.to_string()),
+            reason: diagnose_key_text(key_pem.expose()).map_or_else(|| why.to_string(), |flaw| flaw.to_string()),
         })?;
         if rcgen::PublicKeyData::subject_public_key_info(&key) != info.public_key {
-            return Err(CertificateError::OtherKey { subject });
+            return Err(CertificateError::KeyMismatch { subject });
         }
         Ok(Self {
             cert_pem: normalize_whitespace(cert_pem),
@@ -179,7 +179,7 @@ impl Ca {
 
     /// Whether one of these authorities signed the certificate, and the key is its own. A server may lend anything.
     #[must_use]
-    pub fn has_signed(authorities: &str, certificate: &str, key: &str) -> bool {
+    pub fn has_signed_and_key_matches(authorities: &str, certificate: &str, key: &str) -> bool {
         let same_key = |info: CertificateInfo| {
             KeyPair::from_pem(key)
                 .is_ok_and(|key| rcgen::PublicKeyData::subject_public_key_info(&key) == info.public_key)
@@ -201,18 +201,18 @@ impl Ca {
     /// Signs a new certificate with a new key (P-256). It doesn't outlive the authority.
     ///
     /// # Errors
-    /// [`CertificateError::ExpiredCa`] or [`CertificateError::Generate`].
-    pub fn issue(&self, request: &LeafRequest, now: OffsetDateTime) -> Result<Leaf, CertificateError> {
+    /// [`CertificateError::ExpiredCa`] or [`CertificateError::GenerationFailed`].
+    pub fn issue(&self, request: &LeafRequest, now: OffsetDateTime) -> Result<LeafCertificate, CertificateError> {
         if self.info.not_after <= now {
             return Err(CertificateError::ExpiredCa {
                 subject: self.info.subject.clone(),
                 not_after: self.info.not_after,
             });
         }
-        let failed = |why: rcgen::Error| generate_error(&request.common_name, &why);
+        let failed = |why: rcgen::Error| generation_error(&request.common_name, &why);
         let signing_key = KeyPair::from_pem(self.key_pem.expose()).map_err(failed)?;
         let not_after = (now + request.lifetime).min(self.info.not_after);
-        let mut params = params(&request.common_name, now, not_after);
+        let mut params = base_certificate_params(&request.common_name, now, not_after);
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -230,15 +230,15 @@ impl Ca {
             params.subject_alt_names.push(SanType::IpAddress(*address));
         }
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
-        Ok(Leaf {
-            cert_pem: issuer::sign(&params, &key, &self.info, &signing_key).map_err(failed)?,
+        Ok(LeafCertificate {
+            cert_pem: issuer::sign_with_exact_issuer(&params, &key, &self.info, &signing_key).map_err(failed)?,
             key_pem: PrivateKeyPem(key.serialize_pem()),
         })
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leaf {
+pub struct LeafCertificate {
     pub cert_pem: String,
     pub key_pem: PrivateKeyPem,
 }
@@ -262,8 +262,8 @@ impl LeafRequest {
     /// The certificate for incoming peer connections, with the member's stable name. etcd 3.4 uses it for outgoing connections too, so there it lists
     /// every possible source address.
     #[must_use]
-    pub fn peer_server(server: &Server, domain: &Domain, minor: Minor) -> Self {
-        let both = minor < Minor::V3_5;
+    pub fn for_incoming_peers(server: &Server, domain: &Domain, minor: MinorVersion) -> Self {
+        let both = minor < MinorVersion::V3_5;
         let mut ip_addresses = Vec::new();
         if both {
             ip_addresses.push(server.private_address);
@@ -276,20 +276,20 @@ impl LeafRequest {
             ip_addresses,
             server_auth: true,
             client_auth: both,
-            lifetime: LEAF_LIFETIME,
+            lifetime: DEFAULT_LEAF_LIFETIME,
         }
-        .sorted()
+        .with_names_sorted()
     }
 
     /// The certificate for outgoing peer connections, from 3.5 on. It has no names, so the source address doesn't matter.
     #[must_use]
-    pub fn peer_client(member: &ServerName) -> Self {
-        Self::operator(member.as_str())
+    pub fn for_outgoing_peers(member: &ServerName) -> Self {
+        Self::for_client(member.as_str())
     }
 
     /// The certificate that a member shows to its clients. It dials itself too (etcd's gateway from HTTP to gRPC), so it is for both directions.
     #[must_use]
-    pub fn client_server(server: &Server, domain: &Domain) -> Self {
+    pub fn for_serving_clients(server: &Server, domain: &Domain) -> Self {
         let mut ip_addresses = vec![
             IpAddr::from(Ipv4Addr::LOCALHOST),
             IpAddr::from(Ipv6Addr::LOCALHOST),
@@ -304,34 +304,34 @@ impl LeafRequest {
             ip_addresses,
             server_auth: true,
             client_auth: true,
-            lifetime: LEAF_LIFETIME,
+            lifetime: DEFAULT_LEAF_LIFETIME,
         }
-        .sorted()
+        .with_names_sorted()
     }
 
     /// A client's certificate. It has only a common name, which is etcd's user if authentication is on.
     #[must_use]
-    pub fn operator(common_name: &str) -> Self {
+    pub fn for_client(common_name: &str) -> Self {
         Self {
             common_name: common_name.to_owned(),
             dns_names: Vec::new(),
             ip_addresses: Vec::new(),
             server_auth: false,
             client_auth: true,
-            lifetime: LEAF_LIFETIME,
+            lifetime: DEFAULT_LEAF_LIFETIME,
         }
     }
 
     /// The same, valid for these hosts too, names or addresses.
     #[must_use]
-    pub fn valid_for(mut self, hosts: &[String]) -> Self {
+    pub fn with_extra_hosts(mut self, hosts: &[String]) -> Self {
         for host in hosts {
             match host.parse() {
                 Ok(address) => self.ip_addresses.push(address),
                 Err(_) => self.dns_names.push(host.clone()),
             }
         }
-        self.sorted()
+        self.with_names_sorted()
     }
 
     #[must_use]
@@ -340,7 +340,7 @@ impl LeafRequest {
         self
     }
 
-    fn sorted(mut self) -> Self {
+    fn with_names_sorted(mut self) -> Self {
         self.dns_names.sort();
         self.dns_names.dedup();
         for address in &mut self.ip_addresses {
@@ -361,11 +361,11 @@ pub enum RenewalReason {
     Expiring {
         not_after: OffsetDateTime,
     },
-    OtherCa {
+    SignedByOtherCa {
         issuer: String,
     },
     /// It names something else than it should, or is for another use.
-    OtherContent,
+    NamesOrUsagesDiffer,
 }
 
 impl fmt::Display for RenewalReason {
@@ -373,8 +373,8 @@ impl fmt::Display for RenewalReason {
         match self {
             Self::Expired { not_after } => write!(f, "the certificate expired at {not_after}"),
             Self::Expiring { not_after } => write!(f, "the certificate expires at {not_after}"),
-            Self::OtherCa { issuer } => write!(f, "the certificate was signed by a different CA, {issuer}"),
-            Self::OtherContent => {
+            Self::SignedByOtherCa { issuer } => write!(f, "the certificate was signed by a different CA, {issuer}"),
+            Self::NamesOrUsagesDiffer => {
                 f.write_str("the certificate's names or key usages no longer match the configuration")
             }
         }
@@ -384,7 +384,7 @@ impl fmt::Display for RenewalReason {
 /// Whether a certificate that is good otherwise was issued for another time than `lifetime`.
 #[must_use]
 pub fn has_other_lifetime(info: &CertificateInfo, lifetime: Duration, ca: &CertificateInfo) -> bool {
-    let wanted = (info.not_before + CLOCK_SKEW)
+    let wanted = (info.not_before + CLOCK_SKEW_ALLOWANCE)
         .saturating_add(lifetime)
         .min(ca.not_after);
     (info.not_after - wanted).abs() > Duration::MINUTE
@@ -407,7 +407,7 @@ pub fn needs_renewal(
     }
     if !info.was_signed_by(ca) {
         let issuer = info.issuer.clone();
-        return Some(RenewalReason::OtherCa { issuer });
+        return Some(RenewalReason::SignedByOtherCa { issuer });
     }
     let same = info.common_name == request.common_name
         && info.dns_names == request.dns_names
@@ -415,7 +415,7 @@ pub fn needs_renewal(
         && info.server_auth == request.server_auth
         && info.client_auth == request.client_auth;
     if !same {
-        return Some(RenewalReason::OtherContent);
+        return Some(RenewalReason::NamesOrUsagesDiffer);
     }
     // A lifetime shorter than the window must not mean a new certificate at every look.
     let window = window.min(request.lifetime / 2);
@@ -425,7 +425,7 @@ pub fn needs_renewal(
     None
 }
 
-fn params(common_name: &str, now: OffsetDateTime, not_after: OffsetDateTime) -> CertificateParams {
+fn base_certificate_params(common_name: &str, now: OffsetDateTime, not_after: OffsetDateTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     match common_name {
@@ -433,15 +433,15 @@ fn params(common_name: &str, now: OffsetDateTime, not_after: OffsetDateTime) -> 
         "" => params.distinguished_name.push(DnType::OrganizationName, "etcd client"),
         name => params.distinguished_name.push(DnType::CommonName, name),
     }
-    params.not_before = now - CLOCK_SKEW;
+    params.not_before = now - CLOCK_SKEW_ALLOWANCE;
     params.not_after = not_after;
     params
 }
 
-fn generate_error(subject: &str, why: &rcgen::Error) -> CertificateError {
-    CertificateError::Generate {
+fn generation_error(subject: &str, why: &rcgen::Error) -> CertificateError {
+    CertificateError::GenerationFailed {
         subject: subject.to_owned(),
-        why: why.to_string(),
+        reason: why.to_string(),
     }
 }
 

@@ -3,26 +3,26 @@
 //! With a configuration file etcd ignores its flags and environment, and silently ignores keys that it doesn't know.
 //! So everything that a member needs is in the file, and what users add is checked here first ([`options`]).
 
-pub mod check;
+pub mod dry_run;
+pub mod needs_restart;
+pub mod option_table;
 pub mod options;
 mod read_back;
-pub mod restarting;
-pub mod table;
-mod typed;
+mod typed_values;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde_json::Value;
 
-pub use options::{OptionError, check_option, owned_option};
-pub use read_back::{extra_options, written_option};
+pub use options::{OptionError, check_option, option_reservation};
+pub use read_back::{extra_options, option_as_flag_value};
 
-use super::version::{Minor, Version};
+use super::version::{MinorVersion, Version};
 use crate::host::Fragment;
 
 /// The shell functions `config_read KEY FILE`, `config_value KEY FILE`, `read_data_dir ETC` and `locate_data CLUSTER`.
-pub const CONFIG_VALUE: Fragment = Fragment::functions(include_str!("config/value.sh"), &[]);
+pub const READ_CONFIG_FUNCTIONS: Fragment = Fragment::functions(include_str!("config/value.sh"), &[]);
 
 /// The option of etcd that limits the size of its database.
 pub const QUOTA_OPTION: &str = "quota-backend-bytes";
@@ -78,13 +78,13 @@ pub struct MemberConfig {
     /// TLS towards clients; none: plain text.
     pub client_tls: Option<ClientTls>,
     /// The list of certificates that are accepted no more, if there is one.
-    pub revoked_file: Option<PathBuf>,
+    pub crl_file: Option<PathBuf>,
     /// Milliseconds between the leader's heartbeats.
     pub heartbeat_interval_ms: u32,
     /// Milliseconds without a heartbeat after which a follower starts an election.
     pub election_timeout_ms: u32,
     /// Further options by etcd's name, as the user wrote them.
-    pub extra: BTreeMap<String, String>,
+    pub extra_options: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub enum InitialClusterState {
 }
 
 impl InitialClusterState {
-    fn text(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::New => "new",
             Self::Existing => "existing",
@@ -108,7 +108,7 @@ impl InitialClusterState {
 pub enum ConfigError {
     /// etcd refuses to listen on names.
     #[error("{option} has {url:?}: etcd can listen only on IP addresses")]
-    ListenUrl {
+    ListenUrlNotAnAddress {
         /// etcd's name of the option.
         option: &'static str,
         url: String,
@@ -118,21 +118,21 @@ pub enum ConfigError {
         "election_timeout is {election_ms} ms and heartbeat_interval {heartbeat_ms} ms. The heartbeat must be at least 1 ms. The election timeout \
          must be at least five heartbeats, and at most 50000 ms"
     )]
-    Timing { heartbeat_ms: u32, election_ms: u32 },
+    InvalidRaftTiming { heartbeat_ms: u32, election_ms: u32 },
     #[error(transparent)]
-    Option(#[from] OptionError),
+    InvalidOption(#[from] OptionError),
 }
 
 /// Checks the two intervals against etcd's limits (`embed/config.go`, `Validate`).
 ///
 /// # Errors
-/// [`ConfigError::Timing`].
+/// [`ConfigError::InvalidRaftTiming`].
 pub fn check_timing(heartbeat_ms: u32, election_ms: u32) -> Result<(), ConfigError> {
     let fits = heartbeat_ms >= 1 && u64::from(election_ms) >= 5 * u64::from(heartbeat_ms) && election_ms <= 50_000;
     if fits {
         return Ok(());
     }
-    Err(ConfigError::Timing {
+    Err(ConfigError::InvalidRaftTiming {
         heartbeat_ms,
         election_ms,
     })
@@ -150,12 +150,12 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
     ] {
         errors.extend(urls.iter().filter(|url| !is_bindable(url)).map(|url| {
             let url = url.clone();
-            ConfigError::ListenUrl { option, url }
+            ConfigError::ListenUrlNotAnAddress { option, url }
         }));
     }
     errors.extend(check_timing(config.heartbeat_interval_ms, config.election_timeout_ms).err());
     let mut extra = BTreeMap::new();
-    for (key, value) in &config.extra {
+    for (key, value) in &config.extra_options {
         match check_option(key, value, version) {
             Ok(value) => {
                 extra.insert(key.as_str(), value);
@@ -168,10 +168,10 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
     }
 
     let minor = version.minor();
-    let mut file = File(Vec::new());
+    let mut file = YamlWriter(Vec::new());
     let mut put = |key: &str, value: Value| file.put(key, value);
     put("name", config.name.as_str().into());
-    put("data-dir", path(&config.data_dir));
+    put("data-dir", path_to_value(&config.data_dir));
     put("listen-peer-urls", config.listen_peer_urls.join(",").into());
     put("listen-client-urls", config.listen_client_urls.join(",").into());
     put(
@@ -180,71 +180,73 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
     );
     put("advertise-client-urls", config.advertise_client_urls.join(",").into());
     put("initial-cluster", config.initial_cluster.as_str().into());
-    put("initial-cluster-state", config.initial_cluster_state.text().into());
+    put("initial-cluster-state", config.initial_cluster_state.as_str().into());
     put("initial-cluster-token", config.initial_cluster_token.as_str().into());
     put("heartbeat-interval", config.heartbeat_interval_ms.into());
     put("election-timeout", config.election_timeout_ms.into());
     if let Some(tls) = &config.peer_tls {
-        file.put_section("peer-transport-security", peer_security(tls, minor));
+        file.put_section("peer-transport-security", peer_security_section(tls, minor));
     }
     if let Some(tls) = &config.client_tls {
-        file.put_section("client-transport-security", client_security(tls));
+        file.put_section("client-transport-security", client_security_section(tls));
     }
     // There is no option for it in the file. But etcd reads into the structure that its flags are kept in too, and this is that structure's
     // name (seen with 3.4 to 3.7).
-    if let Some(revoked) = &config.revoked_file {
+    if let Some(revoked) = &config.crl_file {
         for side in ["ClientTLSInfo", "PeerTLSInfo"] {
-            file.put_section(side, vec![("CRLFile", path(revoked))]);
+            file.put_section(side, vec![("CRLFile", path_to_value(revoked))]);
         }
     }
-    for (key, default) in defaults(minor) {
+    for (key, default) in provider_defaults(minor) {
         let value = match extra.remove(key) {
-            Some(given) if key == FEATURE_GATES => merge_gates(&given, &default),
+            Some(given) if key == FEATURE_GATES_OPTION => merge_feature_gates(&given, &default),
             Some(given) => given,
             None => default,
         };
         file.put(key, value);
     }
-    let implies_mode = lacks_compaction_mode(&config.extra, minor);
+    let implies_mode = lacks_compaction_mode(&config.extra_options, minor);
     if implies_mode {
-        extra.remove(COMPACTION_MODE);
+        extra.remove(COMPACTION_MODE_OPTION);
     }
     for (key, value) in extra {
         file.put(key, value);
     }
     if implies_mode {
-        file.0.push(IMPLIED_MODE.to_owned());
+        file.0.push(IMPLIED_COMPACTION_MODE_LINE.to_owned());
     }
     Ok(format!(
         "# Managed by Terraform (terraform-provider-etcd) for etcd {minor}. Changes made here are overwritten.\n{}",
-        file.text()
+        file.to_text()
     ))
 }
 
 /// The file's lines, in the order in which they are put. Every text is in quotes: etcd reads YAML 1.1, where a plain `no` is false, `on` is true
 /// and `2001-01-01` a date, so that a member of such a name would be called something else. YAML writers of 1.2 don't quote these.
-struct File(Vec<String>);
+struct YamlWriter(Vec<String>);
 
 type Section = Vec<(&'static str, Value)>;
 
-impl File {
+impl YamlWriter {
     fn put(&mut self, key: &str, value: Value) {
-        self.0.push(line(key, &value));
+        self.0.push(yaml_line(key, &value));
     }
 
     fn put_section(&mut self, key: &str, section: Section) {
         self.0.push(format!("{key}:\n"));
-        let lines = section.iter().map(|(key, value)| format!("  {}", line(key, value)));
+        let lines = section
+            .iter()
+            .map(|(key, value)| format!("  {}", yaml_line(key, value)));
         self.0.extend(lines);
     }
 
-    fn text(&self) -> String {
+    fn to_text(&self) -> String {
         self.0.concat()
     }
 }
 
 /// JSON's strings, numbers and booleans mean the same in YAML 1.1.
-fn line(key: &str, value: &Value) -> String {
+fn yaml_line(key: &str, value: &Value) -> String {
     match value {
         Value::Array(entries) => {
             let entries: Vec<String> = entries.iter().map(Value::to_string).collect();
@@ -254,46 +256,51 @@ fn line(key: &str, value: &Value) -> String {
     }
 }
 
-pub const FEATURE_GATES: &str = "feature-gates";
-const COMPACTION_MODE: &str = "auto-compaction-mode";
+pub const FEATURE_GATES_OPTION: &str = "feature-gates";
+const COMPACTION_MODE_OPTION: &str = "auto-compaction-mode";
 /// The comment tells an import that the user has not set the mode.
-const IMPLIED_MODE: &str = "auto-compaction-mode: \"periodic\" # the default\n";
+const IMPLIED_COMPACTION_MODE_LINE: &str = "auto-compaction-mode: \"periodic\" # the default\n";
 /// etcd 3.4 serves its JSON gateway by default only if flags configure it.
-pub const GATEWAY: &str = "enable-grpc-gateway";
+pub const GRPC_GATEWAY_OPTION: &str = "enable-grpc-gateway";
 
 /// Before 3.6, only the flag for the mode has a default. With a retention alone in its file, etcd exits or never compacts.
-fn lacks_compaction_mode(extra: &BTreeMap<String, String>, minor: Minor) -> bool {
+fn lacks_compaction_mode(extra: &BTreeMap<String, String>, minor: MinorVersion) -> bool {
     let given = |key: &str| extra.get(key).map_or("", String::as_str);
-    minor < Minor::V3_6 && given(COMPACTION_MODE).is_empty() && !["", "0"].contains(&given("auto-compaction-retention"))
+    minor < MinorVersion::V3_6
+        && given(COMPACTION_MODE_OPTION).is_empty()
+        && !["", "0"].contains(&given("auto-compaction-retention"))
 }
 
 /// Our defaults that differ from etcd's. The user's options win.
-fn defaults(minor: Minor) -> Vec<(&'static str, Value)> {
+fn provider_defaults(minor: MinorVersion) -> Vec<(&'static str, Value)> {
     match minor {
         // Off by default there: without pre-vote a member that comes back from a partition makes the leader step down.
         // The old logger writes no JSON.
-        Minor::V3_4 => vec![
+        MinorVersion::V3_4 => vec![
             ("pre-vote", true.into()),
             ("logger", "zap".into()),
             ("log-outputs", Value::Array(vec!["stderr".into()])),
         ],
-        Minor::V3_5 => vec![
+        MinorVersion::V3_5 => vec![
             ("experimental-initial-corrupt-check", true.into()),
             ("experimental-compact-hash-check-enabled", true.into()),
         ],
-        Minor::V3_6 | Minor::V3_7 => vec![(FEATURE_GATES, "CompactHashCheck=true,InitialCorruptCheck=true".into())],
+        MinorVersion::V3_6 | MinorVersion::V3_7 => vec![(
+            FEATURE_GATES_OPTION,
+            "CompactHashCheck=true,InitialCorruptCheck=true".into(),
+        )],
     }
 }
 
 /// The value that the provider writes for an option that the user leaves out.
 #[must_use]
 pub fn default_option(key: &str, version: &Version) -> Option<Value> {
-    let ours = defaults(version.minor());
+    let ours = provider_defaults(version.minor());
     ours.into_iter().find(|(ours, _)| *ours == key).map(|(_, value)| value)
 }
 
 /// The user's gates and those of ours that the user didn't set, sorted.
-fn merge_gates(given: &Value, ours: &Value) -> Value {
+fn merge_feature_gates(given: &Value, ours: &Value) -> Value {
     let mut gates = BTreeMap::new();
     for text in [ours, given].into_iter().filter_map(Value::as_str) {
         for (gate, setting) in text.split(',').filter_map(|entry| entry.split_once('=')) {
@@ -307,27 +314,30 @@ fn merge_gates(given: &Value, ours: &Value) -> Value {
     entries.join(",").into()
 }
 
-fn peer_security(tls: &PeerTls, minor: Minor) -> Section {
-    let mut security = vec![("cert-file", path(&tls.cert_file)), ("key-file", path(&tls.key_file))];
-    if minor >= Minor::V3_5 {
-        security.push(("client-cert-file", path(&tls.client_cert_file)));
-        security.push(("client-key-file", path(&tls.client_key_file)));
+fn peer_security_section(tls: &PeerTls, minor: MinorVersion) -> Section {
+    let mut security = vec![
+        ("cert-file", path_to_value(&tls.cert_file)),
+        ("key-file", path_to_value(&tls.key_file)),
+    ];
+    if minor >= MinorVersion::V3_5 {
+        security.push(("client-cert-file", path_to_value(&tls.client_cert_file)));
+        security.push(("client-key-file", path_to_value(&tls.client_key_file)));
     }
-    security.push(("trusted-ca-file", path(&tls.trusted_ca_file)));
+    security.push(("trusted-ca-file", path_to_value(&tls.trusted_ca_file)));
     security.push(("client-cert-auth", true.into()));
     security
 }
 
-fn client_security(tls: &ClientTls) -> Section {
+fn client_security_section(tls: &ClientTls) -> Section {
     vec![
-        ("cert-file", path(&tls.cert_file)),
-        ("key-file", path(&tls.key_file)),
-        ("trusted-ca-file", path(&tls.trusted_ca_file)),
+        ("cert-file", path_to_value(&tls.cert_file)),
+        ("key-file", path_to_value(&tls.key_file)),
+        ("trusted-ca-file", path_to_value(&tls.trusted_ca_file)),
         ("client-cert-auth", true.into()),
     ]
 }
 
-fn path(path: &std::path::Path) -> Value {
+fn path_to_value(path: &std::path::Path) -> Value {
     path.to_string_lossy().into_owned().into()
 }
 

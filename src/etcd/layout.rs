@@ -26,10 +26,10 @@ pub fn unit_name(cluster: &ClusterName) -> String {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{path:?} can't be used: {why}")]
+#[error("{path:?} can't be used: {reason}")]
 pub struct PathError {
     pub path: String,
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
 impl ServerPath {
@@ -39,9 +39,9 @@ impl ServerPath {
     /// [`PathError`] if it isn't absolute, has `.` or `..` in it, or characters that mean something to a shell or to
     /// systemd.
     pub fn parse(text: &str) -> Result<Self, PathError> {
-        let bad = |why| PathError {
+        let bad = |reason| PathError {
             path: text.to_owned(),
-            why,
+            reason,
         };
         let allowed = |c: char| c.is_ascii_alphanumeric() || "._-+@/".contains(c);
         if !text.starts_with('/') {
@@ -76,13 +76,13 @@ impl ServerPath {
     }
 
     /// Whether the system as a whole uses it.
-    pub(super) fn is_shared(&self) -> bool {
-        SHARED.contains(&self.as_str())
+    pub(super) fn is_system_dir(&self) -> bool {
+        SYSTEM_DIRS.contains(&self.as_str())
     }
 
     /// Whether services of ours see it.
-    pub(super) fn usable_by_service(&self) -> Result<(), PathError> {
-        visible(self)
+    pub(super) fn check_visible_to_services(&self) -> Result<(), PathError> {
+        check_not_hidden(self)
     }
 }
 
@@ -105,12 +105,12 @@ impl From<&ServerPath> for PathBuf {
 }
 
 /// Folders that the service unit hides from the member, or that don't outlive a reboot.
-const HIDDEN: &[&str] = &[
+const HIDDEN_OR_VOLATILE_DIRS: &[&str] = &[
     "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/dev", "/proc", "/sys",
 ];
 /// The folder that the service unit hides, if this path is below one of those: nothing in it can be run there.
 #[must_use]
-pub fn hidden_above(path: &str) -> Option<&'static str> {
+pub fn hidden_ancestor_dir(path: &str) -> Option<&'static str> {
     let hidden = ["/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev"];
     hidden.into_iter().find(|folder| {
         let below = path.strip_prefix(folder);
@@ -119,7 +119,7 @@ pub fn hidden_above(path: &str) -> Option<&'static str> {
 }
 
 /// Folders that belong to the system as a whole: as a data directory they would be given to etcd's user.
-const SHARED: &[&str] = &[
+const SYSTEM_DIRS: &[&str] = &[
     "/bin",
     "/boot",
     "/etc",
@@ -139,11 +139,11 @@ const SHARED: &[&str] = &[
 ];
 
 /// The directory that packages and other installers of etcd take for their own.
-pub const PACKAGE_DATA: &str = "/var/lib/etcd";
+pub const PACKAGE_DATA_DIR: &str = "/var/lib/etcd";
 
 /// A data directory that belongs to no other installation of etcd.
 #[must_use]
-pub fn data_dir_apart(cluster: &str) -> String {
+pub fn data_dir_outside_package(cluster: &str) -> String {
     format!("/var/lib/etcd-members/{cluster}")
 }
 
@@ -151,9 +151,9 @@ pub fn data_dir_apart(cluster: &str) -> String {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {
     cluster: ClusterName,
-    etc: ServerPath,
-    run: ServerPath,
-    data: ServerPath,
+    etc_dir: ServerPath,
+    run_dir: ServerPath,
+    data_dir: ServerPath,
 }
 
 impl Layout {
@@ -166,11 +166,11 @@ impl Layout {
             None => ServerPath(format!("/var/lib/etcd/{cluster}")),
             Some(text) => {
                 let path = ServerPath::parse(text)?;
-                visible(&path)?;
-                if path.is_shared() {
+                check_not_hidden(&path)?;
+                if path.is_system_dir() {
                     return Err(PathError {
                         path: text.to_owned(),
-                        why: "the system uses this directory; etcd needs a directory of its own",
+                        reason: "the system uses this directory; etcd needs a directory of its own",
                     });
                 }
                 path
@@ -178,9 +178,9 @@ impl Layout {
         };
         Ok(Self {
             cluster: cluster.clone(),
-            etc: ServerPath(format!("/etc/etcd/{cluster}")),
-            run: ServerPath(format!("/run/etcd-{cluster}")),
-            data,
+            etc_dir: ServerPath(format!("/etc/etcd/{cluster}")),
+            run_dir: ServerPath(format!("/run/etcd-{cluster}")),
+            data_dir: data,
         })
     }
 
@@ -203,7 +203,7 @@ impl Layout {
     /// The system user, and its group: `etcd-<cluster>`, cut where that is too long, with a piece of a hash so that two
     /// long names stay two.
     #[must_use]
-    pub fn user(&self) -> String {
+    pub fn user_name(&self) -> String {
         let name = format!("etcd-{}", self.cluster);
         if name.len() <= USER_NAME_MAX {
             return name;
@@ -215,108 +215,108 @@ impl Layout {
     /// The folder of all configuration: `root:<group>`, 0750.
     #[must_use]
     pub fn etc_dir(&self) -> &ServerPath {
-        &self.etc
+        &self.etc_dir
     }
 
     /// The data directory: `<user>:<group>`, 0700.
     #[must_use]
     pub fn data_dir(&self) -> &ServerPath {
-        &self.data
+        &self.data_dir
     }
 
     /// The runtime folder that systemd makes at each start.
     #[must_use]
     pub fn run_dir(&self) -> &ServerPath {
-        &self.run
+        &self.run_dir
     }
 
     /// The standing configuration: the asymmetric initial cluster, `existing`. `root:<group>`, 0640.
     #[must_use]
     pub fn config_file(&self) -> ServerPath {
-        self.etc.join("etcd.yaml")
+        self.etc_dir.join("etcd.yaml")
     }
 
     /// The configuration for a founder's first start: peers by name, and the state `new`. `root:<group>`, 0640.
     #[must_use]
     pub fn bootstrap_config_file(&self) -> ServerPath {
-        self.etc.join("founding.yaml")
+        self.etc_dir.join("founding.yaml")
     }
 
     /// When the cluster was founded empty, in RFC 3339. Snapshots from before are those of an earlier cluster. `root:<group>`, 0644.
     #[must_use]
     pub fn bootstrapped_empty_at_file(&self) -> ServerPath {
-        self.etc.join("founded-empty")
+        self.etc_dir.join("founded-empty")
     }
 
     /// The configuration for a joining member's first start: the current members, and the state `existing`. `root:<group>`, 0640.
     #[must_use]
-    pub fn joining_file(&self) -> ServerPath {
-        self.etc.join("joining.yaml")
+    pub fn join_config_file(&self) -> ServerPath {
+        self.etc_dir.join("joining.yaml")
     }
 
     /// Whether this is a certificate of the member's, a key, or the list of certificates that are accepted no more.
     #[must_use]
     pub fn is_pki_file(&self, path: &str) -> bool {
-        path == self.revoked_file().as_str() || path.starts_with(&format!("{}/", self.pki_dir()))
+        path == self.crl_file().as_str() || path.starts_with(&format!("{}/", self.pki_dir()))
     }
 
-    /// The new configuration that etcd checks before the member is stopped ([`super::config::check`]). The check removes it.
+    /// The new configuration that etcd checks before the member is stopped ([`super::config::dry_run`]). The check removes it.
     #[must_use]
     pub fn dry_run_config_file(&self) -> ServerPath {
-        self.etc.join("asked.yaml")
+        self.etc_dir.join("asked.yaml")
     }
 
     /// The token of a cluster that was founded, and whose member here was one of a quorum. It outlives the data. `root`, 0600.
     #[must_use]
     pub fn bootstrapped_marker(&self) -> ServerPath {
-        self.etc.join("founded")
+        self.etc_dir.join("founded")
     }
 
     /// Its presence allows one start without data that joins. `root`, 0600; the content is the provider's.
     #[must_use]
-    pub fn joining_permit(&self) -> ServerPath {
-        self.etc.join("joining-permit")
+    pub fn join_permit_file(&self) -> ServerPath {
+        self.etc_dir.join("joining-permit")
     }
 
     /// The configuration for one start that writes a raft snapshot at once; that start takes it away. `root:etcd`, 0640.
     #[must_use]
-    pub fn snapshot_file(&self) -> ServerPath {
-        self.etc.join("snapshot.yaml")
+    pub fn raft_snapshot_config_file(&self) -> ServerPath {
+        self.etc_dir.join("snapshot.yaml")
     }
 
     /// Its presence says that files are in place which the running member was not restarted for yet. `root`, 0600.
     #[must_use]
-    pub fn restart_pending(&self) -> ServerPath {
-        self.etc.join("restart-pending")
+    pub fn restart_pending_marker(&self) -> ServerPath {
+        self.etc_dir.join("restart-pending")
     }
 
     /// Its presence says that the member is being adopted from its foreign service. `root`, 0600.
     #[must_use]
-    pub fn adopting(&self) -> ServerPath {
-        self.etc.join("adopting")
+    pub fn adopting_marker(&self) -> ServerPath {
+        self.etc_dir.join("adopting")
     }
 
     /// Which service ran the member before this provider, and where its data was, for a user who wants to go back. `root`, 0600.
     #[must_use]
-    pub fn adopted_from(&self) -> ServerPath {
-        self.etc.join("adopted-from")
+    pub fn adopted_from_file(&self) -> ServerPath {
+        self.etc_dir.join("adopted-from")
     }
 
-    /// The guard script ([`super::unit::guard`]): `root`, 0755.
+    /// The guard script ([`super::unit::render_guard`]): `root`, 0755.
     #[must_use]
     pub fn guard_file(&self) -> ServerPath {
-        self.etc.join("guard")
+        self.etc_dir.join("guard")
     }
 
     /// The folder of certificates: `root:<group>`, 0750; certificates and keys in it 0640.
     #[must_use]
     pub fn pki_dir(&self) -> ServerPath {
-        self.etc.join("pki")
+        self.etc_dir.join("pki")
     }
 
     /// The list of certificates that the member accepts no more.
     #[must_use]
-    pub fn revoked_file(&self) -> ServerPath {
+    pub fn crl_file(&self) -> ServerPath {
         self.pki_dir().join("revoked.crl")
     }
 
@@ -345,13 +345,13 @@ impl Layout {
 
     /// The same layout below another root.
     #[cfg(test)]
-    pub(super) fn below(&self, root: &Path) -> Self {
+    pub(super) fn under_root(&self, root: &Path) -> Self {
         let below = |path: &ServerPath| ServerPath(format!("{}{path}", root.display()));
         Self {
             cluster: self.cluster.clone(),
-            etc: below(&self.etc),
-            run: below(&self.run),
-            data: below(&self.data),
+            etc_dir: below(&self.etc_dir),
+            run_dir: below(&self.run_dir),
+            data_dir: below(&self.data_dir),
         }
     }
 }
@@ -364,15 +364,15 @@ pub fn binaries_dir(version: &Version) -> ServerPath {
 
 /// The same on a server whose `/usr/local/lib` is read-only, closed, or mounted with `noexec`.
 #[must_use]
-pub fn other_binaries_dir(version: &Version) -> ServerPath {
+pub fn fallback_binaries_dir(version: &Version) -> ServerPath {
     ServerPath(format!("/opt/etcd-releases/{version}"))
 }
 
-fn visible(path: &ServerPath) -> Result<(), PathError> {
-    if HIDDEN.iter().any(|hidden| path.is_within(hidden)) {
+fn check_not_hidden(path: &ServerPath) -> Result<(), PathError> {
+    if HIDDEN_OR_VOLATILE_DIRS.iter().any(|hidden| path.is_within(hidden)) {
         return Err(PathError {
             path: path.to_string(),
-            why: "the member's sandbox hides home directories and temporary directories",
+            reason: "the member's sandbox hides home directories and temporary directories",
         });
     }
     Ok(())
@@ -382,13 +382,13 @@ fn visible(path: &ServerPath) -> Result<(), PathError> {
 mod tests {
     use super::*;
 
-    fn cluster(name: &str) -> ClusterName {
+    fn cluster_name(name: &str) -> ClusterName {
         ClusterName::parse(name).unwrap()
     }
 
     #[test]
     fn user_names_fit_and_stay_distinct() {
-        let user = |name: &str| Layout::new(&cluster(name), None).unwrap().user();
+        let user = |name: &str| Layout::new(&cluster_name(name), None).unwrap().user_name();
         assert_eq!(user("main"), "etcd-main");
         let (a, b) = (
             user(&format!("{}a", "x".repeat(40))),
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn only_paths_that_need_no_quoting_are_taken() {
+    fn only_paths_that_need_no_quoting_are_accepted() {
         assert_eq!(ServerPath::parse("/data/etcd/").unwrap().as_str(), "/data/etcd");
         for bad in [
             "", "x", "/", "//", "/a//b", "/a/../b", "/a/.", "/a b", "/a$b", "/a'b", "/a%b", "/a\nb", "/ä",
@@ -410,8 +410,8 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_is_etcds_own() {
-        let main = cluster("main");
+    fn system_and_hidden_directories_are_no_data_directory() {
+        let main = cluster_name("main");
         assert!(Layout::new(&main, Some("/data")).is_ok());
         assert!(Layout::new(&main, Some("/mnt/disk1/etcd")).is_ok());
         for bad in [
@@ -430,9 +430,9 @@ mod tests {
 
     #[test]
     fn paths_hidden_from_the_service_are_named() {
-        assert_eq!(hidden_above("/root/bin/etcd"), Some("/root"));
-        assert_eq!(hidden_above("/home"), Some("/home"));
-        assert_eq!(hidden_above("/run/current-system/sw/bin/etcd"), None);
-        assert_eq!(hidden_above("/rooted/etcd"), None);
+        assert_eq!(hidden_ancestor_dir("/root/bin/etcd"), Some("/root"));
+        assert_eq!(hidden_ancestor_dir("/home"), Some("/home"));
+        assert_eq!(hidden_ancestor_dir("/run/current-system/sw/bin/etcd"), None);
+        assert_eq!(hidden_ancestor_dir("/rooted/etcd"), None);
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::command;
+use super::etcdctl_wrapper;
 use super::layout::Layout;
 use crate::core::topology::ClusterName;
 use crate::host::hosts_file;
@@ -19,7 +19,7 @@ pub fn timer_name(cluster: &ClusterName) -> String {
 }
 
 /// The script, the service and the timer.
-pub fn paths(layout: &Layout) -> [String; 3] {
+pub fn file_paths(layout: &Layout) -> [String; 3] {
     let cluster = layout.cluster();
     [
         format!("{}/return-leader", layout.etc_dir()),
@@ -28,14 +28,14 @@ pub fn paths(layout: &Layout) -> [String; 3] {
     ]
 }
 
-/// The contents of [`paths`]. An import reads the networks back from the script's comment, where JSON keeps them on one line.
-pub fn texts(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<String>) -> [String; 3] {
-    let (cluster, [file, ..]) = (layout.cluster(), paths(layout));
+/// The contents of [`file_paths`]. An import reads the networks back from the script's comment, where JSON keeps them on one line.
+pub fn file_contents(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<String>) -> [String; 3] {
+    let (cluster, [file, ..]) = (layout.cluster(), file_paths(layout));
     let script = format!(
         "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\n#leader_networks={}\ncluster={cluster}\npreferred={}\netcdctl={}\nhosts_file={}\n{}",
         serde_json::json!(networks),
         quote(&Vec::from_iter(servers.iter().map(String::as_str)).join(" ")),
-        command::file(layout),
+        etcdctl_wrapper::wrapper_path(layout),
         hosts_file::PATH,
         include_str!("leader_timer.sh")
     );

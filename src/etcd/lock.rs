@@ -10,16 +10,16 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::api::{Api, ApiError, Created};
-use on_servers::Holder;
-pub use on_servers::Servers;
+use super::api::{ApiError, CreateKeyOutcome, MemberApi};
+use on_servers::LockHolder;
+pub use on_servers::VoterServers;
 
 /// How long the lock outlives its holder. A new leader gives every lease its whole time again
 /// (etcd's `server/lease/lessor.go`, `Promote`), so an election can't end it.
-pub const OUTLIVES: Duration = Duration::from_secs(30);
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
+pub const LOCK_TTL: Duration = Duration::from_secs(30);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
@@ -27,9 +27,9 @@ pub enum LockError {
     #[error(
         "{holder} holds the cluster lock, and did not finish in time. Wait for that run to finish. If that run has died, its lock expires {} later. Then \
          apply again",
-        humantime::format_duration(OUTLIVES)
+        humantime::format_duration(LOCK_TTL)
     )]
-    Held {
+    HeldByOther {
         /// The lock holder, as it describes itself.
         holder: String,
     },
@@ -41,29 +41,29 @@ pub enum LockError {
         "an alarm (NOSPACE or CORRUPT) keeps etcd from writing, so it can't store the cluster's lock. In that case the provider takes the lock on the \
          servers of the voting members instead, but it reached too few of those servers. Restore SSH access to those servers"
     )]
-    TooFew,
+    TooFewServersGranted,
     #[error("the cluster's lock could not be taken: no member answers. Check that the members are running")]
     NoMemberResponds,
 }
 
-/// The lock, held until it is released. Dropped without that it ends by itself after [`OUTLIVES`].
+/// The lock, held until it is released. Dropped without that it ends by itself after [`LOCK_TTL`].
 #[derive(Debug)]
 pub struct Lock {
-    held: Held,
+    mechanism: LockMechanism,
     lost: Arc<AtomicBool>,
-    keeping: JoinHandle<()>,
+    renewal_task: JoinHandle<()>,
 }
 
 #[derive(Debug)]
-enum Held {
+enum LockMechanism {
     /// By the lease of a key.
-    Key {
-        apis: Vec<Api>,
-        lease: i64,
+    LeasedKey {
+        apis: Vec<MemberApi>,
+        lease_id: i64,
     },
-    Servers {
-        servers: Servers,
-        holder: Holder,
+    FilesOnServers {
+        servers: VoterServers,
+        holder: LockHolder,
     },
 }
 
@@ -74,33 +74,39 @@ impl Lock {
     ///
     /// # Errors
     /// [`LockError`].
-    pub async fn take(
-        apis: &[Api],
-        servers: &Servers,
+    pub async fn acquire(
+        apis: &[MemberApi],
+        servers: &VoterServers,
         key: &str,
         holder: &str,
         deadline: Instant,
     ) -> Result<Self, LockError> {
         loop {
-            let by_key = match Self::lease(apis).await {
-                Ok(lock) => lock.by_key(apis, key, holder, deadline).await,
+            let by_key = match Self::with_new_lease(apis).await {
+                Ok(lock) => lock.acquire_key_until(apis, key, holder, deadline).await,
                 Err(error) => Err(error),
             };
             match by_key {
                 Err(LockError::Api(error)) if error.is_caused_by_alarm() => {}
                 taken => return taken,
             }
-            match Self::on_servers(apis, servers, key, holder).await {
+            match Self::acquire_on_servers(apis, servers, key, holder).await {
                 Err(last) if Instant::now() < deadline => tracing::info!(%last, "waiting for the cluster's lock"),
                 taken => return taken,
             }
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn by_key(self, apis: &[Api], key: &str, holder: &str, deadline: Instant) -> Result<Self, LockError> {
+    async fn acquire_key_until(
+        self,
+        apis: &[MemberApi],
+        key: &str,
+        holder: &str,
+        deadline: Instant,
+    ) -> Result<Self, LockError> {
         loop {
-            let last = match self.create(apis, key, holder).await {
+            let last = match self.try_create_key(apis, key, holder).await {
                 Ok(()) => return Ok(self),
                 Err(error) => error,
             };
@@ -110,64 +116,73 @@ impl Lock {
                 return Err(last);
             }
             tracing::debug!(%last, "waiting for the cluster's lock");
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn lease(apis: &[Api]) -> Result<Self, LockError> {
-        let lease = through(
+    async fn with_new_lease(apis: &[MemberApi]) -> Result<Self, LockError> {
+        let lease_id = try_each_member(
             apis,
-            |api| async move { api.lease_grant(OUTLIVES, REQUEST_TIMEOUT).await },
+            |api| async move { api.lease_grant(LOCK_TTL, REQUEST_TIMEOUT).await },
         )
         .await?;
         let lost = Arc::new(AtomicBool::new(false));
         Ok(Self {
-            keeping: tokio::spawn(keep(apis.to_vec(), lease, Arc::clone(&lost))),
-            held: Held::Key {
+            renewal_task: tokio::spawn(keep_lease_alive(apis.to_vec(), lease_id, Arc::clone(&lost))),
+            mechanism: LockMechanism::LeasedKey {
                 apis: apis.to_vec(),
-                lease,
+                lease_id,
             },
             lost,
         })
     }
 
-    async fn create(&self, apis: &[Api], key: &str, holder: &str) -> Result<(), LockError> {
-        let Held::Key { lease, .. } = self.held else {
+    async fn try_create_key(&self, apis: &[MemberApi], key: &str, holder: &str) -> Result<(), LockError> {
+        let LockMechanism::LeasedKey { lease_id, .. } = self.mechanism else {
             return Ok(());
         };
-        let created = through(apis, |api| async move {
-            api.create(key, holder, lease, REQUEST_TIMEOUT).await
+        let created = try_each_member(apis, |api| async move {
+            api.create_leased_key(key, holder, lease_id, REQUEST_TIMEOUT).await
         });
         match created.await? {
-            Created::Now => Ok(()),
+            CreateKeyOutcome::Created => Ok(()),
             // An answer got lost, and the key had been created.
-            Created::Exists { lease: own, .. } if own == lease => Ok(()),
-            Created::Exists { value, .. } => Err(LockError::Held { holder: value }),
+            CreateKeyOutcome::AlreadyExists { lease_id: own, .. } if own == lease_id => Ok(()),
+            CreateKeyOutcome::AlreadyExists { value, .. } => Err(LockError::HeldByOther { holder: value }),
         }
     }
 
-    async fn on_servers(apis: &[Api], servers: &Servers, key: &str, who: &str) -> Result<Self, LockError> {
+    async fn acquire_on_servers(
+        apis: &[MemberApi],
+        servers: &VoterServers,
+        key: &str,
+        who: &str,
+    ) -> Result<Self, LockError> {
         // One that was taken before the alarm holds.
-        if let Some(value) = through(apis, |api| async move { api.get(key, REQUEST_TIMEOUT).await }).await? {
+        if let Some(value) = try_each_member(apis, |api| async move { api.get(key, REQUEST_TIMEOUT).await }).await? {
             let holder = String::from_utf8_lossy(&value).into_owned();
-            return Err(LockError::Held { holder });
+            return Err(LockError::HeldByOther { holder });
         }
-        let holder = Holder::new(who).map_err(|_| LockError::TooFew)?;
-        if let Err(held_by) = servers.hold(&holder).await {
-            servers.give_back(&holder).await;
-            return Err(held_by.map_or(LockError::TooFew, |holder| LockError::Held { holder }));
+        let holder = LockHolder::new(who).map_err(|_| LockError::TooFewServersGranted)?;
+        if let Err(held_by) = servers.acquire_or_renew(&holder).await {
+            servers.release(&holder).await;
+            return Err(
+                held_by.map_or(LockError::TooFewServersGranted, |holder| LockError::HeldByOther {
+                    holder,
+                }),
+            );
         }
         tracing::debug!("an alarm is raised: the cluster's lock is held on its servers");
         let lost = Arc::new(AtomicBool::new(false));
-        let watched = Watched {
+        let watched = ServerLockRenewer {
             apis: apis.to_vec(),
             key: key.to_owned(),
             servers: servers.clone(),
             holder: holder.clone(),
         };
         Ok(Self {
-            keeping: tokio::spawn(watched.keep(Arc::clone(&lost))),
-            held: Held::Servers {
+            renewal_task: tokio::spawn(watched.renew_until_lost(Arc::clone(&lost))),
+            mechanism: LockMechanism::FilesOnServers {
                 servers: servers.clone(),
                 holder,
             },
@@ -176,8 +191,8 @@ impl Lock {
     }
 
     /// Whether an alarm had it taken on the servers.
-    pub fn is_under_alarm(&self) -> bool {
-        matches!(self.held, Held::Servers { .. })
+    pub fn is_held_on_servers(&self) -> bool {
+        matches!(self.mechanism, LockMechanism::FilesOnServers { .. })
     }
 
     /// Whether it has ended, or could not be kept alive for so long that it may have.
@@ -186,42 +201,42 @@ impl Lock {
     }
 
     pub async fn release(self) {
-        self.keeping.abort();
-        match &self.held {
-            Held::Key { apis, lease } => {
-                let revoke = through(
+        self.renewal_task.abort();
+        match &self.mechanism {
+            LockMechanism::LeasedKey { apis, lease_id } => {
+                let revoke = try_each_member(
                     apis,
-                    |api| async move { api.lease_revoke(*lease, REQUEST_TIMEOUT).await },
+                    |api| async move { api.lease_revoke(*lease_id, REQUEST_TIMEOUT).await },
                 );
                 if let Err(error) = revoke.await {
                     tracing::debug!(%error, "the cluster's lock was not released. It expires by itself");
                 }
             }
-            Held::Servers { servers, holder } => servers.give_back(holder).await,
+            LockMechanism::FilesOnServers { servers, holder } => servers.release(holder).await,
         }
     }
 }
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        self.keeping.abort();
+        self.renewal_task.abort();
     }
 }
 
 /// Keeps the lease alive, through whichever member answers.
-async fn keep(apis: Vec<Api>, lease: i64, lost: Arc<AtomicBool>) {
+async fn keep_lease_alive(apis: Vec<MemberApi>, lease: i64, lost: Arc<AtomicBool>) {
     let mut alive = Instant::now();
     loop {
-        sleep(KEEP_ALIVE).await;
+        sleep(KEEP_ALIVE_INTERVAL).await;
         let asked = Instant::now();
-        match through(&apis, |api| async move {
+        match try_each_member(&apis, |api| async move {
             api.lease_keep_alive(lease, REQUEST_TIMEOUT).await
         })
         .await
         {
             Ok(true) => alive = asked,
             Ok(false) => break,
-            Err(_) if alive.elapsed() + KEEP_ALIVE * 2 > OUTLIVES => break,
+            Err(_) if alive.elapsed() + KEEP_ALIVE_INTERVAL * 2 > LOCK_TTL => break,
             Err(_) => {}
         }
     }
@@ -229,27 +244,27 @@ async fn keep(apis: Vec<Api>, lease: i64, lost: Arc<AtomicBool>) {
 }
 
 /// A lock on the servers, and the key that takes its place.
-struct Watched {
-    apis: Vec<Api>,
+struct ServerLockRenewer {
+    apis: Vec<MemberApi>,
     key: String,
-    servers: Servers,
-    holder: Holder,
+    servers: VoterServers,
+    holder: LockHolder,
 }
 
-impl Watched {
+impl ServerLockRenewer {
     /// Renews the lock. Once etcd accepts writes again, another run may hold the key. Then this lock is lost.
-    async fn keep(self, lost: Arc<AtomicBool>) {
+    async fn renew_until_lost(self, lost: Arc<AtomicBool>) {
         let key = self.key.as_str();
         let mut alive = Instant::now();
         loop {
-            sleep(KEEP_ALIVE).await;
+            sleep(KEEP_ALIVE_INTERVAL).await;
             let asked = Instant::now();
-            if self.servers.hold(&self.holder).await.is_ok() {
+            if self.servers.acquire_or_renew(&self.holder).await.is_ok() {
                 alive = asked;
-            } else if alive.elapsed() + KEEP_ALIVE * 2 > OUTLIVES {
+            } else if alive.elapsed() + KEEP_ALIVE_INTERVAL * 2 > LOCK_TTL {
                 break;
             }
-            let there = through(&self.apis, |api| async move { api.get(key, REQUEST_TIMEOUT).await });
+            let there = try_each_member(&self.apis, |api| async move { api.get(key, REQUEST_TIMEOUT).await });
             if there.await.is_ok_and(|found| found.is_some()) {
                 break;
             }
@@ -259,7 +274,7 @@ impl Watched {
 }
 
 /// The first answer, asking one member after the other.
-async fn through<'a, T, F>(apis: &'a [Api], ask: impl Fn(&'a Api) -> F) -> Result<T, LockError>
+async fn try_each_member<'a, T, F>(apis: &'a [MemberApi], ask: impl Fn(&'a MemberApi) -> F) -> Result<T, LockError>
 where
     F: Future<Output = Result<T, ApiError>>,
 {

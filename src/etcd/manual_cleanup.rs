@@ -3,12 +3,12 @@
 //! It names everything that a server can have, since a state may not know what this one has. A test compares it with the provider's own removal.
 
 use super::layout::Layout;
-use super::{reconnect, restoring, textfile};
+use super::{reconnect, restore, textfile_metrics};
 use crate::host::hosts_file::{self, watcher};
 use crate::host::manual_commands;
 
 /// The services and timers, with `@` for `@<cluster>`. A timer ends before its service.
-const UNITS: [&str; 10] = [
+const UNIT_PATTERNS: [&str; 10] = [
     "etcd-hosts@.path",
     "etcd-hosts@.service",
     "etcd-leader@.timer",
@@ -21,7 +21,7 @@ const UNITS: [&str; 10] = [
     "etcd-snapshot-copy@.service",
 ];
 /// The services of links. They end last, since the user may be logged in through one.
-const LINK_UNITS: [&str; 2] = ["etcd-link*@.service", "etcd-reach-*@.service"];
+const LINK_UNIT_PATTERNS: [&str; 2] = ["etcd-link*@.service", "etcd-reach-*@.service"];
 
 fn unit_names_for_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
     patterns
@@ -31,22 +31,22 @@ fn unit_names_for_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
 }
 
 /// The part of a command that takes away the links of this name, their keys, and their user if no other links need it.
-pub fn links(name: &str) -> String {
+pub fn link_removal_command(name: &str) -> String {
     format!(
         "rm -rf --one-file-system /etc/etcd-links/{name}; {}; rmdir /etc/etcd-links 2>/dev/null && userdel etcd-link",
-        manual_commands::remove(&unit_names_for_cluster(&LINK_UNITS, name))
+        manual_commands::remove(&unit_names_for_cluster(&LINK_UNIT_PATTERNS, name))
     )
 }
 
 /// The command, on one line. A later apply that has the server in the cluster again finds nothing in the way.
-pub fn command(layout: &Layout) -> String {
+pub fn cleanup_command(layout: &Layout) -> String {
     let cluster = layout.cluster();
     let files = [
         layout.etc_dir().to_string(),
         layout.unit_file().to_string(),
         format!("/usr/bin/etcdctl-{cluster} /usr/local/bin/etcdctl-{cluster} /opt/bin/etcdctl-{cluster}"),
-        restoring::snapshot_folder(cluster),
-        textfile::files(cluster),
+        restore::snapshot_upload_dir(cluster),
+        textfile_metrics::all_files_glob(cluster),
         format!("/etc/sysctl.d/60-etcd-{cluster}.conf"),
     ];
     // The member there may have another data directory than the state knows. The data stays within it, since it may be a disk of its own.
@@ -59,12 +59,12 @@ pub fn command(layout: &Layout) -> String {
         "{}; {}; {data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {}; \
          ({}; {}) 2>/dev/null || true",
         manual_commands::disable_on_any_init_system(&[layout.unit_name(), watcher::path_unit_name(cluster)]),
-        manual_commands::remove(&unit_names_for_cluster(&UNITS, cluster.as_str())),
+        manual_commands::remove(&unit_names_for_cluster(&UNIT_PATTERNS, cluster.as_str())),
         files.join(" "),
-        layout.user(),
-        reconnect::remove_by_hand(cluster.as_str()),
+        layout.user_name(),
+        reconnect::manual_removal_command(cluster.as_str()),
         hosts_file::manual_removal_command(cluster),
-        links(cluster.as_str()),
+        link_removal_command(cluster.as_str()),
         manual_commands::DAEMON_RELOAD,
         manual_commands::reset_failed(&layout.unit_name()),
     )
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn the_guide_has_the_same_command() {
         let guide = include_str!("../../docs/guides/disaster-recovery.md");
-        let command = command(&Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap());
+        let command = cleanup_command(&Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap());
         assert!(
             guide.replace("\\\n  ", "").replace('\n', "; ").contains(&command),
             "{command}"
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_names_what_the_providers_own_removal_does() {
+    fn the_command_removes_what_the_providers_cleanup_removes() {
         let removal = [
             include_str!("../fleet/scripts/remove_member.sh"),
             include_str!("../fleet/scripts/scheduled_snapshots.sh"),
@@ -96,7 +96,7 @@ mod tests {
             include_str!("../host/hosts_file/look_up/forget.sh"),
         ];
         let removal = removal.concat().replace("$links_of", "main").replace("$1", "main");
-        let command = command(&Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap());
+        let command = cleanup_command(&Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap());
         let words = removal.split(|character: char| character.is_whitespace() || "\";=()".contains(character));
         // Locks in /run, data and snapshots stay. All in the cluster's folder goes with that.
         let stays = [

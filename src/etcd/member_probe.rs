@@ -11,13 +11,13 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::verifier::{IsFor, Names, Verifier};
+use super::verifier::{CustomNameVerifier, NameCheck, VerifyForName};
 use crate::host::Host;
 
 /// The stable name, one of `names`, that the member at this address has a certificate for, dialled from a server. `None` if nothing
 /// answers, or if the certificate is for another name. The address has to be known to answer: a silent one would hold up the connection to
 /// the server.
-pub async fn member_at(
+pub async fn identify_member_at(
     from: &Host,
     place: SocketAddr,
     authority_pem: &str,
@@ -28,11 +28,11 @@ pub async fn member_at(
     let parsed = names
         .iter()
         .filter_map(|name| Some((name.clone(), ServerName::try_from(name.clone()).ok()?)));
-    let naming = Naming {
-        names: parsed.collect(),
+    let naming = NameRecorder {
+        candidate_names: parsed.collect(),
         matched_name: Arc::clone(&found),
     };
-    let verifier = verifier(authority_pem, naming)?;
+    let verifier = name_recording_verifier(authority_pem, naming)?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let configuration = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -52,27 +52,34 @@ pub async fn member_at(
 }
 
 /// Notes for which of several names a certificate is, and takes none.
-struct Naming {
-    names: Vec<(String, ServerName<'static>)>,
+struct NameRecorder {
+    candidate_names: Vec<(String, ServerName<'static>)>,
     matched_name: Arc<Mutex<Option<String>>>,
 }
 
-impl Names for Naming {
-    fn decide(&self, _: &ServerName<'_>, is_for: &IsFor<'_>) -> Result<ServerCertVerified, rustls::Error> {
-        let found = self.names.iter().find(|(_, name)| is_for(name).is_ok());
+impl NameCheck for NameRecorder {
+    fn accept_or_reject(
+        &self,
+        _: &ServerName<'_>,
+        is_for: &VerifyForName<'_>,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let found = self.candidate_names.iter().find(|(_, name)| is_for(name).is_ok());
         *self.matched_name.lock().unwrap_or_else(PoisonError::into_inner) = found.map(|(name, _)| name.clone());
         // Nothing is ever sent there.
         Err(rustls::Error::General("seen".to_owned()))
     }
 }
 
-fn verifier(authority_pem: &str, names: Naming) -> Option<Verifier<Naming>> {
+fn name_recording_verifier(authority_pem: &str, name_check: NameRecorder) -> Option<CustomNameVerifier<NameRecorder>> {
     let mut roots = rustls::RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(crate::input::normalize_whitespace(authority_pem).as_bytes()) {
         roots.add(certificate.ok()?).ok()?;
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
-    let usual = usual.build().ok()?;
-    Some(Verifier { usual, names })
+    let webpki_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
+    let webpki_verifier = webpki_verifier.build().ok()?;
+    Some(CustomNameVerifier {
+        webpki_verifier,
+        name_check,
+    })
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most peers that are read of. A cluster has a dozen members at most, and those that left are in the metrics until a restart.
-const MOST_PEERS: usize = 1000;
+const MAX_PEERS: usize = 1000;
 
 /// The metrics of one member that tell whether its cluster is connected.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -16,9 +16,9 @@ pub struct Metrics {
     /// missing; one that was lost is `false`.
     pub active_peers: BTreeMap<(String, String), bool>,
     /// `etcd_network_disconnected_peers_total`: how often the stream to a peer was lost, by (local, remote).
-    pub disconnected_peers: BTreeMap<(String, String), u64>,
+    pub disconnects_by_peer: BTreeMap<(String, String), u64>,
     /// `etcd_network_peer_round_trip_time_seconds`: by remote member ID. Probed each 5 s, so there is none just after a connection.
-    pub round_trips: BTreeMap<String, Durations>,
+    pub round_trips: BTreeMap<String, DurationTotals>,
     /// `etcd_server_has_leader`.
     pub has_leader: bool,
     /// `etcd_server_is_leader`.
@@ -28,41 +28,41 @@ pub struct Metrics {
     /// `etcd_server_leader_changes_seen_total`.
     pub leader_changes: Option<u64>,
     /// `etcd_server_proposals_applied_total`: the index up to which its log is applied, 0 before the first since it started.
-    pub applied: u64,
+    pub applied_index: u64,
     /// `etcd_disk_wal_fsync_duration_seconds`: synchronous writes of the log since it started.
-    pub wal_fsyncs: Durations,
+    pub wal_fsyncs: DurationTotals,
     /// How many of them took 64 ms at most.
-    pub wal_fsyncs_quick: Option<u64>,
+    pub wal_fsyncs_within_64ms: Option<u64>,
     /// `etcd_mvcc_db_total_size_in_bytes`.
     pub db_size: Option<u64>,
     /// `etcd_server_quota_backend_bytes`.
-    pub quota: Option<u64>,
+    pub quota_bytes: Option<u64>,
     /// `server_version` of `etcd_server_version`.
     pub version: Option<String>,
 }
 
 /// How long something took each time, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Durations {
+pub struct DurationTotals {
     /// All of them together.
-    pub sum: Option<f64>,
+    pub sum_seconds: Option<f64>,
     pub count: Option<u64>,
 }
 
-impl Durations {
+impl DurationTotals {
     /// The mean in seconds; `None` before the first.
-    pub fn mean(&self) -> Option<f64> {
+    pub fn mean_seconds(&self) -> Option<f64> {
         let count = self.count.filter(|count| *count > 0)?;
         #[allow(clippy::cast_precision_loss, reason = "such a count is far below 2^52")]
-        Some(self.sum? / count as f64)
+        Some(self.sum_seconds? / count as f64)
     }
 
     /// Those that came after `before`.
     pub fn since(self, before: Self) -> Self {
-        let sums = self.sum.zip(before.sum);
+        let sums = self.sum_seconds.zip(before.sum_seconds);
         let counts = self.count.zip(before.count);
         Self {
-            sum: sums.map(|(now, before)| (now - before).max(0.0)),
+            sum_seconds: sums.map(|(now, before)| (now - before).max(0.0)),
             count: counts.map(|(now, before)| now.saturating_sub(before)),
         }
     }
@@ -71,15 +71,16 @@ impl Durations {
 impl Metrics {
     /// Its synchronous writes, since an earlier look or since it started: how many, the mean in milliseconds, and how many of them took more than 64 ms.
     /// `None` if there were none.
-    pub fn fsyncs(&self, since: Option<&Self>) -> Option<(u64, f64, u64)> {
+    pub fn fsync_stats(&self, since: Option<&Self>) -> Option<(u64, f64, u64)> {
         let (all, quick) = match since {
-            None => (self.wal_fsyncs, self.wal_fsyncs_quick?),
+            None => (self.wal_fsyncs, self.wal_fsyncs_within_64ms?),
             Some(before) => (
                 self.wal_fsyncs.since(before.wal_fsyncs),
-                self.wal_fsyncs_quick?.saturating_sub(before.wal_fsyncs_quick?),
+                self.wal_fsyncs_within_64ms?
+                    .saturating_sub(before.wal_fsyncs_within_64ms?),
             ),
         };
-        let (count, mean) = (all.count?, all.mean()?);
+        let (count, mean) = (all.count?, all.mean_seconds()?);
         Some((count, mean * 1000.0, count.saturating_sub(quick)))
     }
 
@@ -87,13 +88,13 @@ impl Metrics {
     pub fn parse(text: &str) -> Self {
         let mut metrics = Self::default();
         for sample in text.lines().filter_map(Sample::parse) {
-            metrics.take(&sample);
+            metrics.record_sample(&sample);
         }
         metrics
     }
 
     /// The IDs of the peers to which a stream is active.
-    pub fn connected_to(&self) -> impl Iterator<Item = &str> {
+    pub fn active_peer_hex_ids(&self) -> impl Iterator<Item = &str> {
         self.active_peers
             .iter()
             .filter(|(_, active)| **active)
@@ -101,22 +102,22 @@ impl Metrics {
     }
 
     /// The IDs of the peers that it was connected to, and is no more.
-    pub fn lost_ids(&self) -> BTreeSet<u64> {
+    pub fn disconnected_peer_ids(&self) -> BTreeSet<u64> {
         let lost = self.active_peers.iter().filter(|(_, active)| !**active);
         lost.filter_map(|((_, remote), _)| u64::from_str_radix(remote, 16).ok())
             .collect()
     }
 
     /// The IDs of the peers to which a stream is active, as numbers.
-    pub fn active_ids(&self) -> BTreeSet<u64> {
-        self.connected_to()
+    pub fn active_peer_ids(&self) -> BTreeSet<u64> {
+        self.active_peer_hex_ids()
             .filter_map(|remote| u64::from_str_radix(remote, 16).ok())
             .collect()
     }
 
-    fn take(&mut self, sample: &Sample<'_>) {
-        fn entry<K: Ord, V: Default>(all: &mut BTreeMap<K, V>, key: K) -> Option<&mut V> {
-            (all.len() < MOST_PEERS || all.contains_key(&key)).then(|| all.entry(key).or_default())
+    fn record_sample(&mut self, sample: &Sample<'_>) {
+        fn entry_within_peer_limit<K: Ord, V: Default>(all: &mut BTreeMap<K, V>, key: K) -> Option<&mut V> {
+            (all.len() < MAX_PEERS || all.contains_key(&key)).then(|| all.entry(key).or_default())
         }
         let pair = || {
             (
@@ -126,37 +127,41 @@ impl Metrics {
         };
         match sample.name {
             "etcd_network_active_peers" => {
-                if let Some(active) = entry(&mut self.active_peers, pair()) {
+                if let Some(active) = entry_within_peer_limit(&mut self.active_peers, pair()) {
                     *active = sample.value > 0.0;
                 }
             }
             "etcd_network_disconnected_peers_total" => {
-                if let Some(lost) = entry(&mut self.disconnected_peers, pair()) {
-                    *lost = sample.count();
+                if let Some(lost) = entry_within_peer_limit(&mut self.disconnects_by_peer, pair()) {
+                    *lost = sample.value_as_count();
                 }
             }
             "etcd_network_peer_round_trip_time_seconds_sum" => {
-                if let Some(all) = entry(&mut self.round_trips, sample.label("To").unwrap_or_default()) {
-                    all.sum = Some(sample.value);
+                if let Some(all) =
+                    entry_within_peer_limit(&mut self.round_trips, sample.label("To").unwrap_or_default())
+                {
+                    all.sum_seconds = Some(sample.value);
                 }
             }
             "etcd_network_peer_round_trip_time_seconds_count" => {
-                if let Some(all) = entry(&mut self.round_trips, sample.label("To").unwrap_or_default()) {
-                    all.count = Some(sample.count());
+                if let Some(all) =
+                    entry_within_peer_limit(&mut self.round_trips, sample.label("To").unwrap_or_default())
+                {
+                    all.count = Some(sample.value_as_count());
                 }
             }
             "etcd_server_has_leader" => self.has_leader = sample.value > 0.0,
             "etcd_server_is_leader" => self.is_leader = sample.value > 0.0,
             "etcd_server_is_learner" => self.is_learner = sample.value > 0.0,
-            "etcd_server_leader_changes_seen_total" => self.leader_changes = Some(sample.count()),
-            "etcd_server_proposals_applied_total" => self.applied = sample.count(),
-            "etcd_disk_wal_fsync_duration_seconds_sum" => self.wal_fsyncs.sum = Some(sample.value),
+            "etcd_server_leader_changes_seen_total" => self.leader_changes = Some(sample.value_as_count()),
+            "etcd_server_proposals_applied_total" => self.applied_index = sample.value_as_count(),
+            "etcd_disk_wal_fsync_duration_seconds_sum" => self.wal_fsyncs.sum_seconds = Some(sample.value),
             "etcd_disk_wal_fsync_duration_seconds_bucket" if sample.label("le").as_deref() == Some("0.064") => {
-                self.wal_fsyncs_quick = Some(sample.count());
+                self.wal_fsyncs_within_64ms = Some(sample.value_as_count());
             }
-            "etcd_disk_wal_fsync_duration_seconds_count" => self.wal_fsyncs.count = Some(sample.count()),
-            "etcd_mvcc_db_total_size_in_bytes" => self.db_size = Some(sample.count()),
-            "etcd_server_quota_backend_bytes" => self.quota = Some(sample.count()),
+            "etcd_disk_wal_fsync_duration_seconds_count" => self.wal_fsyncs.count = Some(sample.value_as_count()),
+            "etcd_mvcc_db_total_size_in_bytes" => self.db_size = Some(sample.value_as_count()),
+            "etcd_server_quota_backend_bytes" => self.quota_bytes = Some(sample.value_as_count()),
             "etcd_server_version" => self.version = sample.label("server_version"),
             _ => {}
         }
@@ -164,21 +169,21 @@ impl Metrics {
 }
 
 /// To whom each of several members has an active stream.
-pub fn active_peers(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
+pub fn active_peers_by_member(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
     all.iter()
-        .map(|(name, metrics)| (name.clone(), metrics.active_ids()))
+        .map(|(name, metrics)| (name.clone(), metrics.active_peer_ids()))
         .collect()
 }
 
 /// The IDs of the peers that each member has lost.
-pub fn lost_peers(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
+pub fn disconnected_peers_by_member(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
     all.iter()
-        .map(|(name, metrics)| (name.clone(), metrics.lost_ids()))
+        .map(|(name, metrics)| (name.clone(), metrics.disconnected_peer_ids()))
         .collect()
 }
 
 /// 2^63: no real counter reaches it, and our integers for Terraform can't hold it.
-const LARGEST: f64 = 9_223_372_036_854_775_808.0;
+const SAMPLE_VALUE_LIMIT: f64 = 9_223_372_036_854_775_808.0;
 
 /// One line of the text format: `name{label="value",…} number`. The number is one that a counter, a size or a time can have.
 struct Sample<'a> {
@@ -211,7 +216,7 @@ impl<'a> Sample<'a> {
                 .next()?
                 .parse()
                 .ok()
-                .filter(|value| (0.0..LARGEST).contains(value))?,
+                .filter(|value| (0.0..SAMPLE_VALUE_LIMIT).contains(value))?,
         })
     }
 
@@ -240,7 +245,7 @@ impl<'a> Sample<'a> {
     }
 
     /// A counter's value; Prometheus writes large ones as `1.5e+06`.
-    fn count(&self) -> u64 {
+    fn value_as_count(&self) -> u64 {
         #[allow(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
@@ -257,7 +262,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const TEXT: &str = r#"# HELP etcd_network_active_peers The current number of active peer connections.
+    const SAMPLE_METRICS: &str = r#"# HELP etcd_network_active_peers The current number of active peer connections.
 # TYPE etcd_network_active_peers gauge
 etcd_network_active_peers{Local="8e9e05c52164694d",Remote="91bc3c398fb3c146"} 1
 etcd_network_active_peers{Local="8e9e05c52164694d",Remote="fd422379fda50e48"} 0
@@ -279,31 +284,36 @@ etcd_server_version{server_version="3.5.30"} 1
 "#;
 
     #[test]
-    fn a_members_metrics() {
-        let metrics = Metrics::parse(TEXT);
-        assert_eq!(metrics.connected_to().collect::<Vec<_>>(), ["91bc3c398fb3c146"]);
-        assert_eq!(metrics.lost_ids(), BTreeSet::from([0xfd42_2379_fda5_0e48]));
-        assert_eq!(metrics.disconnected_peers.values().copied().collect::<Vec<_>>(), [3]);
-        assert_eq!(metrics.round_trips["91bc3c398fb3c146"].mean(), Some(0.05));
-        let durations = |sum, count| Durations {
-            sum: Some(sum),
+    fn metrics_of_a_member_are_parsed() {
+        let metrics = Metrics::parse(SAMPLE_METRICS);
+        assert_eq!(metrics.active_peer_hex_ids().collect::<Vec<_>>(), ["91bc3c398fb3c146"]);
+        assert_eq!(metrics.disconnected_peer_ids(), BTreeSet::from([0xfd42_2379_fda5_0e48]));
+        assert_eq!(metrics.disconnects_by_peer.values().copied().collect::<Vec<_>>(), [3]);
+        assert_eq!(metrics.round_trips["91bc3c398fb3c146"].mean_seconds(), Some(0.05));
+        let durations = |sum, count| DurationTotals {
+            sum_seconds: Some(sum),
             count: Some(count),
         };
         assert_eq!(
-            (metrics.wal_fsyncs.mean(), metrics.wal_fsyncs_quick),
+            (metrics.wal_fsyncs.mean_seconds(), metrics.wal_fsyncs_within_64ms),
             (Some(0.025), Some(9))
         );
-        assert_eq!(durations(1.25, 12).since(metrics.wal_fsyncs).mean(), Some(0.5));
+        assert_eq!(durations(1.25, 12).since(metrics.wal_fsyncs).mean_seconds(), Some(0.5));
         assert_eq!(
-            durations(0.0, 0).since(metrics.wal_fsyncs).mean(),
+            durations(0.0, 0).since(metrics.wal_fsyncs).mean_seconds(),
             None,
             "it was restarted in between"
         );
-        assert_eq!(metrics.fsyncs(None), Some((10, 25.0, 1)));
-        assert_eq!(metrics.fsyncs(Some(&metrics)), None);
+        assert_eq!(metrics.fsync_stats(None), Some((10, 25.0, 1)));
+        assert_eq!(metrics.fsync_stats(Some(&metrics)), None);
         assert!(metrics.has_leader && !metrics.is_leader && !metrics.is_learner);
         assert_eq!(
-            (metrics.leader_changes, metrics.applied, metrics.db_size, metrics.quota),
+            (
+                metrics.leader_changes,
+                metrics.applied_index,
+                metrics.db_size,
+                metrics.quota_bytes
+            ),
             (Some(2), 1_234_567, Some(15_994_880), Some(2_147_483_648))
         );
         assert_eq!(metrics.version.as_deref(), Some("3.5.30"));
@@ -316,36 +326,36 @@ etcd_server_version{server_version="3.5.30"} 1
             (sample.label("a"), sample.label("b"), sample.label("c")),
             (Some(r#"x"},y=""#.to_owned()), Some("two".to_owned()), None)
         );
-        assert_eq!(sample.count(), 7);
+        assert_eq!(sample.value_as_count(), 7);
     }
 
     #[test]
     fn a_number_that_makes_no_sense_is_unknown() {
         for nonsense in ["NaN", "+Inf", "-Inf", "-1", "1e300", "9.3e18", "much"] {
-            let mut lines: Vec<String> = TEXT.lines().map(str::to_owned).collect();
+            let mut lines: Vec<String> = SAMPLE_METRICS.lines().map(str::to_owned).collect();
             for line in lines.iter_mut().filter(|line| !line.starts_with('#')) {
                 let at = line.rfind(' ').expect("a number");
                 line.replace_range(at + 1.., nonsense);
             }
             let metrics = Metrics::parse(&lines.join("\n"));
             assert_eq!(metrics, Metrics::default(), "{nonsense}");
-            assert_eq!(metrics.fsyncs(None), None);
+            assert_eq!(metrics.fsync_stats(None), None);
         }
-        let half = Metrics::parse(&TEXT.replace("duration_seconds_sum 0.25", "duration_seconds_sum NaN"));
-        assert_eq!((half.wal_fsyncs.mean(), half.fsyncs(None)), (None, None));
-        assert_eq!(half.quota, Some(2_147_483_648), "the others are as they were");
+        let half = Metrics::parse(&SAMPLE_METRICS.replace("duration_seconds_sum 0.25", "duration_seconds_sum NaN"));
+        assert_eq!((half.wal_fsyncs.mean_seconds(), half.fsync_stats(None)), (None, None));
+        assert_eq!(half.quota_bytes, Some(2_147_483_648), "the others are as they were");
     }
 
     #[test]
-    fn peers_without_end_are_not_kept() {
+    fn the_number_of_peers_is_limited() {
         let line = |at: usize| format!("etcd_network_active_peers{{Local=\"a\",Remote=\"{at:x}\"}} 1\n");
         let metrics = Metrics::parse(&(0..10_000).map(line).collect::<String>());
-        assert_eq!(metrics.active_peers.len(), MOST_PEERS);
+        assert_eq!(metrics.active_peers.len(), MAX_PEERS);
     }
 
     proptest! {
         #[test]
-        fn nothing_panics(text in "[ -~\n]{0,200}") {
+        fn parsing_any_text_does_not_panic(text in "[ -~\n]{0,200}") {
             Metrics::parse(&text);
         }
 
@@ -354,7 +364,7 @@ etcd_server_version{server_version="3.5.30"} 1
             let text = format!("etcd_disk_wal_fsync_duration_seconds_sum {value}\netcd_disk_wal_fsync_duration_seconds_count {other}\n\
                 etcd_network_peer_round_trip_time_seconds_sum{{To=\"a\"}} {value}\netcd_network_peer_round_trip_time_seconds_count{{To=\"a\"}} {other}\n");
             let metrics = Metrics::parse(&text);
-            let means = metrics.round_trips.values().chain([&metrics.wal_fsyncs]).filter_map(Durations::mean);
+            let means = metrics.round_trips.values().chain([&metrics.wal_fsyncs]).filter_map(DurationTotals::mean_seconds);
             prop_assert!(means.into_iter().all(|mean| mean.is_finite() && mean >= 0.0));
         }
     }

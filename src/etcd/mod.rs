@@ -1,24 +1,24 @@
 //! The parts of etcd: its configuration, service unit, certificates, releases and snapshots, and its API.
 
 pub mod api;
+pub mod binary;
 pub mod certificates;
-pub mod command;
 pub mod config;
-pub mod foreign;
-pub mod installation;
+pub mod etcdctl_wrapper;
+pub mod foreign_member;
 pub mod layout;
 pub mod leader_timer;
 pub mod lock;
 pub mod manual_cleanup;
 pub mod member_probe;
 pub mod metrics;
-pub mod program;
+pub mod other_installation;
 pub mod reconnect;
 pub mod release;
-pub mod restoring;
-pub mod scheduled;
+pub mod restore;
+pub mod scheduled_snapshots;
 pub mod snapshot;
-pub mod textfile;
+pub mod textfile_metrics;
 pub mod unit;
 mod verifier;
 pub mod version;

@@ -9,25 +9,25 @@ use std::net::SocketAddr;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
-use super::unit::REFUSED_STATUS;
+use super::unit::REFUSED_EXIT_STATUS;
 use crate::host::sandbox::Sandbox;
 use crate::host::shell::quote;
 use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, RestartPolicy, StartedWhen, Unit, unit_path};
 use crate::host::{FileSpec, Fragment, Output, PRIVILEGE_FUNCTIONS, Script, ServiceState};
 
 /// The shell variable `silence`: the definition of a silent connection, for awk.
-pub const IS_SILENT: Fragment = Fragment::functions(include_str!("reconnect/silence.sh"), &[]);
+pub const IS_SILENT_AWK_FUNCTIONS: Fragment = Fragment::functions(include_str!("reconnect/silence.sh"), &[]);
 /// The shell function `has_ss`.
-pub const HAS_SS: Fragment = Fragment::functions(include_str!("reconnect/has_ss.sh"), &[]);
+pub const HAS_SS_FUNCTION: Fragment = Fragment::functions(include_str!("reconnect/has_ss.sh"), &[]);
 /// The shell function `remove_reconnect NAME`.
-pub const REMOVE: Fragment = Fragment::functions(include_str!("reconnect/remove.sh"), &[]);
-const INSTALL: Fragment = Fragment::functions(include_str!("reconnect/install.sh"), &[PRIVILEGE_FUNCTIONS]);
-const OBSERVE: Fragment = Fragment::commands(include_str!("reconnect/observe.sh"), &[HAS_SS]);
+pub const REMOVE_FUNCTION: Fragment = Fragment::functions(include_str!("reconnect/remove.sh"), &[]);
+const INSTALL_FUNCTIONS: Fragment = Fragment::functions(include_str!("reconnect/install.sh"), &[PRIVILEGE_FUNCTIONS]);
+const OBSERVE_SCRIPT: Fragment = Fragment::commands(include_str!("reconnect/observe.sh"), &[HAS_SS_FUNCTION]);
 
 /// No cluster's name has an underscore, so this is no member's user.
-const USER: &str = "etcd_reconnect";
-/// The members' own directories are closed to [`USER`].
-const DIRECTORY: &str = "/etc/etcd-reconnect";
+const SERVICE_USER: &str = "etcd_reconnect";
+/// The members' own directories are closed to [`SERVICE_USER`].
+const SCRIPT_DIR: &str = "/etc/etcd-reconnect";
 
 /// The unit of the service. `name` is that of the cluster, with `k3s_` in front for k3s.
 pub fn unit_name(name: &str) -> String {
@@ -35,60 +35,60 @@ pub fn unit_name(name: &str) -> String {
 }
 
 fn script_file(name: &str) -> String {
-    format!("{DIRECTORY}/{name}")
+    format!("{SCRIPT_DIR}/{name}")
 }
 
 /// The part of a command for users that removes the script, and the user if no other cluster needs it. The unit has to be removed first.
-pub fn remove_by_hand(name: &str) -> String {
+pub fn manual_removal_command(name: &str) -> String {
     format!(
-        "rm -f {}; rmdir {DIRECTORY} 2>/dev/null && userdel {USER}",
+        "rm -f {}; rmdir {SCRIPT_DIR} 2>/dev/null && userdel {SERVICE_USER}",
         script_file(name)
     )
 }
 
 /// The connections that one service watches.
-pub struct Watched {
+pub struct WatchedConnections {
     /// A filter of `ss`.
-    filter: String,
-    owner: Option<String>,
-    limit_ms: u32,
+    ss_filter: String,
+    owning_user: Option<String>,
+    idle_timeout_ms: u32,
 }
 
-impl Watched {
+impl WatchedConnections {
     /// The connections of `owner` to these ports. A peer's NAT may choose such a port as the source of a connection to one of `own_ports`.
-    pub fn to_ports(ports: &BTreeSet<u16>, own_ports: [u16; 2], owner: String, limit_ms: u32) -> Self {
+    pub fn to_ports(ports: &BTreeSet<u16>, own_ports: [u16; 2], owner: String, idle_timeout_ms: u32) -> Self {
         let dialed: Vec<String> = ports.iter().map(|port| format!("dport = :{port}")).collect();
         let not_accepted = own_ports.map(|port| format!(" and sport != :{port}"));
         Self {
-            filter: format!("( {} ){}", dialed.join(" or "), not_accepted.concat()),
-            owner: Some(owner),
-            limit_ms,
+            ss_filter: format!("( {} ){}", dialed.join(" or "), not_accepted.concat()),
+            owning_user: Some(owner),
+            idle_timeout_ms,
         }
     }
 
     /// The connections to these peers, for an etcd that runs as root.
-    pub fn to_addresses(peers: impl Iterator<Item = SocketAddr>, limit_ms: u32) -> Self {
+    pub fn to_addresses(peers: impl Iterator<Item = SocketAddr>, idle_timeout_ms: u32) -> Self {
         let dialed: Vec<String> = peers.map(|peer| format!("dst {peer}")).collect();
         Self {
-            filter: format!("( {} )", dialed.join(" or ")),
-            owner: None,
-            limit_ms,
+            ss_filter: format!("( {} )", dialed.join(" or ")),
+            owning_user: None,
+            idle_timeout_ms,
         }
     }
 }
 
 /// The service of one cluster on one server, as it should be.
-pub struct Reconnect {
+pub struct DesiredReconnect {
     pub name: String,
     /// `None` if the server should not have the service.
-    pub watched: Option<Watched>,
+    pub watched: Option<WatchedConnections>,
 }
 
 /// How a server's service differs from the desired one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReconnectDrift {
     Missing,
-    Differs,
+    FilesDiffer,
     NotDesired,
     Stopped,
     NotEnabled,
@@ -96,17 +96,17 @@ pub enum ReconnectDrift {
 
 /// Why a service that is installed can't work. No apply can change that, so it is no drift.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReconnectFault {
-    LacksSs,
+pub enum ReconnectFailure {
+    SsNotInstalled,
     /// It can't start, or has found that it may not close connections.
-    Failed,
+    ServiceFailed,
 }
 
 /// The service as a server has it.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedReconnect {
     /// The SHA-256 of its script and unit together. `None` if the server has neither.
-    sum: Option<String>,
+    files_sha256: Option<String>,
     is_enabled: bool,
     is_stopped: bool,
     has_failed: bool,
@@ -114,12 +114,12 @@ pub struct ObservedReconnect {
 }
 
 impl ObservedReconnect {
-    /// Reads the answers of [`observe`].
-    pub fn read(output: &Output) -> Self {
+    /// Reads the answers of [`add_observe_steps`].
+    pub fn from_output(output: &Output) -> Self {
         let state = ServiceState::reconnect_service(output);
         let sum = output.value("reconnect-sum").and_then(|line| line.split(' ').next());
         Self {
-            sum: sum.map(str::to_owned),
+            files_sha256: sum.map(str::to_owned),
             is_enabled: state.is_enabled(),
             is_stopped: state.is_stopped(),
             has_failed: state.has_failed() || (state.is_starting() && state.was_restarted_often()),
@@ -129,30 +129,30 @@ impl ObservedReconnect {
 }
 
 /// Adds the observation of the service to a script.
-pub fn observe(script: Script, name: &str) -> Script {
+pub fn add_observe_steps(script: Script, name: &str) -> Script {
     script
         .set("reconnect_unit", unit_name(name))
         .set("reconnect_script", script_file(name))
-        .include(OBSERVE)
+        .include(OBSERVE_SCRIPT)
 }
 
-impl Reconnect {
+impl DesiredReconnect {
     /// The script and the unit.
-    fn texts(&self, watched: &Watched) -> [String; 2] {
+    fn render_script_and_unit(&self, watched: &WatchedConnections) -> [String; 2] {
         let script = format!(
-            "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\nfilter={}\nuser={}\nlimit={}\n{IS_SILENT}{}",
-            quote(&watched.filter),
-            quote(watched.owner.as_deref().unwrap_or_default()),
-            watched.limit_ms,
+            "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\nfilter={}\nuser={}\nlimit={}\n{IS_SILENT_AWK_FUNCTIONS}{}",
+            quote(&watched.ss_filter),
+            quote(watched.owning_user.as_deref().unwrap_or_default()),
+            watched.idle_timeout_ms,
             include_str!("reconnect/service.sh")
         );
         let description = format!("Closes silent connections of the etcd cluster {}", self.name);
         // SELinux denies a sandboxed service the change of domain that /bin/sh has.
         let unit = Unit::service(description, StartedWhen::Forked)
-            .user(USER)
+            .user(SERVICE_USER)
             .exec_start(format!("/usr/bin/env sh {}", script_file(&self.name)))
             .restart(RestartPolicy::Always, "1")
-            .no_restart_on_exit_status(REFUSED_STATUS)
+            .no_restart_on_exit_status(REFUSED_EXIT_STATUS)
             .syslog_identifier("etcd-reconnect")
             .without_own_slice()
             .ambient_capabilities("CAP_NET_ADMIN")
@@ -167,12 +167,12 @@ impl Reconnect {
 
     pub fn drift(&self, observed: &ObservedReconnect) -> Option<ReconnectDrift> {
         let Some(watched) = &self.watched else {
-            return observed.sum.as_ref().map(|_| ReconnectDrift::NotDesired);
+            return observed.files_sha256.as_ref().map(|_| ReconnectDrift::NotDesired);
         };
-        match &observed.sum {
+        match &observed.files_sha256 {
             None => Some(ReconnectDrift::Missing),
-            Some(sum) if *sum != HEXLOWER.encode(&Sha256::digest(self.texts(watched).concat())) => {
-                Some(ReconnectDrift::Differs)
+            Some(sum) if *sum != HEXLOWER.encode(&Sha256::digest(self.render_script_and_unit(watched).concat())) => {
+                Some(ReconnectDrift::FilesDiffer)
             }
             Some(_) if !observed.is_enabled => Some(ReconnectDrift::NotEnabled),
             Some(_) if observed.is_stopped && !observed.has_failed => Some(ReconnectDrift::Stopped),
@@ -181,25 +181,25 @@ impl Reconnect {
     }
 
     /// `None` while the service has drift, since the apply that repairs it observes again.
-    pub fn fault(&self, observed: &ObservedReconnect) -> Option<ReconnectFault> {
+    pub fn failure(&self, observed: &ObservedReconnect) -> Option<ReconnectFailure> {
         if self.watched.is_none() || self.drift(observed).is_some() {
             None
         } else if observed.lacks_ss {
-            Some(ReconnectFault::LacksSs)
+            Some(ReconnectFailure::SsNotInstalled)
         } else {
-            observed.has_failed.then_some(ReconnectFault::Failed)
+            observed.has_failed.then_some(ReconnectFailure::ServiceFailed)
         }
     }
 
     /// Adds the steps that install and start the service, or remove it.
-    pub fn put(&self, script: Script) -> Script {
+    pub fn add_apply_steps(&self, script: Script) -> Script {
         let script = script.set("reconnect", &self.name);
         let Some(watched) = &self.watched else {
-            return script.include(REMOVE).line("remove_reconnect \"$reconnect\"");
+            return script.include(REMOVE_FUNCTION).line("remove_reconnect \"$reconnect\"");
         };
-        let [text, unit] = self.texts(watched);
+        let [text, unit] = self.render_script_and_unit(watched);
         script
-            .include(INSTALL)
+            .include(INSTALL_FUNCTIONS)
             .line("prepare_reconnect \"$reconnect\"")
             .write_file(&FileSpec::owned_by_root(script_file(&self.name), 0o644, text))
             .write_file(&FileSpec::owned_by_root(unit_path(&unit_name(&self.name)), 0o644, unit))

@@ -3,11 +3,11 @@
 use std::fmt;
 
 use super::layout::ServerPath;
-use super::version::{Minor, Version};
+use super::version::{MinorVersion, Version};
 use crate::host::{DOWNLOAD_FUNCTION, Fragment};
 
 /// Where the etcd project publishes its releases.
-pub const OFFICIAL_BASE: &str = "https://github.com/etcd-io/etcd/releases/download";
+pub const OFFICIAL_RELEASES_URL: &str = "https://github.com/etcd-io/etcd/releases/download";
 
 /// The processors that the etcd project builds for, under Go's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,17 +54,17 @@ pub struct Archive {
 /// Where the etcd project publishes the archive of a version.
 #[must_use]
 pub fn official_url(version: &Version, arch: Arch) -> String {
-    format!("{OFFICIAL_BASE}/v{version}/etcd-v{version}-linux-{arch}.tar.gz")
+    format!("{OFFICIAL_RELEASES_URL}/v{version}/etcd-v{version}-linux-{arch}.tar.gz")
 }
 
 /// The sums that travel with the provider.
-const CARRIED: &str = include_str!("release/sums.txt");
+const BUILT_IN_CHECKSUMS: &str = include_str!("release/sums.txt");
 
 /// The checksum of the official archive for this version and processor, if the provider knows it.
 #[must_use]
-pub fn carried_sum(version: &Version, arch: Arch) -> Option<Sha256Sum> {
+pub fn built_in_checksum(version: &Version, arch: Arch) -> Option<Sha256Sum> {
     let (version, arch) = (version.to_string(), arch.to_string());
-    let of_it = CARRIED.lines().find_map(|line| {
+    let of_it = BUILT_IN_CHECKSUMS.lines().find_map(|line| {
         let mut words = line.split(' ');
         (words.next() == Some(&version) && words.next() == Some(&arch)).then(|| words.next())?
     })?;
@@ -79,12 +79,12 @@ impl Sha256Sum {
     /// Takes a sum as `sha256sum` prints it.
     ///
     /// # Errors
-    /// [`ReleaseError::BadSum`].
+    /// [`ReleaseError::InvalidChecksum`].
     pub fn parse(text: &str) -> Result<Self, ReleaseError> {
         if text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Ok(Self(text.to_ascii_lowercase()));
         }
-        Err(ReleaseError::BadSum(text.to_owned()))
+        Err(ReleaseError::InvalidChecksum(text.to_owned()))
     }
 
     #[must_use]
@@ -96,13 +96,13 @@ impl Sha256Sum {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReleaseError {
     #[error("{0:?} is not a SHA-256 sum: it must have 64 hexadecimal digits")]
-    BadSum(String),
+    InvalidChecksum(String),
 }
 
 /// The programs that an archive of this version must hold. `etcdutl` came with 3.5.
 #[must_use]
-pub fn programs(version: &Version) -> &'static [&'static str] {
-    if version.minor() >= Minor::V3_5 {
+pub fn required_binaries(version: &Version) -> &'static [&'static str] {
+    if version.minor() >= MinorVersion::V3_5 {
         &["etcd", "etcdctl", "etcdutl"]
     } else {
         &["etcd", "etcdctl"]
@@ -119,14 +119,14 @@ pub fn programs(version: &Version) -> &'static [&'static str] {
 /// is unpacked, puts the programs into `FOLDER` in one rename, and prints `changed`. An empty `SHA256` means the
 /// archive's line in `SHA256SUMS` beside it, which takes an `https` address. If it fails, a sentence on standard error says why. The
 /// programs may be at the top of the archive, or in one folder. It needs [`DOWNLOAD_FUNCTION`](crate::host::DOWNLOAD_FUNCTION).
-pub const FETCH: Fragment = Fragment::functions(include_str!("release/fetch.sh"), &[DOWNLOAD_FUNCTION]);
+pub const FETCH_ETCD_FUNCTION: Fragment = Fragment::functions(include_str!("release/fetch.sh"), &[DOWNLOAD_FUNCTION]);
 
 /// The arguments of `fetch_etcd` for an archive of this version, not yet quoted for a shell.
 #[must_use]
 pub fn fetch_arguments(archive: &Archive, version: &Version, folder: &ServerPath) -> Vec<String> {
     let sum = archive.sha256.as_ref().map(Sha256Sum::as_str).unwrap_or_default();
     let own = [folder.as_str(), &archive.url, sum].map(str::to_owned);
-    let programs = programs(version).iter().map(|program| (*program).to_owned());
+    let programs = required_binaries(version).iter().map(|program| (*program).to_owned());
     own.into_iter().chain(programs).collect()
 }
 

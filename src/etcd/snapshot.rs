@@ -14,11 +14,11 @@ use data_encoding::HEXLOWER;
 use super::version::Version;
 
 /// Length of the checksum that etcd appends.
-const CHECKSUM: usize = 32;
+const CHECKSUM_LEN: usize = 32;
 /// The database is whole sectors, so a file that has a checksum shows by its length (`hasChecksum` in etcd's `etcdutl/snapshot`).
-const SECTOR: u64 = 512;
+const SECTOR_SIZE: u64 = 512;
 /// Bytes that are read at once.
-const PIECE: usize = 256 * 1024;
+const READ_BUFFER_SIZE: usize = 256 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
@@ -37,8 +37,8 @@ pub struct SnapshotInfo {
 impl SnapshotInfo {
     /// The minor version of etcd that can read it, and every one before can't.
     #[must_use]
-    pub fn needs_minor(&self) -> Option<u64> {
-        Some(Version::parse(self.storage_version.as_deref()?).ok()?.number().1)
+    pub fn min_minor_version(&self) -> Option<u64> {
+        Some(Version::parse(self.storage_version.as_deref()?).ok()?.major_minor().1)
     }
 }
 
@@ -46,21 +46,21 @@ impl SnapshotInfo {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("{path} can't be read: {source}")]
-    Read { path: String, source: io::Error },
+    Unreadable { path: String, source: io::Error },
     /// It is something else.
-    #[error("{path} is not a snapshot of etcd: {why}")]
-    Foreign { path: String, why: &'static str },
+    #[error("{path} is not a snapshot of etcd: {reason}")]
+    NotASnapshot { path: String, reason: &'static str },
     /// It is a database without the checksum, or not all of it.
     #[error(
         "{path} is incomplete: its {size} bytes are not a database followed by a checksum. The file may have been truncated while it was copied. Or the \
          file is a copy of a member's `member/snap/db` and not a snapshot. Without a checksum, the provider can't tell whether such a copy is damaged"
     )]
-    Cut { path: String, size: u64 },
+    Truncated { path: String, size: u64 },
     /// It was changed since it was taken.
     #[error(
         "{path} is damaged: its checksum is {computed_checksum}, but the checksum stored in the file is {stored_checksum}. Copy the file again from its source"
     )]
-    Damaged {
+    ChecksumMismatch {
         path: String,
         stored_checksum: String,
         computed_checksum: String,
@@ -70,70 +70,70 @@ pub enum SnapshotError {
 impl SnapshotError {
     /// The same error about the original of a temporary copy.
     #[must_use]
-    pub fn about(mut self, original: &str) -> Self {
-        let (Self::Read { path, .. }
-        | Self::Foreign { path, .. }
-        | Self::Cut { path, .. }
-        | Self::Damaged { path, .. }) = &mut self;
+    pub fn with_path(mut self, original: &str) -> Self {
+        let (Self::Unreadable { path, .. }
+        | Self::NotASnapshot { path, .. }
+        | Self::Truncated { path, .. }
+        | Self::ChecksumMismatch { path, .. }) = &mut self;
         original.clone_into(path);
         self
     }
 }
 
 /// Computes the checksums of a streamed snapshot, in constant memory.
-pub struct Checking {
+pub struct SnapshotHasher {
     file_hash: Context,
-    database: Context,
-    tail: Vec<u8>,
+    database_hash: Context,
+    held_back_bytes: Vec<u8>,
     size: u64,
 }
 
-impl Default for Checking {
+impl Default for SnapshotHasher {
     fn default() -> Self {
         Self {
             file_hash: Context::new(&SHA256),
-            database: Context::new(&SHA256),
-            tail: Vec::new(),
+            database_hash: Context::new(&SHA256),
+            held_back_bytes: Vec::new(),
             size: 0,
         }
     }
 }
 
-impl Checking {
+impl SnapshotHasher {
     pub fn update(&mut self, bytes: &[u8]) {
         self.file_hash.update(bytes);
         self.size += bytes.len() as u64;
         // The last bytes may be the checksum itself, so they are held back.
-        if bytes.len() >= CHECKSUM {
-            self.database.update(&self.tail);
-            let (body, tail) = bytes.split_at(bytes.len() - CHECKSUM);
-            self.database.update(body);
-            self.tail = tail.to_vec();
+        if bytes.len() >= CHECKSUM_LEN {
+            self.database_hash.update(&self.held_back_bytes);
+            let (body, tail) = bytes.split_at(bytes.len() - CHECKSUM_LEN);
+            self.database_hash.update(body);
+            self.held_back_bytes = tail.to_vec();
         } else {
-            self.tail.extend_from_slice(bytes);
-            let body = self.tail.len().saturating_sub(CHECKSUM);
-            self.database.update(&self.tail[..body]);
-            self.tail.drain(..body);
+            self.held_back_bytes.extend_from_slice(bytes);
+            let body = self.held_back_bytes.len().saturating_sub(CHECKSUM_LEN);
+            self.database_hash.update(&self.held_back_bytes[..body]);
+            self.held_back_bytes.drain(..body);
         }
     }
 
     /// Size and SHA-256 of all of it, if it is whole.
     ///
     /// # Errors
-    /// [`SnapshotError::Cut`], [`SnapshotError::Damaged`]; both name `path`.
+    /// [`SnapshotError::Truncated`], [`SnapshotError::ChecksumMismatch`]; both name `path`.
     pub fn finish(self, path: &str) -> Result<(u64, String), SnapshotError> {
         let size = self.size;
-        if size % SECTOR != CHECKSUM as u64 {
-            return Err(SnapshotError::Cut {
+        if size % SECTOR_SIZE != CHECKSUM_LEN as u64 {
+            return Err(SnapshotError::Truncated {
                 path: path.to_owned(),
                 size,
             });
         }
-        let found = self.database.finish();
-        if found.as_ref() != self.tail {
-            return Err(SnapshotError::Damaged {
+        let found = self.database_hash.finish();
+        if found.as_ref() != self.held_back_bytes {
+            return Err(SnapshotError::ChecksumMismatch {
                 path: path.to_owned(),
-                stored_checksum: HEXLOWER.encode(&self.tail),
+                stored_checksum: HEXLOWER.encode(&self.held_back_bytes),
                 computed_checksum: HEXLOWER.encode(found.as_ref()),
             });
         }
@@ -143,7 +143,7 @@ impl Checking {
 
 /// The metadata in a snapshot's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inside {
+pub struct DatabaseMetadata {
     /// The revision of the newest change in it.
     pub revision: i64,
     pub storage_version: Option<String>,
@@ -154,18 +154,18 @@ pub struct Inside {
 ///
 /// # Errors
 /// [`SnapshotError`].
-pub fn read(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
+pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let name = path.display().to_string();
-    let unreadable = |source| SnapshotError::Read {
+    let unreadable = |source| SnapshotError::Unreadable {
         path: name.clone(),
         source,
     };
-    let mut file = open(path)?;
+    let mut file = open_regular_file(path)?;
     // Check the format first, so that a file of another kind is not reported as truncated.
-    database::Database::open(&mut file).map_err(|error| foreign(&name, error))?;
-    let mut checking = Checking::default();
+    database::Database::open(&mut file).map_err(|error| to_snapshot_error(&name, error))?;
+    let mut checking = SnapshotHasher::default();
     file.seek(SeekFrom::Start(0)).map_err(unreadable)?;
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; READ_BUFFER_SIZE];
     loop {
         let count = file.read(&mut piece).map_err(unreadable)?;
         if count == 0 {
@@ -187,32 +187,32 @@ pub fn read(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
 /// Reads what is written down in a snapshot file, without its checksum.
 ///
 /// # Errors
-/// [`SnapshotError::Read`], [`SnapshotError::Foreign`].
-pub fn read_metadata(path: &Path) -> Result<Inside, SnapshotError> {
+/// [`SnapshotError::Unreadable`], [`SnapshotError::NotASnapshot`].
+pub fn read_metadata(path: &Path) -> Result<DatabaseMetadata, SnapshotError> {
     let name = path.display().to_string();
-    let mut file = open(path)?;
-    let looked = database::Database::open(&mut file).and_then(|pages| pages.contents(&mut file));
-    looked.map_err(|error| foreign(&name, error))
+    let mut file = open_regular_file(path)?;
+    let looked = database::Database::open(&mut file).and_then(|pages| pages.read_metadata(&mut file));
+    looked.map_err(|error| to_snapshot_error(&name, error))
 }
 
-fn open(path: &Path) -> Result<File, SnapshotError> {
+fn open_regular_file(path: &Path) -> Result<File, SnapshotError> {
     let name = path.display().to_string();
     let opened = File::open(path).and_then(|file| Ok((file.metadata()?.is_file(), file)));
     match opened {
         Ok((true, file)) => Ok(file),
-        Ok((false, _)) => Err(SnapshotError::Foreign {
+        Ok((false, _)) => Err(SnapshotError::NotASnapshot {
             path: name,
-            why: "it is not a file",
+            reason: "it is not a file",
         }),
-        Err(source) => Err(SnapshotError::Read { path: name, source }),
+        Err(source) => Err(SnapshotError::Unreadable { path: name, source }),
     }
 }
 
-fn foreign(path: &str, error: database::DatabaseError) -> SnapshotError {
+fn to_snapshot_error(path: &str, error: database::DatabaseError) -> SnapshotError {
     let path = path.to_owned();
     match error {
-        database::DatabaseError::Read(source) => SnapshotError::Read { path, source },
-        database::DatabaseError::Foreign(why) => SnapshotError::Foreign { path, why },
+        database::DatabaseError::Io(source) => SnapshotError::Unreadable { path, source },
+        database::DatabaseError::InvalidFormat(reason) => SnapshotError::NotASnapshot { path, reason },
     }
 }
 

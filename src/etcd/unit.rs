@@ -10,8 +10,8 @@
 
 use super::layout::{Layout, ServerPath};
 use super::release::Arch;
-use super::version::{Minor, Version};
-use super::wal::HAS_LOG;
+use super::version::{MinorVersion, Version};
+use super::wal::HAS_WAL_FUNCTION;
 use crate::host::sandbox::{AllowedPrograms, Sandbox, WritablePaths};
 use crate::host::unit::{
     MANAGED_BY_TERRAFORM_HEADER, NETWORK_ONLINE_TARGET, RestartPolicy, StartedWhen, TIME_SYNC_TARGET, Unit,
@@ -19,7 +19,7 @@ use crate::host::unit::{
 use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, hosts_file};
 
 /// The exit status of a refused start (`EX_CONFIG`).
-pub const REFUSED_STATUS: u8 = 78;
+pub const REFUSED_EXIT_STATUS: u8 = 78;
 
 /// The inputs of a service unit, apart from the layout.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct UnitSpec {
 #[must_use]
 pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     let cluster = layout.cluster();
-    let user = layout.user();
+    let user = layout.user_name();
     let (guard, data, run, binary) = (layout.guard_file(), layout.data_dir(), layout.run_dir(), &spec.binary);
     let capabilities = if spec.lowest_port < 1024 {
         "CAP_NET_BIND_SERVICE"
@@ -53,13 +53,13 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
         .exec_start(format!("/bin/sh {guard} run {binary}"))
         .runtime_directory(format!("etcd-{cluster}"))
         .restart(RestartPolicy::OnFailure, "2")
-        .no_restart_on_exit_status(REFUSED_STATUS)
+        .no_restart_on_exit_status(REFUSED_EXIT_STATUS)
         .stop_timeout("30")
         .max_open_files(65536)
         .comment("# Peers are dialled directly: a proxy would make every view the proxy's.")
         .without_proxies();
     // 3.4 doesn't start elsewhere without being told that this is meant.
-    if spec.version.minor() == Minor::V3_4 && spec.arch != Arch::Amd64 {
+    if spec.version.minor() == MinorVersion::V3_4 && spec.arch != Arch::Amd64 {
         unit = unit.environment("ETCD_UNSUPPORTED_ARCH", spec.arch);
     }
     let sandbox = Sandbox {
@@ -85,9 +85,9 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
 }
 
 /// The text of the guard script. `prepare` (as root) decides and leaves a link to the configuration to use in the
-/// runtime folder; `run BINARY` becomes etcd, or refuses with [`REFUSED_STATUS`].
+/// runtime folder; `run BINARY` becomes etcd, or refuses with [`REFUSED_EXIT_STATUS`].
 #[must_use]
-pub fn guard(layout: &Layout) -> String {
+pub fn render_guard(layout: &Layout) -> String {
     format!(
         "#!/bin/sh
 {MANAGED_BY_TERRAFORM_HEADER}
@@ -96,15 +96,15 @@ etc={}
 run={}
 data={}
 user={}
-refused={REFUSED_STATUS}
+refused={REFUSED_EXIT_STATUS}
 hosts_file={}
 rest=5
-{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{HAS_LOG}{}{}",
+{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{HAS_WAL_FUNCTION}{}{}",
         layout.cluster(),
         layout.etc_dir(),
         layout.run_dir(),
         layout.data_dir(),
-        layout.user(),
+        layout.user_name(),
         hosts_file::PATH,
         hosts_file::EDIT_HOSTS_FUNCTION,
         include_str!("unit/guard.sh")
@@ -115,4 +115,4 @@ rest=5
 #[path = "unit/tests.rs"]
 mod tests;
 #[cfg(test)]
-pub(crate) use tests::may_do_at_most;
+pub(crate) use tests::assert_exposure_at_most;

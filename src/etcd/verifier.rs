@@ -9,31 +9,31 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 /// Whether the certificate that is shown is good for a name, by rustls' own check.
-pub(super) type IsFor<'a> = dyn Fn(&ServerName<'_>) -> Result<ServerCertVerified, Error> + 'a;
+pub(super) type VerifyForName<'a> = dyn Fn(&ServerName<'_>) -> Result<ServerCertVerified, Error> + 'a;
 
 /// Which of several names a certificate has to be for. All else is rustls' own check.
-pub(super) trait Names: Send + Sync {
+pub(super) trait NameCheck: Send + Sync {
     /// Decides, where `name` is the one that was dialled.
     ///
     /// # Errors
     /// If the certificate is not taken.
-    fn decide(&self, name: &ServerName<'_>, is_for: &IsFor<'_>) -> Result<ServerCertVerified, Error>;
+    fn accept_or_reject(&self, name: &ServerName<'_>, is_for: &VerifyForName<'_>) -> Result<ServerCertVerified, Error>;
 }
 
 /// The check, with names of its own.
-pub(super) struct Verifier<N> {
+pub(super) struct CustomNameVerifier<N> {
     /// rustls' own.
-    pub usual: Arc<WebPkiServerVerifier>,
-    pub names: N,
+    pub webpki_verifier: Arc<WebPkiServerVerifier>,
+    pub name_check: N,
 }
 
-impl<N> fmt::Debug for Verifier<N> {
+impl<N> fmt::Debug for CustomNameVerifier<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Verifier(…)")
     }
 }
 
-impl<N: Names> ServerCertVerifier for Verifier<N> {
+impl<N: NameCheck> ServerCertVerifier for CustomNameVerifier<N> {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -42,8 +42,8 @@ impl<N: Names> ServerCertVerifier for Verifier<N> {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.names.decide(name, &|name: &ServerName<'_>| {
-            self.usual
+        self.name_check.accept_or_reject(name, &|name: &ServerName<'_>| {
+            self.webpki_verifier
                 .verify_server_cert(certificate, intermediates, name, ocsp, now)
         })
     }
@@ -54,7 +54,8 @@ impl<N: Names> ServerCertVerifier for Verifier<N> {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.usual.verify_tls12_signature(message, certificate, signature)
+        self.webpki_verifier
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -63,10 +64,11 @@ impl<N: Names> ServerCertVerifier for Verifier<N> {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.usual.verify_tls13_signature(message, certificate, signature)
+        self.webpki_verifier
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.usual.supported_verify_schemes()
+        self.webpki_verifier.supported_verify_schemes()
     }
 }

@@ -9,14 +9,14 @@ pub struct Version(semver::Version);
 
 /// The minor versions whose rules are known. A newer etcd is treated like the newest of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Minor {
+pub enum MinorVersion {
     V3_4,
     V3_5,
     V3_6,
     V3_7,
 }
 
-impl Minor {
+impl MinorVersion {
     /// The oldest minor version that is supported.
     pub const OLDEST: Self = Self::V3_4;
     /// The newest minor version whose rules are known.
@@ -32,7 +32,7 @@ impl Minor {
     }
 }
 
-impl fmt::Display for Minor {
+impl fmt::Display for MinorVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "3.{}", self.number())
     }
@@ -42,7 +42,7 @@ impl fmt::Display for Minor {
 pub enum VersionError {
     #[error("{0:?} is not an etcd version; write all three numbers, like 3.6.5")]
     Malformed(String),
-    #[error("etcd {0} is too old: the provider needs {floor} or later", floor = Minor::OLDEST)]
+    #[error("etcd {0} is too old: the provider needs {floor} or later", floor = MinorVersion::OLDEST)]
     TooOld(String),
 }
 
@@ -54,10 +54,10 @@ pub enum VersionWarning {
     NewerThanKnown { version: Version },
     /// Below the patch level that peers on the internet should have (GHSA-6vch-q96h-7gc3).
     #[strum(serialize = "vulnerable")]
-    BelowFloor {
+    BelowSecurePatchLevel {
         version: Version,
         /// The first good patch level of its minor version; none if there is no known one.
-        floor: Option<Version>,
+        first_secure_version: Option<Version>,
     },
 }
 
@@ -67,16 +67,22 @@ impl fmt::Display for VersionWarning {
             Self::NewerThanKnown { version } => write!(
                 f,
                 "etcd {version} is newer than the versions that this provider knows, so its configuration is written as for {}",
-                Minor::NEWEST
+                MinorVersion::NEWEST
             ),
-            Self::BelowFloor { version, floor } => {
+            Self::BelowSecurePatchLevel {
+                version,
+                first_secure_version,
+            } => {
                 write!(
                     f,
                     "etcd {version} lets anyone who reaches a peer port hold connections open in the TLS handshake \
                      (GHSA-6vch-q96h-7gc3); "
                 )?;
-                match floor {
-                    Some(floor) => write!(f, "use {floor} or later for peers that are reached over the internet"),
+                match first_secure_version {
+                    Some(first_secure_version) => write!(
+                        f,
+                        "use {first_secure_version} or later for peers that are reached over the internet"
+                    ),
                     None => {
                         f.write_str("use 3.5.33, 3.6.14, 3.7.1 or later for peers that are reached over the internet")
                     }
@@ -105,8 +111,8 @@ pub enum VersionRefusal {
         "the cluster has converted its data for etcd {}, or the provider could not check whether it has. etcd {to} does not start on such data. Set \
          `version` to {from} again, and apply. {}",
         .from.minor(),
-        match (.from.number().1.abs_diff(.to.number().1), .from.minor()) {
-            (_, Minor::V3_4 | Minor::V3_5) => "etcd can't downgrade a cluster to 3.4",
+        match (.from.major_minor().1.abs_diff(.to.major_minor().1), .from.minor()) {
+            (_, MinorVersion::V3_4 | MinorVersion::V3_5) => "etcd can't downgrade a cluster to 3.4",
             (1, _) => "To have etcd downgrade the cluster, set the older `version` and `allow_downgrade = true` on all members",
             _ => "etcd must be downgraded one minor version at a time",
         }
@@ -119,32 +125,36 @@ pub enum VersionRefusal {
          {curl} -X DELETE '{url}/v2/keys/KEY?recursive=true'\n\nThen remove `enable-v2`, set the new `version`, and apply"
     )]
     #[strum(serialize = "has-v2-data")]
-    OldApi { curl: String, url: String },
+    HasV2Data { curl: String, url: String },
     /// More than one minor version at once.
     #[error(
-        "etcd upgrades one minor version at a time: upgrade from {from} to the latest {next} first, and then to {to}"
+        "etcd upgrades one minor version at a time: upgrade from {from} to the latest {next_minor} first, and then to {to}"
     )]
     SkipsMinor {
         from: Version,
         to: Version,
         /// The minor version to go to first, like "3.6".
-        next: String,
+        next_minor: String,
     },
     /// The running patch level is too old for the next minor version.
     #[error(
-        "etcd {from} is too old to be upgraded to {to}. Set `version` to {floor} or a later patch level first, and apply. Then upgrade to {to}"
+        "etcd {from} is too old to be upgraded to {to}. Set `version` to {min_source_version} or a later patch level first, and apply. Then upgrade to {to}"
     )]
     SourceTooOld {
         from: Version,
         to: Version,
         /// The oldest patch level that may be upgraded.
-        floor: Version,
+        min_source_version: Version,
     },
     #[error(
         "etcd {to} is too old to run in one cluster with {from}, and the cluster could not be upgraded from that version afterwards. Set `version` to \
-         {floor} or a later patch level of that minor version"
+         {min_target_version} or a later patch level of that minor version"
     )]
-    TargetTooOld { from: Version, to: Version, floor: Version },
+    TargetTooOld {
+        from: Version,
+        to: Version,
+        min_target_version: Version,
+    },
 }
 
 impl Version {
@@ -159,7 +169,7 @@ impl Version {
         if !version.build.is_empty() {
             return Err(malformed());
         }
-        if (version.major, version.minor) < (3, Minor::OLDEST.number()) {
+        if (version.major, version.minor) < (3, MinorVersion::OLDEST.number()) {
             return Err(VersionError::TooOld(number.to_owned()));
         }
         Ok(Self(version))
@@ -167,31 +177,31 @@ impl Version {
 
     /// The minor version whose rules hold for this one.
     #[must_use]
-    pub fn minor(&self) -> Minor {
+    pub fn minor(&self) -> MinorVersion {
         match (self.0.major, self.0.minor) {
-            (3, 4) => Minor::V3_4,
-            (3, 5) => Minor::V3_5,
-            (3, 6) => Minor::V3_6,
-            _ => Minor::V3_7,
+            (3, 4) => MinorVersion::V3_4,
+            (3, 5) => MinorVersion::V3_5,
+            (3, 6) => MinorVersion::V3_6,
+            _ => MinorVersion::V3_7,
         }
     }
 
     /// Its major and minor version: (3, 5) for 3.5.16.
     #[must_use]
-    pub fn number(&self) -> (u64, u64) {
+    pub fn major_minor(&self) -> (u64, u64) {
         (self.0.major, self.0.minor)
     }
 
     /// All three numbers: (3, 5, 16) for 3.5.16.
     #[must_use]
-    pub fn triple(&self) -> (u64, u64, u64) {
+    pub fn major_minor_patch(&self) -> (u64, u64, u64) {
         (self.0.major, self.0.minor, self.0.patch)
     }
 
     /// Whether its minor version is newer than the rules that are known.
     #[must_use]
     pub fn is_newer_than_known(&self) -> bool {
-        (self.0.major, self.0.minor) > (3, Minor::NEWEST.number())
+        (self.0.major, self.0.minor) > (3, MinorVersion::NEWEST.number())
     }
 
     /// The warning about this version, if any.
@@ -201,23 +211,29 @@ impl Version {
         if self.is_newer_than_known() {
             return Some(VersionWarning::NewerThanKnown { version });
         }
-        let floor = match self.minor() {
-            Minor::V3_4 => None,
-            Minor::V3_5 => Some(Self(semver::Version::new(3, 5, 33))),
-            Minor::V3_6 => Some(Self(semver::Version::new(3, 6, 14))),
-            Minor::V3_7 => Some(Self(semver::Version::new(3, 7, 1))),
+        let first_secure_version = match self.minor() {
+            MinorVersion::V3_4 => None,
+            MinorVersion::V3_5 => Some(Self(semver::Version::new(3, 5, 33))),
+            MinorVersion::V3_6 => Some(Self(semver::Version::new(3, 6, 14))),
+            MinorVersion::V3_7 => Some(Self(semver::Version::new(3, 7, 1))),
         };
-        if floor.as_ref().is_some_and(|floor| self >= floor) {
+        if first_secure_version
+            .as_ref()
+            .is_some_and(|first_secure_version| self >= first_secure_version)
+        {
             return None;
         }
-        Some(VersionWarning::BelowFloor { version, floor })
+        Some(VersionWarning::BelowSecurePatchLevel {
+            version,
+            first_secure_version,
+        })
     }
 
     /// Classifies the change from this version to `to`.
     ///
     /// # Errors
     /// [`VersionRefusal`] if etcd doesn't support the change.
-    pub fn change_to(&self, to: &Self) -> Result<VersionChange, VersionRefusal> {
+    pub fn classify_change_to(&self, to: &Self) -> Result<VersionChange, VersionRefusal> {
         if self == to {
             return Ok(VersionChange::None);
         }
@@ -227,10 +243,12 @@ impl Version {
         }
         let (from, to) = (self.clone(), to.clone());
         if (to_line.0, to_line.1 + 1) == from_line {
-            return match to.change_to(&from) {
-                Err(VersionRefusal::SourceTooOld { floor, .. }) => {
-                    Err(VersionRefusal::TargetTooOld { from, to, floor })
-                }
+            return match to.classify_change_to(&from) {
+                Err(VersionRefusal::SourceTooOld { min_source_version, .. }) => Err(VersionRefusal::TargetTooOld {
+                    from,
+                    to,
+                    min_target_version: min_source_version,
+                }),
                 _ => Ok(VersionChange::PreviousMinor),
             };
         }
@@ -238,18 +256,22 @@ impl Version {
             return Err(VersionRefusal::Downgrade { from, to });
         }
         if to_line != (from_line.0, from_line.1 + 1) {
-            let next = format!("{}.{}", from_line.0, from_line.1 + 1);
-            return Err(VersionRefusal::SkipsMinor { from, to, next });
+            let next_minor = format!("{}.{}", from_line.0, from_line.1 + 1);
+            return Err(VersionRefusal::SkipsMinor { from, to, next_minor });
         }
         // 3.5.26: the first that repairs a membership which 3.6 refuses to read; 3.6.11 likewise for 3.7.
-        let floor = match to_line {
+        let min_source_version = match to_line {
             (3, 6) => semver::Version::new(3, 5, 26),
             (3, 7) => semver::Version::new(3, 6, 11),
             _ => return Ok(VersionChange::NextMinor),
         };
-        if self.0 < floor {
-            let floor = Self(floor);
-            return Err(VersionRefusal::SourceTooOld { from, to, floor });
+        if self.0 < min_source_version {
+            let min_source_version = Self(min_source_version);
+            return Err(VersionRefusal::SourceTooOld {
+                from,
+                to,
+                min_source_version,
+            });
         }
         Ok(VersionChange::NextMinor)
     }
@@ -272,15 +294,15 @@ impl FromStr for Version {
 mod tests {
     use super::*;
 
-    fn v(text: &str) -> Version {
+    fn parse_version(text: &str) -> Version {
         Version::parse(text).unwrap()
     }
 
     #[test]
     fn versions_are_read_with_and_without_v() {
-        assert_eq!(v("v3.6.5"), v("3.6.5"));
-        assert_eq!(v("v3.6.5").to_string(), "3.6.5");
-        assert_eq!(v("3.6.0-rc.1").minor(), Minor::V3_6);
+        assert_eq!(parse_version("v3.6.5"), parse_version("3.6.5"));
+        assert_eq!(parse_version("v3.6.5").to_string(), "3.6.5");
+        assert_eq!(parse_version("3.6.0-rc.1").minor(), MinorVersion::V3_6);
         for bad in ["", "3.6", "3", "vv3.6.5", "3.6.5+x", "latest", "3.6.5 ", "../3.6.5"] {
             assert!(matches!(Version::parse(bad), Err(VersionError::Malformed(_))), "{bad}");
         }
@@ -292,10 +314,16 @@ mod tests {
 
     #[test]
     fn newer_than_known_follows_the_newest_rules() {
-        assert_eq!(v("3.9.0").minor(), Minor::V3_7);
-        assert!(v("3.8.0").warning().unwrap().to_string().contains("written as for 3.7"));
+        assert_eq!(parse_version("3.9.0").minor(), MinorVersion::V3_7);
+        assert!(
+            parse_version("3.8.0")
+                .warning()
+                .unwrap()
+                .to_string()
+                .contains("written as for 3.7")
+        );
         assert!(matches!(
-            v("4.0.0").warning(),
+            parse_version("4.0.0").warning(),
             Some(VersionWarning::NewerThanKnown { .. })
         ));
     }
@@ -303,26 +331,58 @@ mod tests {
     #[test]
     fn old_patch_levels_are_advised_against() {
         for good in ["3.5.33", "3.6.14", "3.7.1", "3.5.40"] {
-            assert_eq!(v(good).warning(), None);
+            assert_eq!(parse_version(good).warning(), None);
         }
         for old in ["3.4.45", "3.5.32", "3.6.5", "3.7.0", "3.7.1-rc.0"] {
-            assert!(v(old).warning().unwrap().to_string().contains("GHSA-6vch-q96h-7gc3"));
+            assert!(
+                parse_version(old)
+                    .warning()
+                    .unwrap()
+                    .to_string()
+                    .contains("GHSA-6vch-q96h-7gc3")
+            );
         }
     }
 
     #[test]
     fn upgrades_go_one_minor_at_a_time() {
-        assert_eq!(v("3.5.30").change_to(&v("3.5.30")), Ok(VersionChange::None));
-        assert_eq!(v("3.5.30").change_to(&v("3.5.33")), Ok(VersionChange::Patch));
-        assert_eq!(v("3.5.33").change_to(&v("3.5.30")), Ok(VersionChange::Patch));
-        assert_eq!(v("3.4.23").change_to(&v("3.5.33")), Ok(VersionChange::NextMinor));
-        assert_eq!(v("3.5.26").change_to(&v("3.6.14")), Ok(VersionChange::NextMinor));
-        assert_eq!(v("3.6.11").change_to(&v("3.7.1")), Ok(VersionChange::NextMinor));
-        let said = |from: &str, to: &str| v(from).change_to(&v(to)).unwrap_err().to_string();
+        assert_eq!(
+            parse_version("3.5.30").classify_change_to(&parse_version("3.5.30")),
+            Ok(VersionChange::None)
+        );
+        assert_eq!(
+            parse_version("3.5.30").classify_change_to(&parse_version("3.5.33")),
+            Ok(VersionChange::Patch)
+        );
+        assert_eq!(
+            parse_version("3.5.33").classify_change_to(&parse_version("3.5.30")),
+            Ok(VersionChange::Patch)
+        );
+        assert_eq!(
+            parse_version("3.4.23").classify_change_to(&parse_version("3.5.33")),
+            Ok(VersionChange::NextMinor)
+        );
+        assert_eq!(
+            parse_version("3.5.26").classify_change_to(&parse_version("3.6.14")),
+            Ok(VersionChange::NextMinor)
+        );
+        assert_eq!(
+            parse_version("3.6.11").classify_change_to(&parse_version("3.7.1")),
+            Ok(VersionChange::NextMinor)
+        );
+        let said = |from: &str, to: &str| {
+            parse_version(from)
+                .classify_change_to(&parse_version(to))
+                .unwrap_err()
+                .to_string()
+        };
         assert!(said("3.5.25", "3.6.14").contains("Set `version` to 3.5.26 or a later"));
         assert!(said("3.6.10", "3.7.1").contains("Set `version` to 3.6.11 or a later"));
         assert!(said("3.5.33", "3.7.1").contains("to the latest 3.6 first"));
-        assert_eq!(v("3.7.1").change_to(&v("3.6.14")), Ok(VersionChange::PreviousMinor));
+        assert_eq!(
+            parse_version("3.7.1").classify_change_to(&parse_version("3.6.14")),
+            Ok(VersionChange::PreviousMinor)
+        );
         assert!(said("3.7.1", "3.6.10").contains("Set `version` to 3.6.11 or a later"));
         assert!(said("3.6.16", "3.5.16").contains("Set `version` to 3.5.26 or a later"));
         assert!(said("3.7.1", "3.5.33").contains("Set `version` to 3.7.1 again"));

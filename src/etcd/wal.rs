@@ -7,18 +7,19 @@ use crate::host::Fragment;
 use prost::Message;
 
 /// A POSIX shell function: `has_log DATA`.
-pub const HAS_LOG: Fragment = Fragment::functions(include_str!("wal/has_log.sh"), &[]);
+pub const HAS_WAL_FUNCTION: Fragment = Fragment::functions(include_str!("wal/has_log.sh"), &[]);
 
 /// A POSIX shell function: `tell_log_head DATA [COMMAND...]`. [`member_id_from_hex`] decodes its answer.
-pub const REPORT_WAL_HEAD_FUNCTION: Fragment = Fragment::functions(include_str!("wal/tell_head.sh"), &[HAS_LOG]);
+pub const REPORT_WAL_HEAD_FUNCTION: Fragment =
+    Fragment::functions(include_str!("wal/tell_head.sh"), &[HAS_WAL_FUNCTION]);
 
 /// How much of a segment is enough.
-pub const HEAD: usize = 128;
+pub const HEAD_LEN: usize = 128;
 
-const METADATA: i64 = 1;
+const METADATA_RECORD_TYPE: i64 = 1;
 
 #[derive(Clone, PartialEq, Message)]
-struct Record {
+struct WalRecord {
     #[prost(int64, optional, tag = "1")]
     record_type: Option<i64>,
     #[prost(uint32, optional, tag = "2")]
@@ -28,24 +29,24 @@ struct Record {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Metadata {
+struct WalMetadata {
     #[prost(uint64, optional, tag = "1")]
-    member: Option<u64>,
+    member_id: Option<u64>,
     #[prost(uint64, optional, tag = "2")]
-    cluster: Option<u64>,
+    cluster_id: Option<u64>,
 }
 
 /// The ID of the member whose log this is, from the first bytes of a segment; `None` if they don't say.
 pub fn member_id(head: &[u8]) -> Option<u64> {
-    metadata(head)?.member
+    parse_metadata(head)?.member_id
 }
 
 /// The ID of its cluster, from the same bytes in hexadecimal.
 pub fn cluster_id_from_hex(text: &str) -> Option<u64> {
-    metadata(&data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)?.cluster
+    parse_metadata(&data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)?.cluster_id
 }
 
-fn metadata(mut head: &[u8]) -> Option<Metadata> {
+fn parse_metadata(mut head: &[u8]) -> Option<WalMetadata> {
     loop {
         let (length, rest) = head.split_first_chunk::<8>()?;
         let field = u64::from_le_bytes(*length);
@@ -58,9 +59,9 @@ fn metadata(mut head: &[u8]) -> Option<Metadata> {
         };
         let record = rest.get(..record)?;
         let next = rest.get(record.len() + padding..);
-        let record = Record::decode(record).ok()?;
-        if record.record_type == Some(METADATA) {
-            return Metadata::decode(record.data?.as_slice()).ok();
+        let record = WalRecord::decode(record).ok()?;
+        if record.record_type == Some(METADATA_RECORD_TYPE) {
+            return WalMetadata::decode(record.data?.as_slice()).ok();
         }
         head = next?;
     }
@@ -75,7 +76,7 @@ pub fn member_id_from_hex(text: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn frame(record: &Record) -> Vec<u8> {
+    fn encode_frame(record: &WalRecord) -> Vec<u8> {
         let record = record.encode_to_vec();
         let padding = (8 - record.len() % 8) % 8;
         let mut field = record.len() as u64;
@@ -87,28 +88,28 @@ mod tests {
 
     #[test]
     fn the_metadata_of_a_segment_has_the_members_id() {
-        let metadata = Metadata {
-            member: Some(0x8e9e_05c5_2164_694d),
-            cluster: Some(7),
+        let metadata = WalMetadata {
+            member_id: Some(0x8e9e_05c5_2164_694d),
+            cluster_id: Some(7),
         };
-        let checksum = frame(&Record {
+        let checksum = encode_frame(&WalRecord {
             record_type: Some(4),
             checksum: Some(0),
             data: None,
         });
-        let metadata = frame(&Record {
-            record_type: Some(METADATA),
+        let metadata = encode_frame(&WalRecord {
+            record_type: Some(METADATA_RECORD_TYPE),
             checksum: Some(1),
             data: Some(metadata.encode_to_vec()),
         });
         let head = [checksum, metadata].concat();
-        assert!(head.len() <= HEAD);
+        assert!(head.len() <= HEAD_LEN);
         assert_eq!(member_id(&head), Some(0x8e9e_05c5_2164_694d));
         for cut in 0..head.len() {
             // A truncated file gives the same ID or none, and never panics.
             assert!(member_id(&head[..cut]).is_none_or(|id| id == 0x8e9e_05c5_2164_694d));
         }
-        assert_eq!(member_id(&[0xff; HEAD]), None);
-        assert_eq!(member_id(&[0; HEAD]), None);
+        assert_eq!(member_id(&[0xff; HEAD_LEN]), None);
+        assert_eq!(member_id(&[0; HEAD_LEN]), None);
     }
 }

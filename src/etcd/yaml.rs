@@ -16,94 +16,94 @@ use serde_json::Value;
 pub type Options = serde_json::Map<String, Value>;
 
 /// The longest file that is read. A large one of etcd's has a few kilobytes.
-const LONGEST: usize = 256 << 10;
+const MAX_FILE_BYTES: usize = 256 << 10;
 /// How deep lists and sections may nest. etcd's nest two levels deep.
-const DEEPEST: usize = 32;
+const MAX_NESTING_DEPTH: usize = 32;
 
 #[derive(Debug, thiserror::Error)]
 pub enum YamlError {
-    #[error("it has {0} bytes, and the limit is {LONGEST}")]
+    #[error("it has {0} bytes, and the limit is {MAX_FILE_BYTES}")]
     TooLong(usize),
     #[error("{0}")]
-    NoYaml(#[from] ScanError),
-    #[error("its lists and sections nest deeper than {DEEPEST} levels")]
+    InvalidSyntax(#[from] ScanError),
+    #[error("its lists and sections nest deeper than {MAX_NESTING_DEPTH} levels")]
     TooDeep,
     /// Its aliases expand to too much data.
     #[error("its YAML aliases expand to too much text")]
-    Repeats,
+    AliasesExpandTooMuch,
     /// It has two values for one option.
     #[error("the option {0:?} appears twice")]
-    Twice(String),
+    DuplicateKey(String),
     /// It merges one section into another.
     #[error("it merges sections with \"<<\", which is not supported: write the options out")]
-    Merges,
+    UnsupportedMergeKey,
     /// An option's name is a list or a section.
     #[error("an option's name is a list or a section instead of a string")]
-    NoName,
+    KeyIsNotAString,
     /// A value has a type of its own.
     #[error("a value has the tag {0:?}, which is not supported")]
-    Tag(String),
+    UnsupportedTag(String),
     #[error("it has more than one document")]
-    Documents,
+    MultipleDocuments,
     /// It is YAML, but something else.
     #[error("it is not a map of options and their values")]
-    NoOptions,
+    NotAMapping,
 }
 
 /// The options of a file; none if it is empty.
 ///
 /// # Errors
 /// [`YamlError`].
-pub fn options(text: &str) -> Result<Options, YamlError> {
-    if text.len() > LONGEST {
+pub fn parse_options(text: &str) -> Result<Options, YamlError> {
+    if text.len() > MAX_FILE_BYTES {
         return Err(YamlError::TooLong(text.len()));
     }
-    match Reader::new(text.len()).read(text)? {
+    match ValueBuilder::new(text.len()).parse_document(text)? {
         Some(Value::Object(options)) => Ok(options),
         None | Some(Value::Null) => Ok(Options::new()),
-        Some(_) => Err(YamlError::NoOptions),
+        Some(_) => Err(YamlError::NotAMapping),
     }
 }
 
 /// A list or section that has not ended yet.
-struct Open {
-    holds: Holds,
-    anchor: usize,
+struct OpenCollection {
+    contents: CollectionContents,
+    anchor_id: usize,
     /// The remaining budget when it began.
-    left: usize,
+    budget_at_start: usize,
 }
 
-enum Holds {
+enum CollectionContents {
     List(Vec<Value>),
     /// And the name whose value comes next.
-    Section(Options, Option<String>),
+    Mapping(Options, Option<String>),
 }
 
 /// A value that aliases can repeat, and its cost in the budget.
-struct Anchored {
+struct AnchoredValue {
     value: Value,
-    size: usize,
+    cost: usize,
 }
 
-struct Reader {
-    open: Vec<Open>,
-    anchors: HashMap<usize, Anchored>,
+struct ValueBuilder {
+    open_collections: Vec<OpenCollection>,
+    anchors: HashMap<usize, AnchoredValue>,
     /// How much may still be read: a few times what was written, at most.
-    left: usize,
-    read: Option<Value>,
+    remaining_budget: usize,
+    root_value: Option<Value>,
 }
 
-impl Reader {
+impl ValueBuilder {
     fn new(length: usize) -> Self {
         Self {
-            open: Vec::new(),
+            open_collections: Vec::new(),
             anchors: HashMap::new(),
-            left: 4 * length + 64,
-            read: None,
+            remaining_budget: 4 * length + 64,
+            root_value: None,
         }
     }
 
-    fn read(mut self, text: &str) -> Result<Option<Value>, YamlError> {
+    fn parse_document(mut self, text: &str) -> Result<Option<Value>, YamlError> {
         let mut parser = Parser::new_from_str(text);
         let mut documents = 0;
         while let Some(event) = parser.next_event() {
@@ -111,81 +111,92 @@ impl Reader {
                 Event::DocumentStart(_) => {
                     documents += 1;
                     if documents > 1 {
-                        return Err(YamlError::Documents);
+                        return Err(YamlError::MultipleDocuments);
                     }
                 }
                 Event::Scalar(text, style, anchor, tag) => {
-                    let left = self.left;
-                    self.spend(1 + text.len())?;
-                    if self.awaits_name() {
+                    let left = self.remaining_budget;
+                    self.spend_budget(1 + text.len())?;
+                    if self.expects_key() {
                         if text == "<<" && style == saphyr_parser::ScalarStyle::Plain {
-                            return Err(YamlError::Merges);
+                            return Err(YamlError::UnsupportedMergeKey);
                         }
-                        self.anchor(anchor, || Value::from(&*text), left);
-                        self.name(text.into_owned())?;
+                        self.record_anchor(anchor, || Value::from(&*text), left);
+                        self.set_pending_key(text.into_owned())?;
                     } else {
-                        let value = scalar::value(&text, style, tag.as_deref()).map_err(YamlError::Tag)?;
-                        self.anchor(anchor, || value.clone(), left);
-                        self.put(value);
+                        let value =
+                            scalar::resolve_scalar(&text, style, tag.as_deref()).map_err(YamlError::UnsupportedTag)?;
+                        self.record_anchor(anchor, || value.clone(), left);
+                        self.add_value(value);
                     }
                 }
                 Event::SequenceStart(anchor, tag) => {
-                    self.begin(Holds::List(Vec::new()), anchor, tag.as_deref(), "seq")?
+                    self.begin_collection(CollectionContents::List(Vec::new()), anchor, tag.as_deref(), "seq")?
                 }
                 Event::MappingStart(anchor, tag) => {
-                    self.begin(Holds::Section(Options::new(), None), anchor, tag.as_deref(), "map")?;
+                    self.begin_collection(
+                        CollectionContents::Mapping(Options::new(), None),
+                        anchor,
+                        tag.as_deref(),
+                        "map",
+                    )?;
                 }
-                Event::SequenceEnd | Event::MappingEnd => self.end(),
+                Event::SequenceEnd | Event::MappingEnd => self.end_collection(),
                 Event::Alias(anchor) => {
                     // An alias inside its own anchor would expand forever.
-                    let Some(Anchored { value, size }) = self.anchors.get(&anchor) else {
-                        return Err(YamlError::Repeats);
+                    let Some(AnchoredValue { value, cost }) = self.anchors.get(&anchor) else {
+                        return Err(YamlError::AliasesExpandTooMuch);
                     };
-                    let (value, size) = (value.clone(), *size);
-                    self.spend(1 + size)?;
+                    let (value, cost) = (value.clone(), *cost);
+                    self.spend_budget(1 + cost)?;
                     match value {
-                        Value::String(name) if self.awaits_name() => self.name(name)?,
-                        _ if self.awaits_name() => return Err(YamlError::NoName),
-                        value => self.put(value),
+                        Value::String(name) if self.expects_key() => self.set_pending_key(name)?,
+                        _ if self.expects_key() => return Err(YamlError::KeyIsNotAString),
+                        value => self.add_value(value),
                     }
                 }
                 Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => {}
             }
         }
-        Ok(self.read)
+        Ok(self.root_value)
     }
 
-    fn spend(&mut self, size: usize) -> Result<(), YamlError> {
-        self.left = self.left.checked_sub(size).ok_or(YamlError::Repeats)?;
+    fn spend_budget(&mut self, size: usize) -> Result<(), YamlError> {
+        self.remaining_budget = self
+            .remaining_budget
+            .checked_sub(size)
+            .ok_or(YamlError::AliasesExpandTooMuch)?;
         Ok(())
     }
 
-    fn anchor(&mut self, anchor: usize, value: impl FnOnce() -> Value, left_before: usize) {
+    fn record_anchor(&mut self, anchor: usize, value: impl FnOnce() -> Value, left_before: usize) {
         if anchor > 0 {
-            let (value, size) = (value(), left_before - self.left);
-            self.anchors.insert(anchor, Anchored { value, size });
+            let (value, cost) = (value(), left_before - self.remaining_budget);
+            self.anchors.insert(anchor, AnchoredValue { value, cost });
         }
     }
 
-    fn awaits_name(&self) -> bool {
-        matches!(self.open.last(), Some(open) if matches!(open.holds, Holds::Section(_, None)))
+    fn expects_key(&self) -> bool {
+        matches!(self.open_collections.last(), Some(open) if matches!(open.contents, CollectionContents::Mapping(_, None)))
     }
 
-    fn name(&mut self, name: String) -> Result<(), YamlError> {
-        if let Some(Holds::Section(options, awaited)) = self.open.last_mut().map(|open| &mut open.holds) {
+    fn set_pending_key(&mut self, name: String) -> Result<(), YamlError> {
+        if let Some(CollectionContents::Mapping(options, awaited)) =
+            self.open_collections.last_mut().map(|open| &mut open.contents)
+        {
             if options.contains_key(&name) {
-                return Err(YamlError::Twice(name));
+                return Err(YamlError::DuplicateKey(name));
             }
             *awaited = Some(name);
         }
         Ok(())
     }
 
-    fn put(&mut self, value: Value) {
-        match self.open.last_mut().map(|open| &mut open.holds) {
-            None => self.read = Some(value),
-            Some(Holds::List(all)) => all.push(value),
-            Some(Holds::Section(options, name)) => {
+    fn add_value(&mut self, value: Value) {
+        match self.open_collections.last_mut().map(|open| &mut open.contents) {
+            None => self.root_value = Some(value),
+            Some(CollectionContents::List(all)) => all.push(value),
+            Some(CollectionContents::Mapping(options, name)) => {
                 if let Some(name) = name.take() {
                     options.insert(name, value);
                 }
@@ -193,32 +204,47 @@ impl Reader {
         }
     }
 
-    fn begin(&mut self, holds: Holds, anchor: usize, tag: Option<&Tag>, usual: &str) -> Result<(), YamlError> {
-        if self.awaits_name() {
-            return Err(YamlError::NoName);
+    fn begin_collection(
+        &mut self,
+        contents: CollectionContents,
+        anchor_id: usize,
+        tag: Option<&Tag>,
+        usual: &str,
+    ) -> Result<(), YamlError> {
+        if self.expects_key() {
+            return Err(YamlError::KeyIsNotAString);
         }
         if let Some(tag) = tag.filter(|tag| !(tag.is_yaml_core_schema() && tag.suffix == usual)) {
-            return Err(YamlError::Tag(tag.to_string()));
+            return Err(YamlError::UnsupportedTag(tag.to_string()));
         }
-        if self.open.len() == DEEPEST {
+        if self.open_collections.len() == MAX_NESTING_DEPTH {
             return Err(YamlError::TooDeep);
         }
-        let left = self.left;
-        self.spend(1)?;
-        self.open.push(Open { holds, anchor, left });
+        let budget_at_start = self.remaining_budget;
+        self.spend_budget(1)?;
+        self.open_collections.push(OpenCollection {
+            contents,
+            anchor_id,
+            budget_at_start,
+        });
         Ok(())
     }
 
-    fn end(&mut self) {
-        let Some(Open { holds, anchor, left }) = self.open.pop() else {
+    fn end_collection(&mut self) {
+        let Some(OpenCollection {
+            contents,
+            anchor_id,
+            budget_at_start,
+        }) = self.open_collections.pop()
+        else {
             return;
         };
-        let value = match holds {
-            Holds::List(all) => Value::Array(all),
-            Holds::Section(options, _) => Value::Object(options),
+        let value = match contents {
+            CollectionContents::List(all) => Value::Array(all),
+            CollectionContents::Mapping(options, _) => Value::Object(options),
         };
-        self.anchor(anchor, || value.clone(), left);
-        self.put(value);
+        self.record_anchor(anchor_id, || value.clone(), budget_at_start);
+        self.add_value(value);
     }
 }
 

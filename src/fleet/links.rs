@@ -2,9 +2,9 @@
 //!
 //! Each server gets its keys first, then its files and services. Then the provider waits until the links are up.
 
-mod down;
+mod diagnose;
 mod files;
-pub(crate) mod way_in;
+pub(crate) mod ssh_access;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -13,66 +13,72 @@ use std::time::Duration;
 
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
-use crate::config::warnings::Warning;
+use crate::config::warnings::SharedWarning;
 use crate::core::membership::preflight::{DialOutcome, DialedPair};
 use crate::core::topology::links::{
     LinkTraffic, ServerLinks, link_local_end, links_by_server, relays_by_outbound_server,
 };
 use crate::core::topology::{Endpoint, ServerName, Topology};
-use crate::fleet::scripts::WHOLE_KEY;
+use crate::fleet::scripts::KEY_IS_COMPLETE_FUNCTION;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::{Each, StepError, on_each};
+use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
 use crate::fleet::servers::ports;
 use crate::host::{FileSpec, Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, remote_text};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
-pub(crate) use down::note;
+pub(crate) use diagnose::mark_pairs_with_failed_links;
 use files::{
-    FOLDER, Keys, TrustFile, authorized_keys, keeps_unit, keys_in, public_key, reaches_unit, sshd_config, units,
+    LINKS_DIR, ReportedLinkKeys, TrustFile, authorized_keys, link_units, parse_ed25519_public_key,
+    parse_keys_by_server, peer_route_unit_name, relay_link_unit_name, sshd_config,
 };
 
 /// The script that removes links from a server.
-const FORGET: Fragment = Fragment::functions(include_str!("links/forget.sh"), &[MOUNT_FUNCTIONS]);
-const KEYS_DUE: &str = include_str!("links/keys_due.sh");
-const DAMAGED: Fragment = Fragment::commands(include_str!("links/damaged.sh"), &[WHOLE_KEY]);
-const KEYS: Fragment = Fragment::commands(
+const REMOVE_LINKS_FUNCTIONS: Fragment = Fragment::functions(include_str!("links/forget.sh"), &[MOUNT_FUNCTIONS]);
+const KEYS_ARE_DUE_FUNCTION: &str = include_str!("links/keys_due.sh");
+const REPORT_DAMAGED_FILES_SCRIPT: Fragment =
+    Fragment::commands(include_str!("links/damaged.sh"), &[KEY_IS_COMPLETE_FUNCTION]);
+const GENERATE_KEYS_SCRIPT: Fragment = Fragment::commands(
     include_str!("links/keys.sh"),
-    &[PRIVILEGE_FUNCTIONS, WHOLE_KEY, ports::SCRIPT],
+    &[
+        PRIVILEGE_FUNCTIONS,
+        KEY_IS_COMPLETE_FUNCTION,
+        ports::REPORT_PORTS_FUNCTION,
+    ],
 );
-const AWAIT: Fragment = Fragment::commands(include_str!("links/await.sh"), &[PRIVILEGE_FUNCTIONS]);
+const AWAIT_LINKS_SCRIPT: Fragment = Fragment::commands(include_str!("links/await.sh"), &[PRIVILEGE_FUNCTIONS]);
 
-pub(crate) struct Linking<'a> {
+pub(crate) struct LinkReconciler<'a> {
     pub connections: &'a Connections,
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
     pub traffic: LinkTraffic<'a>,
     /// If the servers have noted another text, their keys are replaced.
-    pub rotation: Option<&'a str>,
+    pub key_rotation: Option<&'a str>,
     /// The servers that had links before.
-    pub before: BTreeSet<String>,
+    pub previously_linked_servers: BTreeSet<String>,
     /// The links of servers that leave, which relays still take.
-    pub kept: way_in::HeldLinks,
-    pub within: Duration,
+    pub links_of_leaving_servers: ssh_access::RetainedLinks,
+    pub timeout: Duration,
 }
 
 /// A link that did not come up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Down {
+pub(crate) struct FailedLink {
     /// The server whose member can't be reached.
-    pub to: String,
+    pub unreachable_server: String,
     /// The server that does not reach it.
-    pub from: String,
+    pub source_server: String,
     /// The server that connects to the relay.
-    pub keeper: String,
+    pub outbound_server: String,
     pub relay: String,
-    pub at: Endpoint,
-    pub why: String,
+    pub relay_endpoint: Endpoint,
+    pub reason: String,
     /// Whether a firewall may be the cause. Otherwise `why` says what to do.
     pub may_be_blocked: bool,
 }
 
 /// The value of `links`: which server carries which.
-pub(crate) fn value(topology: &Topology) -> Value {
+pub(crate) fn links_attribute_value(topology: &Topology) -> Value {
     let list = |relays: Vec<ServerName>| Value::List(relays.iter().map(|relay| relay.as_str().into()).collect());
     let taken: BTreeMap<String, Value> = relays_by_outbound_server(topology)
         .into_iter()
@@ -86,8 +92,8 @@ pub(crate) fn value(topology: &Topology) -> Value {
 }
 
 /// Refuses a plan of a cluster that cuts Terraform off from a server.
-pub(crate) fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
-    way_in::check_plan(connections, prior, planned)
+pub(crate) fn check_plan_keeps_ssh_access(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
+    ssh_access::check_bastion_relays(connections, prior, planned)
 }
 
 /// The name in the folder and the units. No cluster's name has an underscore.
@@ -99,19 +105,22 @@ fn link_set_name(topology: &Topology, traffic: LinkTraffic<'_>) -> String {
 }
 
 /// Has a script answer `link-keys-due`, if this server's keys are to be replaced, and `stopped` for each of `$units` that has a damaged file.
-pub(crate) fn observe_keys(script: Script, topology: &Topology, traffic: LinkTraffic<'_>) -> Script {
-    let script = script.set("links", format!("{FOLDER}/{}", link_set_name(topology, traffic)));
+pub(crate) fn add_observe_steps(script: Script, topology: &Topology, traffic: LinkTraffic<'_>) -> Script {
+    let script = script.set("links", format!("{LINKS_DIR}/{}", link_set_name(topology, traffic)));
     script
-        .line(KEYS_DUE)
+        .line(KEYS_ARE_DUE_FUNCTION)
         .line("if keys_are_due; then tell link-keys-due yes; fi")
-        .include(DAMAGED)
+        .include(REPORT_DAMAGED_FILES_SCRIPT)
 }
 
 /// The warnings for a server with stopped services, or with keys that are to be replaced.
-pub(crate) fn drift(server: &str, stopped: &[String], keys_due: bool) -> Vec<Diagnostic> {
-    let stopped = (!stopped.is_empty()).then_some(Warning::LinkServicesStopped { server, stopped });
-    let due = keys_due.then_some(Warning::LinkKeysDue { server });
-    stopped.into_iter().chain(due).map(Diagnostic::from).collect()
+pub(crate) fn drift_warnings(server: &str, stopped_services: &[String], keys_due: bool) -> Vec<Diagnostic> {
+    let stopped_services = (!stopped_services.is_empty()).then_some(SharedWarning::LinkServicesStopped {
+        server,
+        stopped_services,
+    });
+    let due = keys_due.then_some(SharedWarning::LinkKeysDueForRotation { server });
+    stopped_services.into_iter().chain(due).map(Diagnostic::from).collect()
 }
 
 /// The services of the links of a server.
@@ -120,155 +129,175 @@ pub(crate) fn unit_names_for_server(topology: &Topology, traffic: LinkTraffic<'_
     let Some((name, links)) = all.iter().find(|(name, _)| name.as_str() == server) else {
         return Vec::new();
     };
-    let units = units(&link_set_name(topology, traffic), links, &topology.servers()[name]);
+    let units = link_units(&link_set_name(topology, traffic), links, &topology.servers()[name]);
     units.into_iter().map(|unit| unit.name).collect()
 }
 
 /// The servers that have to do with links.
-pub(crate) fn linked(topology: &Topology) -> BTreeSet<String> {
+pub(crate) fn servers_with_links(topology: &Topology) -> BTreeSet<String> {
     links_by_server(topology, LinkTraffic::EtcdPeers)
         .keys()
         .map(ToString::to_string)
         .collect()
 }
 
-impl Linking<'_> {
+impl LinkReconciler<'_> {
     /// Makes all links as they are to be, and takes away those that are not. Returns those that did not come up.
     ///
     /// Keys are replaced in two rounds. All servers accept the next keys, before any server uses them.
-    pub(crate) async fn make(&self) -> Vec<Down> {
+    pub(crate) async fn reconcile(&self) -> Vec<FailedLink> {
         let mut all = links_by_server(self.topology, self.traffic);
-        for (relay, keepers) in &self.kept {
+        for (relay, keepers) in &self.links_of_leaving_servers {
             all.entry(relay.clone())
                 .or_default()
                 .accepted_from
                 .extend(keepers.clone());
         }
-        let unlinked =
-            self.servers(|name| self.before.contains(name) && all.keys().all(|linked| linked.as_str() != name));
-        on_each(self.connections, &unlinked, self.within, false, |_, host| async move {
-            self.forget(&host).await
+        let unlinked = self.servers_matching(|name| {
+            self.previously_linked_servers.contains(name) && all.keys().all(|linked| linked.as_str() != name)
+        });
+        run_on_each_server(self.connections, &unlinked, self.timeout, false, |_, host| async move {
+            self.remove_from_host(&host).await
         })
         .await;
-        match self.round(&all, false).await {
-            (down, true) if down.is_empty() => self.round(&all, true).await.0,
+        match self.reconcile_round(&all, false).await {
+            (down, true) if down.is_empty() => self.reconcile_round(&all, true).await.0,
             (down, _) => down,
         }
     }
 
     /// Ends the links that were kept for servers that leave, unless one of these is still the cluster's.
-    pub(crate) async fn end_kept(&self, remaining: &BTreeSet<String>) {
-        let mut keepers = self.kept.values().flat_map(BTreeMap::keys);
-        if !self.kept.is_empty() && !keepers.any(|keeper| remaining.contains(keeper.as_str())) {
-            let (before, kept) = (self.before.clone(), way_in::HeldLinks::new());
-            Linking { before, kept, ..*self }.make().await;
+    pub(crate) async fn close_links_of_removed_servers(&self, remaining: &BTreeSet<String>) {
+        let mut keepers = self.links_of_leaving_servers.values().flat_map(BTreeMap::keys);
+        if !self.links_of_leaving_servers.is_empty() && !keepers.any(|keeper| remaining.contains(keeper.as_str())) {
+            let (previously_linked_servers, links_of_leaving_servers) =
+                (self.previously_linked_servers.clone(), ssh_access::RetainedLinks::new());
+            LinkReconciler {
+                previously_linked_servers,
+                links_of_leaving_servers,
+                ..*self
+            }
+            .reconcile()
+            .await;
         }
     }
 
     /// Returns the links that are down, and whether there are next keys that all servers accept.
-    async fn round(&self, all: &BTreeMap<ServerName, ServerLinks>, switch: bool) -> (Vec<Down>, bool) {
+    async fn reconcile_round(&self, all: &BTreeMap<ServerName, ServerLinks>, switch: bool) -> (Vec<FailedLink>, bool) {
         let of: &BTreeMap<&str, _> = &all.iter().map(|(name, links)| (name.as_str(), (name, links))).collect();
-        let servers = self.servers(|name| of.contains_key(name));
-        let keys = &on_each(self.connections, &servers, self.within, false, |_, host| async move {
-            self.keys(&host, switch).await
+        let servers = self.servers_matching(|name| of.contains_key(name));
+        let keys = &run_on_each_server(self.connections, &servers, self.timeout, false, |_, host| async move {
+            self.generate_and_read_keys(&host, switch).await
         })
         .await;
         let having_keys = |relays: bool| {
-            self.servers(|name| {
+            self.servers_matching(|name| {
                 keys.get(name).is_some_and(Result::is_ok) && of[name].1.accepted_from.is_empty() != relays
             })
         };
         let (keepers, relays) = (having_keys(false), having_keys(true));
-        let (mut put, mut down) = (Each::new(), Each::new());
+        let (mut put, mut down) = (ResultsByServer::new(), ResultsByServer::new());
         // A connection keeps the rights that it began with, so relays come first. But with other keys they end links, and SSH to a keeper may use one.
         for servers in if switch {
             [&keepers, &relays]
         } else {
             [&relays, &keepers]
         } {
-            let work = |name, host| async move { self.put(&host, of[name].0, of[name].1, keys).await };
-            put.extend(on_each(self.connections, servers, self.within, false, work).await);
+            let work = |name, host| async move { self.install_on_host(&host, of[name].0, of[name].1, keys).await };
+            put.extend(run_on_each_server(self.connections, servers, self.timeout, false, work).await);
         }
         for servers in [&relays, &keepers] {
-            let work = |name, host| async move { self.down(&host, of[name].1).await };
-            down.extend(on_each(self.connections, servers, self.within, false, work).await);
+            let work = |name, host| async move { self.wait_and_list_down_ends(&host, of[name].1).await };
+            down.extend(run_on_each_server(self.connections, servers, self.timeout, false, work).await);
         }
         let accepted = put.values().flatten().count() == all.len()
             && keys
                 .values()
                 .flatten()
-                .any(|keys| keys.key.len() > 1 || keys.host_key.len() > 1);
-        (self.explain(all, keys, &put, &down).await, accepted)
+                .any(|keys| keys.client_keys.len() > 1 || keys.host_keys.len() > 1);
+        (self.diagnose_failed_links(all, keys, &put, &down).await, accepted)
     }
 
-    fn name(&self) -> String {
+    fn link_set_name(&self) -> String {
         link_set_name(self.topology, self.traffic)
     }
 
-    fn servers(&self, wanted: impl Fn(&str) -> bool) -> BTreeMap<String, ServerModel> {
+    fn servers_matching(&self, wanted: impl Fn(&str) -> bool) -> BTreeMap<String, ServerModel> {
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| wanted(name));
         servers
     }
 
     /// Takes everything away that links need on these servers: first where they are kept, as we may come by them.
-    pub(crate) async fn unmake(&self, on: impl Fn(&str) -> bool) {
+    pub(crate) async fn remove_from_servers(&self, on: impl Fn(&str) -> bool) {
         let all = links_by_server(self.topology, self.traffic);
         let taking = |name: &str| {
             all.iter()
                 .any(|(server, links)| server.as_str() == name && !links.accepted_from.is_empty())
         };
         for relays in [false, true] {
-            let servers = self
-                .servers(|name| on(name) && taking(name) == relays && all.keys().any(|server| server.as_str() == name));
-            on_each(self.connections, &servers, self.within, false, |_, host| async move {
-                self.forget(&host).await
+            let servers = self.servers_matching(|name| {
+                on(name) && taking(name) == relays && all.keys().any(|server| server.as_str() == name)
+            });
+            run_on_each_server(self.connections, &servers, self.timeout, false, |_, host| async move {
+                self.remove_from_host(&host).await
             })
             .await;
         }
     }
 
-    async fn forget(&self, host: &Host) -> Result<(), RunError> {
+    async fn remove_from_host(&self, host: &Host) -> Result<(), RunError> {
         let script = Script::new("removing SSH links")
-            .set("cluster", self.name())
-            .include(FORGET)
+            .set("cluster", self.link_set_name())
+            .include(REMOVE_LINKS_FUNCTIONS)
             .line("forget_links \"$cluster\"");
         host.run_checked(&script).await.map(drop)
     }
 
-    async fn keys(&self, host: &Host, switch: bool) -> Result<Keys, RunError> {
+    async fn generate_and_read_keys(&self, host: &Host, switch: bool) -> Result<ReportedLinkKeys, RunError> {
         let script = Script::new("making keys for links")
-            .set("cluster", self.name())
-            .set("generation", format!("({})", self.rotation.unwrap_or_default()))
+            .set("cluster", self.link_set_name())
+            .set("generation", format!("({})", self.key_rotation.unwrap_or_default()))
             .set("switch", if switch { "yes" } else { "" })
             .include(PRIVILEGE_FUNCTIONS)
             .set("link_port", self.traffic.relay_port().to_string())
-            .include(ports::SCRIPT)
-            .line(KEYS_DUE)
-            .include(KEYS);
+            .include(ports::REPORT_PORTS_FUNCTION)
+            .line(KEYS_ARE_DUE_FUNCTION)
+            .include(GENERATE_KEYS_SCRIPT);
         let output = host.run_checked(&script).await?;
-        let mut known = keys_in(output.multiline_value("let-in").unwrap_or_default(), TrustFile::LetIn);
-        known.append(&mut keys_in(
+        let mut trusted_keys = parse_keys_by_server(
+            output.multiline_value("let-in").unwrap_or_default(),
+            TrustFile::AuthorizedKeys,
+        );
+        trusted_keys.append(&mut parse_keys_by_server(
             output.multiline_value("believed").unwrap_or_default(),
-            TrustFile::Believed,
+            TrustFile::KnownHosts,
         ));
-        Ok(Keys {
-            key: output.values("key").filter_map(public_key).take(2).collect(),
-            host_key: output.values("host_key").filter_map(public_key).take(2).collect(),
-            known,
-            port_holder: ports::read(&output).pop().map(|(_, process)| process),
-            lacks: output.value("lacks").map(remote_text::sanitize_name),
+        Ok(ReportedLinkKeys {
+            client_keys: output
+                .values("key")
+                .filter_map(parse_ed25519_public_key)
+                .take(2)
+                .collect(),
+            host_keys: output
+                .values("host_key")
+                .filter_map(parse_ed25519_public_key)
+                .take(2)
+                .collect(),
+            trusted_keys,
+            port_holder: ports::parse_ports_in_use(&output).pop().map(|(_, process)| process),
+            missing_command: output.value("lacks").map(remote_text::sanitize_name),
         })
     }
 
-    async fn put(
+    async fn install_on_host(
         &self,
         host: &Host,
         server: &ServerName,
         links: &ServerLinks,
-        keys: &Each<Keys>,
+        keys: &ResultsByServer<ReportedLinkKeys>,
     ) -> Result<(), RunError> {
-        let cluster = &self.name();
+        let cluster = &self.link_set_name();
         let Some(place) = self.topology.servers().get(server) else {
             return Ok(());
         };
@@ -276,13 +305,13 @@ impl Linking<'_> {
         let key = |kind: TrustFile, name: &str| {
             let own = keys.get(name).and_then(|keys| keys.as_ref().ok());
             let fresh = own.map(|keys| match kind {
-                TrustFile::LetIn => keys.key.clone(),
-                TrustFile::Believed => keys.host_key.clone(),
+                TrustFile::AuthorizedKeys => keys.client_keys.clone(),
+                TrustFile::KnownHosts => keys.host_keys.clone(),
             });
             let here = keys.get(server.as_str()).and_then(|keys| keys.as_ref().ok());
             fresh
                 .filter(|keys| !keys.is_empty())
-                .or_else(|| here?.known.get(&(kind, name.to_owned())).cloned())
+                .or_else(|| here?.trusted_keys.get(&(kind, name.to_owned())).cloned())
                 .unwrap_or_default()
         };
         let relays: BTreeSet<&ServerName> = links
@@ -291,19 +320,19 @@ impl Linking<'_> {
             .chain(links.peers_via_relays.values().flat_map(BTreeMap::keys))
             .collect();
         let believed = relays.into_iter().fold(String::new(), |mut text, relay| {
-            for key in key(TrustFile::Believed, relay.as_str()) {
+            for key in key(TrustFile::KnownHosts, relay.as_str()) {
                 let _ = writeln!(text, "{relay} {key}");
             }
             text
         });
-        let at = |name: &str| format!("{FOLDER}/{cluster}/{name}");
+        let at = |name: &str| format!("{LINKS_DIR}/{cluster}/{name}");
         let link = include_str!("links/link.sh").replace("@CLUSTER@", cluster.as_str());
-        let units = units(cluster, links, place);
+        let units = link_units(cluster, links, place);
         let names: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).collect();
         let mut script = Script::new("making links")
             .set("cluster", cluster.as_str())
             .set("units", names.join(" "))
-            .include(FORGET)
+            .include(REMOVE_LINKS_FUNCTIONS)
             .line("# shellcheck disable=SC2086\ndrop_links \"$cluster\" $units; again=; settings=")
             .write_file(&FileSpec::owned_by_root(
                 at("run"),
@@ -316,7 +345,7 @@ impl Linking<'_> {
             .write_file(&FileSpec::owned_by_root(
                 at("authorized_keys"),
                 0o644,
-                authorized_keys(links, |name| key(TrustFile::LetIn, name)),
+                authorized_keys(links, |name| key(TrustFile::AuthorizedKeys, name)),
             ))
             .line("changed=0")
             .write_file(&FileSpec::owned_by_root(
@@ -328,7 +357,7 @@ impl Linking<'_> {
         for unit in &units {
             script = script
                 .line("changed=0")
-                .write_file(&unit.file(cluster))
+                .write_file(&unit.unit_file(cluster))
                 .line(format!("if [ $changed = 1 ]; then again=\"$again {} \"; fi", unit.name));
         }
         script = script
@@ -338,7 +367,7 @@ impl Linking<'_> {
     }
 
     /// The servers whose SSH a relay leads to, each with the near end for that.
-    fn ssh_ends<'l>(&self, links: &'l ServerLinks) -> Vec<(&'l ServerName, SocketAddr)> {
+    fn forwarded_ssh_addresses<'l>(&self, links: &'l ServerLinks) -> Vec<(&'l ServerName, SocketAddr)> {
         let end = |name| {
             Some((
                 name,
@@ -353,20 +382,24 @@ impl Linking<'_> {
     }
 
     /// The near ends that don't listen on a server, or lead to no SSH server.
-    async fn down(&self, host: &Host, links: &ServerLinks) -> Result<BTreeSet<SocketAddr>, RunError> {
+    async fn wait_and_list_down_ends(
+        &self,
+        host: &Host,
+        links: &ServerLinks,
+    ) -> Result<BTreeSet<SocketAddr>, RunError> {
         let places: Vec<String> = links.local_ends.values().map(ToString::to_string).collect();
         if places.is_empty() {
             return Ok(BTreeSet::new());
         }
         let ssh_places: Vec<String> = self
-            .ssh_ends(links)
+            .forwarded_ssh_addresses(links)
             .iter()
             .map(|(_, place)| place.to_string())
             .collect();
         let script = Script::new("waiting for links")
             .set("places", places.join(" "))
             .set("ssh_places", ssh_places.join(" "))
-            .include(AWAIT);
+            .include(AWAIT_LINKS_SCRIPT);
         let output = host.run_checked(&script).await?;
         Ok(output.values("down").filter_map(|place| place.parse().ok()).collect())
     }

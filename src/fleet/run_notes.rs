@@ -8,64 +8,64 @@ mod file;
 use std::sync::atomic::Ordering;
 use std::sync::{LazyLock, OnceLock};
 
-use file::Notes;
-pub(crate) use file::{Event, Subject};
+use file::NotesFile;
+pub(crate) use file::{NoteSubject, PlanEvent};
 
 /// The first refresh or plan looks for them: Terraform starts the provider several times in each run, often only for its schema.
-static NOTES: OnceLock<LazyLock<Option<Notes>>> = OnceLock::new();
+static RUN_NOTES: OnceLock<LazyLock<Option<NotesFile>>> = OnceLock::new();
 
 /// Has this process share notes with the others of its run.
-pub fn share() {
+pub fn enable_sharing() {
     // It is called once.
-    let _ = NOTES.set(LazyLock::new(Notes::for_current_run));
+    let _ = RUN_NOTES.set(LazyLock::new(NotesFile::for_current_run));
 }
 
-fn notes() -> Option<&'static Notes> {
-    LazyLock::force(NOTES.get()?).as_ref()
+fn notes_file() -> Option<&'static NotesFile> {
+    LazyLock::force(RUN_NOTES.get()?).as_ref()
 }
 
 /// Notes an event for all processes of this run, and for the run that applies its saved plan.
-pub(crate) fn note(subject: &Subject, event: Event) {
-    if let Some(Err(error)) = notes().map(|notes| notes.write(subject, event)) {
+pub(crate) fn note(subject: &NoteSubject, event: PlanEvent) {
+    if let Some(Err(error)) = notes_file().map(|notes| notes.append(subject, event)) {
         tracing::debug!(%error, "other processes won't know of this plan");
     }
 }
 
 /// Notes an event, and returns the subject as another process has it that plans the opposite. It writes first, so of two processes at least one
 /// finds the other.
-pub(crate) fn note_and_find_opposite(subject: &Subject, event: Event) -> Option<Subject> {
+pub(crate) fn note_and_find_opposite(subject: &NoteSubject, event: PlanEvent) -> Option<NoteSubject> {
     note(subject, event);
-    notes()?.opposites(subject, event).into_iter().next()
+    notes_file()?.find_opposite_plans(subject, event).into_iter().next()
 }
 
 /// Notes that this process refreshes resources, so its plan is not that of `terraform destroy` alone.
 pub fn note_refresh() {
-    if notes().is_some_and(|notes| !notes.refreshed.swap(true, Ordering::Relaxed)) {
-        note(&Subject::Refresh, Event::Done);
+    if notes_file().is_some_and(|notes| !notes.has_refreshed.swap(true, Ordering::Relaxed)) {
+        note(&NoteSubject::Refresh, PlanEvent::Done);
     }
 }
 
 /// Whether this process has refreshed resources. Otherwise it applies or destroys, or its run has `-refresh=false`.
 pub(crate) fn has_refreshed() -> bool {
-    notes().is_some_and(|notes| notes.refreshed.load(Ordering::Relaxed))
+    notes_file().is_some_and(|notes| notes.has_refreshed.load(Ordering::Relaxed))
 }
 
 /// Whether no process of this run has refreshed. Without `-refresh=false`, one does before the first delete is planned, also for `terraform destroy`.
-pub fn none_refreshed() -> bool {
-    notes().is_some_and(Notes::none_refreshed)
+pub fn no_process_has_refreshed() -> bool {
+    notes_file().is_some_and(NotesFile::no_process_has_refreshed)
 }
 
 /// Whether another process of this run has a note on the subject.
-pub(crate) fn is_noted_elsewhere(subject: &Subject) -> bool {
-    notes().is_some_and(|notes| notes.is_noted_elsewhere(subject))
+pub(crate) fn is_noted_by_other_process(subject: &NoteSubject) -> bool {
+    notes_file().is_some_and(|notes| notes.is_noted_by_other_process(subject))
 }
 
 /// The name of this run, by which a later run finds its notes.
-pub(crate) fn this_run() -> Option<String> {
-    notes()?.run().map(str::to_owned)
+pub(crate) fn current_run_id() -> Option<String> {
+    notes_file()?.run_id().map(str::to_owned)
 }
 
 /// The last event that a run has noted. Only runs of the last hour on this machine are known.
-pub(crate) fn last(run: &str, subject: &Subject) -> Option<Event> {
-    notes()?.last(run, subject)
+pub(crate) fn last_event_in_run(run: &str, subject: &NoteSubject) -> Option<PlanEvent> {
+    notes_file()?.last_event_in_run(run, subject)
 }

@@ -14,7 +14,7 @@ use time::OffsetDateTime;
 use crate::ambient::clock;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::snapshot::Retention;
-use crate::etcd::snapshot::name::Name;
+use crate::etcd::snapshot::name::SnapshotName;
 use crate::store::destination::SnapshotDestination;
 use crate::store::file::DraftFile;
 
@@ -31,7 +31,7 @@ pub struct SnapshotMetadata {
 /// A snapshot in a folder.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListedSnapshot {
-    pub name: Name,
+    pub name: SnapshotName,
     /// Its whole path.
     pub path: String,
     /// In bytes.
@@ -102,7 +102,7 @@ impl dyn Store {
     ) -> io::Result<Vec<ListedSnapshot>> {
         let listed = self.list_files(folder).await?.into_iter().filter_map(|(path, size)| {
             Some(ListedSnapshot {
-                name: Name::parse(cluster, path.rsplit('/').next()?)
+                name: SnapshotName::parse(cluster, path.rsplit('/').next()?)
                     .filter(|name| name.taken_at <= now + MAX_CLOCK_SKEW)?,
                 path: join(folder, &path),
                 size,

@@ -73,7 +73,7 @@ impl Stores {
     /// # Errors
     /// If it can't be read, or is damaged.
     pub async fn fetch(&self, file: &str) -> Result<FetchedSnapshot, SnapshotError> {
-        let unreadable = |source| SnapshotError::Read {
+        let unreadable = |source| SnapshotError::Unreadable {
             path: file.to_owned(),
             source,
         };
@@ -87,11 +87,11 @@ impl Stores {
             local = temporary.insert(plain).path().to_owned();
         }
         let path = local.clone();
-        let facts = tokio::task::spawn_blocking(move || snapshot::read(&path)).await;
+        let facts = tokio::task::spawn_blocking(move || snapshot::read_and_verify(&path)).await;
         Ok(FetchedSnapshot {
             snapshot_info: facts
                 .map_err(|error| unreadable(error.into()))?
-                .map_err(|error| error.about(file))?,
+                .map_err(|error| error.with_path(file))?,
             file: local,
             _temporary_file: temporary,
         })

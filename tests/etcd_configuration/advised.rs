@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use terraform_provider_etcd::etcd::config::{extra_options, table};
+use terraform_provider_etcd::etcd::config::{extra_options, option_table};
 
 use super::*;
 
@@ -12,7 +12,9 @@ type Config = BTreeMap<String, String>;
 fn option_in(line: &str) -> Option<(String, String)> {
     let plain = line.replace(['"', '\\', '`'], " ");
     let words: Vec<&str> = plain.split_whitespace().collect();
-    let is_option = |key: &str| key.contains('-') && table::find(key).is_some_and(|option| option.owned.is_none());
+    let is_option = |key: &str| {
+        key.contains('-') && option_table::find_option(key).is_some_and(|option| option.reservation.is_none())
+    };
     let found = words
         .windows(3)
         .find(|three| is_option(three[0]) && three[1] == "=" && !three[2].contains('{'))?;
@@ -53,10 +55,10 @@ fn log_with(version: &Version, binaries: &Path, extra: &Config) -> String {
         initial_cluster_token: "main".into(),
         peer_tls: None,
         client_tls: None,
-        revoked_file: None,
+        crl_file: None,
         heartbeat_interval_ms: 10,
         election_timeout_ms: 100,
-        extra: extra.clone(),
+        extra_options: extra.clone(),
     };
     let (text, file, log) = (
         render(&config, version).unwrap(),
@@ -94,7 +96,7 @@ fn every_advised_config_starts_every_version() {
         // Only a member of 3.5 gets that advice.
         for config in advised
             .iter()
-            .filter(|config| !config.contains_key("enable-v2") || version.number() == (3, 5))
+            .filter(|config| !config.contains_key("enable-v2") || version.major_minor() == (3, 5))
         {
             let compacts = !log_with(&version, &binaries, config).contains(r#""auto-compaction-interval":"0s""#);
             assert_eq!(

@@ -13,8 +13,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use terraform_provider_etcd::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
-use terraform_provider_etcd::etcd::certificates::{Ca, CaPurpose, Leaf, LeafRequest, Serial, revocation_list};
-use terraform_provider_etcd::etcd::config::table::{EtcdOption, OPTIONS, OptionKind};
+use terraform_provider_etcd::etcd::certificates::{
+    Ca, CaPurpose, LeafCertificate, LeafRequest, Serial, revocation_list,
+};
+use terraform_provider_etcd::etcd::config::option_table::{EtcdOption, OPTIONS, OptionKind};
 use terraform_provider_etcd::etcd::config::{ClientTls, InitialClusterState, MemberConfig, PeerTls, render};
 use terraform_provider_etcd::etcd::version::Version;
 use time::OffsetDateTime;
@@ -49,7 +51,7 @@ fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-fn write_leaf(folder: &Path, name: &str, leaf: &Leaf) -> (PathBuf, PathBuf) {
+fn write_leaf(folder: &Path, name: &str, leaf: &LeafCertificate) -> (PathBuf, PathBuf) {
     let paths = (folder.join(format!("{name}.crt")), folder.join(format!("{name}.key")));
     std::fs::write(&paths.0, &leaf.cert_pem).unwrap();
     std::fs::write(&paths.1, leaf.key_pem.expose()).unwrap();
@@ -165,17 +167,17 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
     let peer = issue(
         &peers,
         "peer",
-        &LeafRequest::peer_server(&server, &domain, version.minor()),
+        &LeafRequest::for_incoming_peers(&server, &domain, version.minor()),
     );
-    let peer_client = issue(&peers, "peer-client", &LeafRequest::peer_client(&server.name));
-    let client_facing = issue(&clients, "server", &LeafRequest::client_server(&server, &domain));
-    issue(&clients, "operator", &LeafRequest::operator("terraform"));
+    let peer_client = issue(&peers, "peer-client", &LeafRequest::for_outgoing_peers(&server.name));
+    let client_facing = issue(&clients, "server", &LeafRequest::for_serving_clients(&server, &domain));
+    issue(&clients, "operator", &LeafRequest::for_client("terraform"));
     // The certificates of a stolen server.
-    issue(&clients, "stolen", &LeafRequest::operator("root"));
-    issue(&peers, "stolen-peer", &LeafRequest::operator("stolen"));
+    issue(&clients, "stolen", &LeafRequest::for_client("root"));
+    issue(&peers, "stolen-peer", &LeafRequest::for_client("stolen"));
     let serials = ["stolen", "stolen-peer"].map(|name| {
         let pem = std::fs::read_to_string(folder.join(format!("{name}.crt"))).unwrap();
-        Serial::read(&pem).unwrap()
+        Serial::parse(&pem).unwrap()
     });
     let revoked = folder.join("revoked.crl");
     std::fs::write(&revoked, revocation_list("main-1", &serials.into()).unwrap()).unwrap();
@@ -202,10 +204,10 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
             key_file: client_facing.1,
             trusted_ca_file: folder.join("client-ca.crt"),
         }),
-        revoked_file: Some(revoked),
+        crl_file: Some(revoked),
         heartbeat_interval_ms: 150,
         election_timeout_ms: 1500,
-        extra: BTreeMap::from(
+        extra_options: BTreeMap::from(
             [
                 ("quota-backend-bytes", "4294967296"),
                 ("auto-compaction-retention", "1"),
@@ -220,7 +222,7 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
     let mut founding = standing.clone();
     founding.initial_cluster = topology.initial_cluster_with_names();
     founding.initial_cluster_state = InitialClusterState::New;
-    founding.revoked_file = None;
+    founding.crl_file = None;
 
     for (step, config) in [("founding", &founding), ("standing", &standing)] {
         let path = folder.join(format!("{step}.yaml"));
@@ -315,9 +317,9 @@ fn etcd_has_the_options_of_the_table() {
 
 /// How the table is wrong about an option.
 fn wrong_in(version: &Version, binaries: &Path, folder: &Path, option: &EtcdOption) -> Option<String> {
-    let (key, expected) = (option.key, option.is_in(version.minor()));
+    let (key, expected) = (option.key, option.exists_in_minor(version.minor()));
     let in_file = type_in_file(binaries, folder, "", option);
-    if option.owned.is_some() {
+    if option.reservation.is_some() {
         let there = in_file.is_some()
             || is_flag(binaries, key)
             || type_in_file(binaries, folder, "peer-transport-security:\n  ", option).is_some();

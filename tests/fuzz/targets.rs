@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use terraform_provider_etcd::etcd::certificates::{Ca, PrivateKeyPem, Serial, count, parse, parse_all};
+use terraform_provider_etcd::etcd::certificates::{Ca, PrivateKeyPem, Serial, count_certificates, parse, parse_all};
 use terraform_provider_etcd::etcd::metrics::Metrics;
 use terraform_provider_etcd::etcd::{snapshot, yaml};
 use terraform_provider_etcd::host::Identity;
@@ -71,7 +71,7 @@ pub(crate) fn snapshot(data: &[u8]) {
 }
 
 fn parse_snapshot_file(path: &Path) {
-    let _ = snapshot::read(path);
+    let _ = snapshot::read_and_verify(path);
     let _ = snapshot::read_metadata(path);
 }
 
@@ -91,20 +91,29 @@ pub(crate) fn known_hosts(data: &[u8]) {
 /// A member's metrics.
 pub(crate) fn metrics(data: &[u8]) {
     let metrics = Metrics::parse(&String::from_utf8_lossy(data));
-    let _ = (metrics.connected_to().count(), metrics.lost_ids(), metrics.active_ids());
-    let _ = metrics.fsyncs(Some(&metrics));
+    let _ = (
+        metrics.active_peer_hex_ids().count(),
+        metrics.disconnected_peer_ids(),
+        metrics.active_peer_ids(),
+    );
+    let _ = metrics.fsync_stats(Some(&metrics));
 }
 
 /// A configuration file of etcd or k3s.
 pub(crate) fn yaml(data: &[u8]) {
-    let _ = yaml::options(&String::from_utf8_lossy(data));
+    let _ = yaml::parse_options(&String::from_utf8_lossy(data));
 }
 
 /// Certificates, keys and serial numbers.
 pub(crate) fn certificate(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    let _ = (parse(&text), parse_all(&text), count(&text), Serial::read(&text));
-    for key in PrivateKeyPem::new(text.clone().into_owned()).each() {
+    let _ = (
+        parse(&text),
+        parse_all(&text),
+        count_certificates(&text),
+        Serial::parse(&text),
+    );
+    for key in PrivateKeyPem::new(text.clone().into_owned()).split_pem_blocks() {
         let _ = Ca::from_pem(&text, &key);
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use terraform_provider_etcd::config::model::server::ServerModel;
-use terraform_provider_etcd::config::ssh_settings::{ShownKeys, SshConfig};
+use terraform_provider_etcd::config::ssh_settings::{PresentedHostKeys, SshConfig};
 use terraform_provider_etcd::fleet::servers::connections::{ConnectionError, Connections};
 use terraform_provider_etcd::host::{ConnectError, Host};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
@@ -131,7 +131,7 @@ async fn the_first_key_of_a_bastion_is_pinned() {
     )
     .await
     .expect("accept_new");
-    let pin = ShownKeys::from_host(&host).bastion.expect("it showed one");
+    let pin = PresentedHostKeys::from_host(&host).bastion.expect("it showed one");
     assert_eq!(
         pin,
         format!("[127.0.0.1]:{} {}", bastion.port, bastion.host_key_line("ed25519"))

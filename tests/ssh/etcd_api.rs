@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use terraform_provider_etcd::core::topology::ClusterName;
-use terraform_provider_etcd::etcd::api::{Api, ApiError, ApiTarget, Pages, TlsMaterial};
-use terraform_provider_etcd::etcd::certificates::{Ca, CaPurpose, Leaf, LeafRequest};
+use terraform_provider_etcd::etcd::api::{ApiError, ApiTarget, HttpPageClient, MemberApi, TlsMaterial};
+use terraform_provider_etcd::etcd::certificates::{Ca, CaPurpose, LeafCertificate, LeafRequest};
 use terraform_provider_etcd::etcd::metrics::Metrics;
 use terraform_provider_etcd::host::{ConnectOptions, Host, Secret};
 use time::OffsetDateTime;
@@ -47,7 +47,7 @@ impl TestCa {
         }
     }
 
-    fn issue(&self, request: &LeafRequest) -> Leaf {
+    fn issue(&self, request: &LeafRequest) -> LeafCertificate {
         self.ca
             .issue(request, OffsetDateTime::now_utc())
             .expect("a certificate")
@@ -59,7 +59,7 @@ impl TestCa {
             dns_names: vec!["a1.main.test".to_owned(), "localhost".to_owned()],
             ip_addresses: vec![Ipv4Addr::LOCALHOST.into()],
             server_auth: true,
-            ..LeafRequest::operator("a1")
+            ..LeafRequest::for_client("a1")
         };
         let leaf = self.issue(&request);
         let files = [
@@ -76,7 +76,7 @@ impl TestCa {
     }
 
     fn material(&self, trusted: &Self) -> TlsMaterial {
-        let leaf = self.issue(&LeafRequest::operator("terraform"));
+        let leaf = self.issue(&LeafRequest::for_client("terraform"));
         TlsMaterial {
             ca_pem: trusted.ca.cert_pem().to_owned(),
             cert_pem: leaf.cert_pem,
@@ -129,7 +129,7 @@ impl Etcd {
         ApiTarget {
             address,
             port: self.client_port,
-            elsewhere: None,
+            previous_port_lookup: None,
             tls,
             server_name: "a1.main.test".to_owned(),
             other_addresses: Vec::new(),
@@ -144,10 +144,10 @@ impl Drop for Etcd {
     }
 }
 
-async fn when_up(host: &Host, target: &ApiTarget) -> Api {
+async fn when_up(host: &Host, target: &ApiTarget) -> MemberApi {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
-        let error = match Api::connect(host, target, TIME).await {
+        let error = match MemberApi::connect(host, target, TIME).await {
             Ok(api) => match api.confirm_quorum(TIME).await {
                 Ok(()) => return api,
                 Err(error) => error,
@@ -208,13 +208,13 @@ async fn with_tls(binary: &Path, server: &Sshd, host: &Host) {
         "{error}"
     );
 
-    let pages = Pages::new(host, &etcd.target(Some(authority.material(&authority)))).expect("pages");
+    let pages = HttpPageClient::new(host, &etcd.target(Some(authority.material(&authority)))).expect("pages");
     pages.connect(TIME).await.expect("connected");
     let metrics = Metrics::parse(&pages.get("/metrics", TIME).await.expect("metrics"));
     assert!(
         metrics.has_leader
             && metrics.is_leader
-            && metrics.quota.is_some_and(|quota| quota > 0)
+            && metrics.quota_bytes.is_some_and(|quota| quota > 0)
             && metrics.version.as_deref() == Some(&status.version)
     );
     assert!(pages.get("/health", TIME).await.expect("health").contains("true"));
@@ -229,13 +229,13 @@ async fn with_tls(binary: &Path, server: &Sshd, host: &Host) {
 
     // Trust, each way round.
     let ours_unknown = etcd.target(Some(stranger.material(&authority)));
-    let error = match Api::connect(host, &ours_unknown, TIME).await {
+    let error = match MemberApi::connect(host, &ours_unknown, TIME).await {
         Ok(api) => api.status(TIME).await.expect_err("refused"),
         Err(error) => error,
     };
     assert!(matches!(error, ApiError::Tls { .. }), "{error:?}");
     let theirs_unknown = etcd.target(Some(authority.material(&stranger)));
-    let error = Api::connect(host, &theirs_unknown, TIME)
+    let error = MemberApi::connect(host, &theirs_unknown, TIME)
         .await
         .expect_err("unknown authority");
     assert!(matches!(error, ApiError::Tls { .. }), "{error:?}");
@@ -243,9 +243,9 @@ async fn with_tls(binary: &Path, server: &Sshd, host: &Host) {
         server_name: "b1.main.test".to_owned(),
         ..etcd.target(Some(authority.material(&authority)))
     };
-    let error = Api::connect(host, &named, TIME).await.expect_err("another name");
+    let error = MemberApi::connect(host, &named, TIME).await.expect_err("another name");
     assert!(
-        matches!(&error, ApiError::Tls { why, .. } if why.contains("b1.main.test") || why.contains("name")),
+        matches!(&error, ApiError::Tls { reason, .. } if reason.contains("b1.main.test") || reason.contains("name")),
         "{error:?}"
     );
 
@@ -258,7 +258,7 @@ async fn with_tls(binary: &Path, server: &Sshd, host: &Host) {
     let _ = etcd.child.wait();
     let error = api.status(Duration::from_secs(2)).await.expect_err("it is gone");
     assert!(matches!(error, ApiError::Unreachable { .. }), "{error:?}");
-    let error = Api::connect(host, &etcd.target(None), TIME)
+    let error = MemberApi::connect(host, &etcd.target(None), TIME)
         .await
         .expect_err("it is gone");
     assert!(matches!(error, ApiError::Unreachable { .. }), "{error:?}");

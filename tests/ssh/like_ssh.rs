@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use terraform_provider_etcd::config::ssh_settings::{Pins, SshConfig, SshOverrides};
+use terraform_provider_etcd::config::ssh_settings::{PinnedHostKeys, SshConfig, SshOverrides};
 use terraform_provider_etcd::host::{ConnectError, Target};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 
@@ -83,7 +83,7 @@ impl Place {
             ("host_key_checking", checking.into()),
         ]))
         .expect("read");
-        ssh.target(&SshOverrides::default(), "server", Pins::default())
+        ssh.resolve_target(&SshOverrides::default(), "server", PinnedHostKeys::default())
             .expect("understood")
     }
 

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use terraform_provider_etcd::config::ssh_settings::{Pins, SshConfig, SshOverrides};
+use terraform_provider_etcd::config::ssh_settings::{PinnedHostKeys, SshConfig, SshOverrides};
 use terraform_provider_etcd::host::{ConnectError, ConnectOptions, Host, HostKeyPolicy, Target};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 
@@ -50,7 +50,7 @@ impl Configuration {
 fn target(file: &Path, name: &str) -> Result<Target, String> {
     let ssh: SshConfig =
         from_value(&Value::object([("config_file", file.display().to_string().into())])).expect("read");
-    let target = ssh.target(&SshOverrides::default(), name, Pins::default());
+    let target = ssh.resolve_target(&SshOverrides::default(), name, PinnedHostKeys::default());
     target.map_err(|error| error.to_string())
 }
 
@@ -94,7 +94,7 @@ fn accept_new_applies_only_to_the_bastion_next_to_the_server() {
     ]))
     .expect("read");
     let target = ssh
-        .target(&SshOverrides::default(), "192.0.2.1", Pins::default())
+        .resolve_target(&SshOverrides::default(), "192.0.2.1", PinnedHostKeys::default())
         .expect("understood");
     let jump = target.bastion.expect("a bastion");
     let outer = jump.bastion.expect("another one before it");
@@ -160,7 +160,7 @@ async fn a_certificate_beside_a_key_opens() {
                 ("port", i64::from(server.port).into()),
             ]))
             .expect("read");
-            ssh.target(&SshOverrides::default(), "127.0.0.1", Pins::default())
+            ssh.resolve_target(&SshOverrides::default(), "127.0.0.1", PinnedHostKeys::default())
                 .expect("understood")
         };
         assert!(connect(&ssh(&key)).await.is_err(), "{kind} without a certificate");
@@ -228,7 +228,7 @@ async fn a_mistake_on_this_machine_is_not_tried_again() {
         ]))
         .expect("read");
         let target = ssh
-            .target(&SshOverrides::default(), "127.0.0.1", Pins::default())
+            .resolve_target(&SshOverrides::default(), "127.0.0.1", PinnedHostKeys::default())
             .expect("understood");
         let error = connect(&target).await.expect_err(file);
         assert!(!error.is_retryable() && error.to_string().contains(words), "{error}");

@@ -1,6 +1,6 @@
 //! Keys and known_hosts files as people save them.
 
-use terraform_provider_etcd::config::ssh_settings::{Pins, SshConfig, SshOverrides};
+use terraform_provider_etcd::config::ssh_settings::{PinnedHostKeys, SshConfig, SshOverrides};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 
 use crate::connect;
@@ -18,7 +18,8 @@ async fn log_in(server: &Sshd, attribute: &str, value: String) -> Result<(), Str
     }
     ssh.set_entry(attribute, value);
     let ssh = from_value::<SshConfig>(&ssh).expect("read").with_environment(|_| None);
-    let target = ssh.and_then(|ssh| ssh.target(&SshOverrides::default(), "127.0.0.1", Pins::default()));
+    let target =
+        ssh.and_then(|ssh| ssh.resolve_target(&SshOverrides::default(), "127.0.0.1", PinnedHostKeys::default()));
     let connected = connect(&target.map_err(|error| error.to_string())?).await;
     connected.map(drop).map_err(|error| error.to_string())
 }

@@ -17,18 +17,18 @@ use crate::core::membership::health::FsyncStats;
 use crate::core::membership::sockets::{Socket, is_big_endian};
 use crate::core::topology::{DialResult, ServerName, Topology};
 use crate::etcd::api::{Alarm, ApiError, Member, Status};
-use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::Metrics;
-use crate::etcd::scheduled;
-use crate::fleet::members::agreement::{VoterResponse, agreed, has_voice};
+use crate::etcd::scheduled_snapshots;
+use crate::fleet::members::agreement::{VoterResponse, find_majority_response, is_voter_with_leader};
 use crate::fleet::members::certificates;
-use crate::fleet::members::comparison;
-use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError, Lent, servers_by_member_id};
-use crate::fleet::members::write_probe::{Failure, probe};
-use crate::fleet::scripts::LEND;
+use crate::fleet::members::data_comparison;
+use crate::fleet::members::etcd_client::{BorrowedCertificate, EtcdClient, EtcdClientError, servers_by_member_id};
+use crate::fleet::members::write_probe::{WriteProbeError, probe_write};
+use crate::fleet::scripts::LEND_CERTIFICATE_FUNCTION;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::dialling::{self, Target};
+use crate::fleet::servers::dialing::{self, DialTarget};
 use crate::fleet::servers::{ports, round_trips};
 use crate::host::{ClockOffset, Fragment, Output, Script, ServiceState, hosts_file};
 
@@ -38,7 +38,12 @@ const REJECTED_WITHIN: Duration = Duration::from_secs(600);
 const QUORUM_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("status/look.sh"),
-    &[CONFIG_VALUE, certificates::SCRIPT, LEND, ports::SCRIPT],
+    &[
+        READ_CONFIG_FUNCTIONS,
+        certificates::REPORT_CERTIFICATES_FUNCTION,
+        LEND_CERTIFICATE_FUNCTION,
+        ports::REPORT_PORTS_FUNCTION,
+    ],
 );
 
 /// The observed state of one member and its server.
@@ -74,7 +79,7 @@ pub(crate) struct StatusObservation {
 }
 
 /// The API of a member that has answered.
-pub(crate) struct ResponsiveApi(crate::etcd::api::Api);
+pub(crate) struct ResponsiveApi(crate::etcd::api::MemberApi);
 
 impl std::fmt::Debug for ResponsiveApi {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -87,8 +92,8 @@ pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, Stat
     let asked = |(name, look): (&ServerName, &StatusObservation)| {
         Some((name.to_string(), look.api.as_ref()?.0.clone(), look.status.clone()?))
     };
-    let answers: Vec<comparison::RespondingMember> = looks.iter().filter_map(asked).collect();
-    let found = comparison::compare_revisions_only(&answers, cluster, Distribution::Etcd, looks.len()).await;
+    let answers: Vec<data_comparison::RespondingMember> = looks.iter().filter_map(asked).collect();
+    let found = data_comparison::compare_revisions_only(&answers, cluster, Distribution::Etcd, looks.len()).await;
     if let Some(look) = looks.values_mut().next() {
         look.differs = found.map(|found| found.summary());
     }
@@ -98,7 +103,7 @@ impl StatusObservation {
     /// Whether a quorum confirms its reads under another leader, and its list lacks this one, as after `--force-new-cluster`.
     /// A list alone proves nothing: it may be older or newer than the status.
     pub(crate) fn has_quorum_without(&self, leader: u64) -> bool {
-        let follows_another = self.status.as_ref().is_some_and(|status| status.leader != leader);
+        let follows_another = self.status.as_ref().is_some_and(|status| status.leader_id != leader);
         let members = self.members.as_ref().filter(|_| self.confirmed && follows_another);
         members.is_some_and(|members| members.iter().all(|member| member.id != leader))
     }
@@ -111,21 +116,28 @@ pub(crate) fn agreement<'a>(
 ) -> Option<&'a StatusObservation> {
     let voters: Vec<(&ServerName, &StatusObservation)> = looks
         .iter()
-        .filter(|(_, look)| look.status.as_ref().is_some_and(has_voice))
+        .filter(|(_, look)| look.status.as_ref().is_some_and(is_voter_with_leader))
         .collect();
     let answers = voters.iter().enumerate().filter_map(|(at, (name, look))| {
         let status = look.status.as_ref().filter(|_| look.confirmed)?;
-        let (leader, members) = (status.leader, look.members.clone()?);
-        let copy = detect_copied_data(
+        let (leader_id, members) = (status.leader_id, look.members.clone()?);
+        let has_copied_data = detect_copied_data(
             name.as_str(),
             status.member_id,
             &servers_by_member_id(topology, &members),
         )
         .is_some();
-        Some((at, VoterResponse { leader, members, copy }))
+        Some((
+            at,
+            VoterResponse {
+                leader_id,
+                members,
+                has_copied_data,
+            },
+        ))
     });
     let answers: BTreeMap<usize, VoterResponse> = answers.collect();
-    agreed(&answers, voters.len()).map(|at| voters[at].1)
+    find_majority_response(&answers, voters.len()).map(|at| voters[at].1)
 }
 
 /// Facts about a member that come from its server, not from etcd's API.
@@ -135,7 +147,7 @@ pub(crate) struct ServerStatus {
     pub service: String,
     /// Certificates in PEM by file name.
     pub certificates: BTreeMap<String, String>,
-    lent: Option<Lent>,
+    lent: Option<BorrowedCertificate>,
     /// Its clock against ours.
     pub clock: Option<ClockOffset>,
     /// The addresses of the servers in its hosts file.
@@ -197,7 +209,9 @@ pub(crate) async fn observe_status(
     if look.unreached.is_some() || !look.server.is_active() {
         return look;
     }
-    let Some(etcd_client) = EtcdClient::borrow(connections, cluster, topology, look.server.lent.take()) else {
+    let Some(etcd_client) =
+        EtcdClient::with_borrowed_certificate(connections, cluster, topology, look.server.lent.take())
+    else {
         look.status_error =
             Some("its client certificate is missing on the server, so the provider can't query the member".to_owned());
         return look;
@@ -209,8 +223,8 @@ pub(crate) async fn observe_status(
     if let Some(before) = &look.metrics {
         let left = deadline.saturating_duration_since(Instant::now());
         let now = etcd_client.metrics(name.as_str(), left).await.ok();
-        let meanwhile = now.and_then(|now| now.fsyncs(Some(before))).map(FsyncStats::from);
-        let all = || before.fsyncs(None).map(FsyncStats::from);
+        let meanwhile = now.and_then(|now| now.fsync_stats(Some(before))).map(FsyncStats::from);
+        let all = || before.fsync_stats(None).map(FsyncStats::from);
         look.fsyncs = meanwhile.filter(FsyncStats::has_enough_samples).or_else(all);
     }
     look
@@ -226,15 +240,15 @@ async fn dial_peers(
 ) -> BTreeMap<String, DialResult> {
     let peers = topology.servers().iter().filter(|(name, _)| *name != from);
     let targets = peers.filter_map(|(name, peer)| {
-        Some(Target {
+        Some(DialTarget {
             name: name.to_string(),
             address: addresses.get(name.as_str())?.parse().ok()?,
             port: peer.peer_port,
         })
     });
-    let targets: Vec<Target> = targets.collect();
+    let targets: Vec<DialTarget> = targets.collect();
     match cluster.servers.get(from.as_str()) {
-        Some(model) => dialling::dial_peers(connections, model, &targets).await,
+        Some(model) => dialing::dial_peers(connections, model, &targets).await,
         None => BTreeMap::new(),
     }
 }
@@ -253,7 +267,7 @@ async fn query_member(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instan
                 Err(_) => api.confirm_quorum(left().min(QUORUM_QUERY_TIMEOUT)).await,
             }
         };
-        let asked = tokio::join!(api.members(within), probe(&api, within), confirm);
+        let asked = tokio::join!(api.members(within), probe_write(&api, within), confirm);
         Ok::<_, EtcdClientError>((api, status, asked))
     };
     let (answered, metrics) = tokio::join!(api, etcd_client.metrics(name, left()));
@@ -266,9 +280,9 @@ async fn query_member(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instan
             let mut failed_read = confirmed.err();
             match written {
                 Ok(alarms) => look.alarms = alarms,
-                Err(Failure::Stalled) => look.writes_stall = true,
-                Err(Failure::Unreadable(error)) => failed_read = failed_read.or(Some(error)),
-                Err(Failure::Refused) => {}
+                Err(WriteProbeError::WritesStalled) => look.writes_stall = true,
+                Err(WriteProbeError::ReadFailedToo(error)) => failed_read = failed_read.or(Some(error)),
+                Err(WriteProbeError::RequestRejected) => {}
             }
             // A learner answers no such read.
             look.no_quorum = failed_read
@@ -317,15 +331,17 @@ fn script(topology: &Topology) -> Script {
         .set("unit", unit_name(cluster))
         .set("hex_ports", hex.join(" "))
         .set("ports", decimal.join(" "))
-        .set("timer", scheduled::timer_name(cluster))
-        .set("taker", scheduled::service_name(cluster))
-        .set("copier", scheduled::bucket::service_name(cluster))
+        .set("timer", scheduled_snapshots::timer_name(cluster))
+        .set("taker", scheduled_snapshots::service_name(cluster))
+        .set("copier", scheduled_snapshots::bucket::service_name(cluster))
         .set("seconds", REJECTED_WITHIN.as_secs().to_string())
-        .include(CONFIG_VALUE)
-        .include(certificates::SCRIPT)
-        .include(LEND)
-        .include(ports::SCRIPT);
-    round_trips::append(hosts_file::with_block_marks(script, cluster).line(hosts_file::REPORT_BLOCK_SCRIPT))
+        .include(READ_CONFIG_FUNCTIONS)
+        .include(certificates::REPORT_CERTIFICATES_FUNCTION)
+        .include(LEND_CERTIFICATE_FUNCTION)
+        .include(ports::REPORT_PORTS_FUNCTION);
+    round_trips::add_report_function(
+        hosts_file::with_block_marks(script, cluster).line(hosts_file::REPORT_BLOCK_SCRIPT),
+    )
 }
 
 pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received: SystemTime) -> ServerStatus {
@@ -364,8 +380,8 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
             .active_state()
             .unwrap_or_default()
             .to_owned(),
-        certificates: certificates::read(output),
-        lent: Lent::from_output(output),
+        certificates: certificates::all_reported_pems(output),
+        lent: BorrowedCertificate::from_output(output),
         clock: ClockOffset::from_two_readings(output, received),
         addresses: addresses.collect(),
         names: changing.collect(),
@@ -375,11 +391,11 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
             .filter(|socket| socket.local.port() == own_port)
             .collect(),
         heard: output.values("heard").map(str::to_owned).collect(),
-        round_trips: round_trips::read(output),
-        least_round_trips: round_trips::least(output),
+        round_trips: round_trips::parse_current_ms(output),
+        least_round_trips: round_trips::parse_minimum_ms(output),
         packets: packets.collect(),
         election_timeout_ms: output.value("election-timeout").and_then(|ms| ms.parse().ok()),
-        ports_taken: ports::read(output),
+        ports_taken: ports::parse_ports_in_use(output),
         rejected: rejected.collect(),
         snapshots: ScheduledSnapshotsStatus::from_output(output, topology.cluster_name()),
     }

@@ -7,15 +7,15 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use crate::ambient::clock;
-use crate::config::model::k3s::{DATA, K3sClusterModel};
+use crate::config::model::k3s::{DEFAULT_DATA_DIR, K3sClusterModel};
 use crate::config::model::server::ServerModel;
 use crate::core::membership::pairs::{self, ConnectedPeers};
 use crate::core::topology::timing::{K3S_ELECTION_TIMEOUT_MS, peer_idle_timeout_ms};
 use crate::core::topology::translation::{AddressTranslation, ETCD_PORTS};
-use crate::etcd::api::{ApiTarget, Pages, TlsMaterial};
-use crate::etcd::certificates::have_ended;
-use crate::etcd::metrics::{Metrics, lost_peers};
-use crate::fleet::members::stale_connections::StaleConnections;
+use crate::etcd::api::{ApiTarget, HttpPageClient, TlsMaterial};
+use crate::etcd::certificates::are_all_expired;
+use crate::etcd::metrics::{Metrics, disconnected_peers_by_member};
+use crate::fleet::members::stale_connections::StaleConnectionCloser;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, Script, Secret};
 
@@ -34,7 +34,7 @@ pub async fn certificate(host: &Host) -> Option<TlsMaterial> {
 async fn lent(host: &Host) -> Option<(TlsMaterial, bool)> {
     let script = Script::new("reading k3s' certificate for etcd")
         .line("if service_runs k3s.service; then tell runs yes; fi")
-        .set("folder", format!("{DATA}/server/tls/etcd"))
+        .set("folder", format!("{DEFAULT_DATA_DIR}/server/tls/etcd"))
         .line("for file in server-ca.crt client.crt client.key; do tell_file \"$file\" \"$folder/$file\"; done");
     let output = host.run_checked(&script).await.ok()?;
     let text = |file| output.multiline_value(file).map(str::to_owned);
@@ -53,7 +53,9 @@ pub async fn borrowed(connections: &Connections, cluster: &K3sClusterModel, pref
     let asked = servers.into_iter().map(|(_, server)| async move {
         let host = connections.connect(server, QUERY_TIMEOUT * 3, false).await.ok()?;
         let now = clock::now();
-        lent(&host).await.filter(|(tls, _)| !have_ended(&tls.cert_pem, now))
+        lent(&host)
+            .await
+            .filter(|(tls, _)| !are_all_expired(&tls.cert_pem, now))
     });
     let lent = join_all(asked).await.into_iter().flatten();
     Some(lent.min_by_key(|(_, runs)| !runs)?.0)
@@ -73,12 +75,12 @@ pub async fn metrics_of(
         let target = ApiTarget {
             address: [127, 0, 0, 1].into(),
             port: METRICS,
-            elsewhere: None,
+            previous_port_lookup: None,
             tls: None,
             server_name: name.clone(),
             other_addresses: Vec::new(),
         };
-        let pages = Pages::new(&host, &target).ok()?;
+        let pages = HttpPageClient::new(&host, &target).ok()?;
         let metrics = Metrics::parse(&pages.get("/metrics", QUERY_TIMEOUT).await.ok()?);
         Some((name.clone(), metrics))
     });
@@ -100,17 +102,20 @@ pub async fn end_stale_connections(
         let addresses = lost.map(|(_, address)| SocketAddr::new((*address).into(), PEERS).into());
         (from, addresses.collect())
     };
-    let stale = StaleConnections {
+    let stale = StaleConnectionCloser {
         connections,
         servers: &cluster.servers,
-        unit: "k3s.service",
-        ports: &BTreeSet::from([PEERS]),
-        limit_ms: peer_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS),
+        unit_name: "k3s.service",
+        peer_ports: &BTreeSet::from([PEERS]),
+        idle_timeout_ms: peer_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS),
     };
     let lost = async {
         let all: Vec<String> = names.values().cloned().collect();
-        let lost = pairs::connected_peers_by_name(&lost_peers(&metrics_of(connections, cluster, &all).await), names);
+        let lost = pairs::connected_peers_by_name(
+            &disconnected_peers_by_member(&metrics_of(connections, cluster, &all).await),
+            names,
+        );
         lost.into_iter().map(dialled).collect()
     };
-    stale.end(lost).await;
+    stale.close_all_unless_stopped(lost).await;
 }

@@ -7,12 +7,12 @@ pub mod peers;
 pub(crate) mod server;
 pub mod unit;
 
-use crate::etcd::program;
+use crate::etcd::binary;
 use crate::host::{Fragment, MOUNT_FUNCTIONS};
 
 const INSTALLED: Fragment = Fragment::functions(include_str!("installed.sh"), &[]);
 const REMOVE: Fragment = Fragment::functions(include_str!("remove.sh"), &[MOUNT_FUNCTIONS, INSTALLED]);
-const PROGRAM: Fragment = Fragment::functions(include_str!("program.sh"), &[program::SCRIPT]);
+const PROGRAM: Fragment = Fragment::functions(include_str!("program.sh"), &[binary::BINARY_VERSION_FUNCTIONS]);
 
 /// The folder for a cluster's files on its servers.
 pub fn directory(cluster: &str) -> String {

@@ -8,17 +8,23 @@ use crate::core::membership::k3s::{DatastoreState, ObservedServer, ServerContent
 use crate::core::membership::server_location::MachineIdentity;
 use crate::core::topology::{ClusterName, translation};
 use crate::etcd::reconnect::{self, ObservedReconnect};
-use crate::etcd::wal::HAS_LOG;
+use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::etcd::yaml;
-use crate::fleet::members::leaving::was_left_running;
-use crate::fleet::scripts::{AWAIT_START, TOKEN};
-use crate::fleet::servers::each::Each;
+use crate::fleet::members::removal_outcome::was_left_running;
+use crate::fleet::scripts::{AWAIT_START_FUNCTIONS, TOKEN_FUNCTIONS};
+use crate::fleet::servers::parallel::ResultsByServer;
 use crate::fleet::servers::server_location;
 use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount, remote_text};
 
 const OBSERVE: Fragment = Fragment::commands(
     include_str!("observe.sh"),
-    &[missing_mount::SHELL_FUNCTIONS, HAS_LOG, AWAIT_START, TOKEN, PROBES],
+    &[
+        missing_mount::SHELL_FUNCTIONS,
+        HAS_WAL_FUNCTION,
+        AWAIT_START_FUNCTIONS,
+        TOKEN_FUNCTIONS,
+        PROBES,
+    ],
 );
 
 #[derive(Clone, Debug, Default)]
@@ -56,18 +62,18 @@ pub struct Observation {
 impl Observation {
     /// One of the options that this provider wrote.
     pub fn option(&self, name: &str) -> Option<String> {
-        let options = yaml::options(self.options.as_deref()?).ok()?;
+        let options = yaml::parse_options(self.options.as_deref()?).ok()?;
         Some(options.get(name)?.as_str()?.to_owned())
     }
 }
 
 pub fn script(cluster: &K3sClusterModel) -> Script {
     let table = ClusterName::parse(&cluster.name).map(|name| translation::nft_table_name(&name));
-    reconnect::observe(Script::new("observing the server"), &unit::instance(&cluster.name))
+    reconnect::add_observe_steps(Script::new("observing the server"), &unit::instance(&cluster.name))
         .set("cluster", &cluster.name)
         .set("table", table.unwrap_or_default())
         .include(OBSERVE)
-        .line(server_location::SCRIPT)
+        .line(server_location::IDENTIFY_MACHINE_SCRIPT)
 }
 
 /// Observes one server. Changes nothing.
@@ -123,8 +129,8 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         stopped: output.values("stopped").map(remote_text::sanitize_name).collect(),
         keys_due: output.value("link-keys-due").is_some(),
         address_blocked: false,
-        reconnect: ObservedReconnect::read(output),
-        machine: server_location::machine(output, |name| Some(remote_text::sanitize_name(name))),
+        reconnect: ObservedReconnect::from_output(output),
+        machine: server_location::parse_machine_identity(output, |name| Some(remote_text::sanitize_name(name))),
     }
 }
 
@@ -147,7 +153,7 @@ fn lacking(what: &str) -> String {
 }
 
 /// The servers in the form that the decisions take.
-pub fn to_decision_input(observations: &Each<Observation>) -> BTreeMap<String, ObservedServer> {
+pub fn to_decision_input(observations: &ResultsByServer<Observation>) -> BTreeMap<String, ObservedServer> {
     let seen = observations.iter().map(|(name, outcome)| {
         let seen = match outcome {
             Ok(observation) => ObservedServer::Reachable(observation.holding.clone()),

@@ -7,7 +7,7 @@ use crate::backend::k3s::PROGRAM;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::tokens::{ServerTokenState, TokenFingerprint};
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::on_each;
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Fragment, Output, PRIVILEGE_FUNCTIONS, Script, remote_text};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -20,7 +20,7 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
         .set("cluster", &cluster.name)
         .set("id", cluster.id())
         .include(PEERS);
-    let asked = on_each(
+    let asked = run_on_each_server(
         connections,
         &cluster.servers,
         QUERY_TIMEOUT,

@@ -4,8 +4,8 @@ use super::{INSTALLED, TRUST, directory};
 use crate::core::topology::translation::nft_table_name;
 use crate::core::topology::{AddressTranslation, ClusterName, ServerName};
 use crate::etcd::reconnect;
-use crate::etcd::unit::REFUSED_STATUS;
-use crate::etcd::wal::HAS_LOG;
+use crate::etcd::unit::REFUSED_EXIT_STATUS;
+use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::host::sandbox::{Sandbox, WritablePaths};
 use crate::host::unit::{FIREWALL_UNITS, NETWORK_ONLINE_TARGET, RestartPolicy, StartedWhen, UNIT_DIR, Unit, unit_path};
 use crate::host::{DISK_SYNC_FUNCTIONS, FileSpec, PRIVILEGE_FUNCTIONS, manual_commands};
@@ -28,7 +28,7 @@ fn fill_placeholders(text: &str, cluster: &ClusterName, table: &str) -> String {
 pub fn guard(cluster: &str) -> String {
     let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
     format!(
-        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{HAS_LOG}{INSTALLED}{TRUST}{guard}"
+        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{HAS_WAL_FUNCTION}{INSTALLED}{TRUST}{guard}"
     )
 }
 
@@ -98,8 +98,8 @@ pub fn manual_cleanup_command(cluster: &str) -> String {
         "{stop}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
          {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.*token*; {}; {}; {}; {} && nft delete table ip {table}",
         manual_commands::remove(&[reconnect::unit_name(&instance)]),
-        reconnect::remove_by_hand(&instance),
-        crate::etcd::manual_cleanup::links(&instance),
+        reconnect::manual_removal_command(&instance),
+        crate::etcd::manual_cleanup::link_removal_command(&instance),
         manual_commands::DAEMON_RELOAD
     )
 }
@@ -122,7 +122,7 @@ pub fn k3s(cluster: &str, translated: bool) -> String {
         .as_container_runtime()
         .start_timeout("0")
         .restart(RestartPolicy::Always, "5s")
-        .no_restart_on_exit_status(REFUSED_STATUS)
+        .no_restart_on_exit_status(REFUSED_EXIT_STATUS)
         .start_at_boot()
         .to_string()
 }
@@ -130,13 +130,13 @@ pub fn k3s(cluster: &str, translated: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::etcd::unit::may_do_at_most;
+    use crate::etcd::unit::assert_exposure_at_most;
 
     #[test]
     fn systemd_finds_little_that_the_translation_may_do() {
         let [up, check, _timer] = translation_units("main", "k3s.service");
-        may_do_at_most(2.2, &up);
-        may_do_at_most(2.2, &check);
+        assert_exposure_at_most(2.2, &up);
+        assert_exposure_at_most(2.2, &check);
     }
 
     #[test]

@@ -7,11 +7,11 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 
 use super::{AccessError, Cluster, QUERY_TIMEOUT, READ};
-use crate::etcd::api::Api;
-use crate::etcd::certificates::{ROOT, parse};
-use crate::fleet::members::borrowing::{borrow, lent};
-use crate::fleet::members::observe_service::leave_out_strangers;
-use crate::fleet::servers::coordination::{Outage, SharedConnection};
+use crate::etcd::api::MemberApi;
+use crate::etcd::certificates::{ETCD_ROOT_USER, parse};
+use crate::fleet::members::borrow_certificate::{borrow_from_server, client_with_borrowed_certificate};
+use crate::fleet::members::observe_service::exclude_other_cluster_servers;
+use crate::fleet::servers::coordination::{ClusterOutage, SharedConnection};
 
 const AGAIN: Duration = Duration::from_millis(500);
 /// How long a refresh begins further attempts.
@@ -19,16 +19,16 @@ const ELECTION: Duration = Duration::from_secs(5);
 /// How long an outage counts for further refreshes.
 const RECALLED: Duration = Duration::from_secs(30);
 
-impl From<Outage> for AccessError {
-    fn from(outage: Outage) -> Self {
+impl From<ClusterOutage> for AccessError {
+    fn from(outage: ClusterOutage) -> Self {
         match outage {
-            Outage::Expired => Self::Expired,
-            Outage::NoQuorum(why) => Self::NoQuorum(why),
+            ClusterOutage::CertificatesExpired => Self::Expired,
+            ClusterOutage::NoQuorum(why) => Self::NoQuorum(why),
         }
     }
 }
 
-fn recall(outage: Option<&(Instant, Outage)>) -> Result<(), Outage> {
+fn recall(outage: Option<&(Instant, ClusterOutage)>) -> Result<(), ClusterOutage> {
     let recent = outage.filter(|(at, _)| at.elapsed() < RECALLED);
     recent.map_or(Ok(()), |(_, outage)| Err(outage.clone()))
 }
@@ -38,7 +38,7 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`AccessError::NoQuorum`].
-    pub async fn enter(&self, deadline: Instant) -> Result<Api, AccessError> {
+    pub async fn enter(&self, deadline: Instant) -> Result<MemberApi, AccessError> {
         // A change waits: the same apply may be renewing the certificates.
         let mut may_have_expired = deadline <= Instant::now() + READ;
         loop {
@@ -46,7 +46,7 @@ impl Cluster<'_> {
                 Ok(api) => return Ok(api),
                 Err(why) => why,
             };
-            if self.connections.stopped() {
+            if self.connections.is_stop_requested() {
                 return Err(AccessError::Stopped);
             }
             let is_over = Instant::now() + AGAIN >= deadline;
@@ -56,7 +56,10 @@ impl Cluster<'_> {
             if is_over {
                 return Err(AccessError::NoQuorum(why));
             }
-            self.connections.pause(AGAIN).await.map_err(|_| AccessError::Stopped)?;
+            self.connections
+                .sleep_unless_stopped(AGAIN)
+                .await
+                .map_err(|_| AccessError::Stopped)?;
         }
     }
 
@@ -64,16 +67,16 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`AccessError::NoQuorum`].
-    pub async fn enter_to_delete(mut self) -> Result<Api, AccessError> {
-        let strangers = leave_out_strangers(self.connections, &mut self.model).await;
+    pub async fn enter_to_delete(mut self) -> Result<MemberApi, AccessError> {
+        let strangers = exclude_other_cluster_servers(self.connections, &mut self.model).await;
         if strangers.no_own_member_is_left {
             return Err(AccessError::OtherCluster(strangers.servers));
         }
         let shared = self.shared().map_err(AccessError::NoQuorum)?;
-        recall(shared.outage.lock().await.as_ref())?;
+        recall(shared.last_outage.lock().await.as_ref())?;
         let entered = self.enter(Instant::now() + READ).await;
         if let Err(AccessError::NoQuorum(why)) = &entered {
-            *shared.outage.lock().await = Some((Instant::now(), Outage::NoQuorum(why.clone())));
+            *shared.last_outage.lock().await = Some((Instant::now(), ClusterOutage::NoQuorum(why.clone())));
         }
         entered
     }
@@ -82,7 +85,7 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`AccessError::NoQuorum`].
-    pub async fn enter_to_refresh(&self) -> Result<Api, AccessError> {
+    pub async fn enter_to_refresh(&self) -> Result<MemberApi, AccessError> {
         if self
             .connections
             .session(self.model.token())
@@ -94,12 +97,12 @@ impl Cluster<'_> {
             ));
         }
         let (shared, began) = (self.shared().map_err(AccessError::NoQuorum)?, Instant::now());
-        recall(shared.outage.lock().await.as_ref())?;
+        recall(shared.last_outage.lock().await.as_ref())?;
         let why = match self.try_until(began + READ).await {
             Ok(api) => return Ok(api),
             Err(why) => why,
         };
-        let mut outage = shared.outage.lock().await;
+        let mut outage = shared.last_outage.lock().await;
         recall(outage.as_ref())?;
         let found = match self.ride_out(began, why).await? {
             Ok(api) => return Ok(api),
@@ -110,25 +113,28 @@ impl Cluster<'_> {
     }
 
     /// Tries again for as long as an election takes.
-    async fn ride_out(&self, began: Instant, mut why: String) -> Result<Result<Api, Outage>, AccessError> {
+    async fn ride_out(&self, began: Instant, mut why: String) -> Result<Result<MemberApi, ClusterOutage>, AccessError> {
         let shared = self.shared().map_err(AccessError::NoQuorum)?;
         // The block that waited before this one may have got in.
-        if let Some((at, Ok(api))) = shared.attempt.lock().await.clone()
+        if let Some((at, Ok(api))) = shared.last_attempt.lock().await.clone()
             && at >= began
         {
             return Ok(Ok(api));
         }
         if self.has_expired().await {
-            return Ok(Err(Outage::Expired));
+            return Ok(Err(ClusterOutage::CertificatesExpired));
         }
         while began.elapsed() < ELECTION {
-            self.connections.pause(AGAIN).await.map_err(|_| AccessError::Stopped)?;
+            self.connections
+                .sleep_unless_stopped(AGAIN)
+                .await
+                .map_err(|_| AccessError::Stopped)?;
             match self.try_until(began + READ).await {
                 Ok(api) => return Ok(Ok(api)),
                 Err(last) => why = last,
             }
         }
-        Ok(Err(Outage::NoQuorum(why)))
+        Ok(Err(ClusterOutage::NoQuorum(why)))
     }
 
     /// Whether the servers that are reached have only expired certificates of root's. They lend their member's own then.
@@ -137,16 +143,16 @@ impl Cluster<'_> {
             .model
             .servers
             .iter()
-            .filter(|(_, server)| !self.connections.is_unreached(server));
+            .filter(|(_, server)| !self.connections.was_recently_unreachable(server));
         let asked = reached.map(|(name, _)| async move {
             let lent = parse(
-                &lent(self.connections, &self.model, name, QUERY_TIMEOUT)
+                &borrow_from_server(self.connections, &self.model, name, QUERY_TIMEOUT)
                     .await
                     .ok()?
                     .certificate,
             )
             .ok()?;
-            Some(lent.common_name != ROOT || lent.not_after <= crate::ambient::clock::now())
+            Some(lent.common_name != ETCD_ROOT_USER || lent.not_after <= crate::ambient::clock::now())
         });
         let answers: Vec<bool> = futures::future::join_all(asked).await.into_iter().flatten().collect();
         !answers.is_empty() && answers.into_iter().all(|expired| expired)
@@ -154,27 +160,27 @@ impl Cluster<'_> {
 
     fn shared(&self) -> Result<Arc<SharedConnection>, String> {
         let authorities = self.model.certificate_authorities.as_ref();
-        let trusted = authorities.map(|authorities| authorities.client.trusted().to_owned());
+        let trusted = authorities.map(|authorities| authorities.client.trusted_pem().to_owned());
         let shared = self.connections.shared_connection(self.model.token(), trusted);
         shared.map_err(|error| error.to_string())
     }
 
-    async fn try_until(&self, deadline: Instant) -> Result<Api, String> {
+    async fn try_until(&self, deadline: Instant) -> Result<MemberApi, String> {
         let tried = timeout_at(deadline, self.try_to_enter()).await;
         tried.unwrap_or_else(|_| Err("no response in time".to_owned()))
     }
 
     /// Over the connection that another block has made, if its member still answers. An attempt that ends meanwhile counts for this block too.
-    async fn try_to_enter(&self) -> Result<Api, String> {
+    async fn try_to_enter(&self) -> Result<MemberApi, String> {
         let (shared, asked) = (self.shared()?, Instant::now());
         // Without the lock, so that the blocks don't wait for each other's round trips.
-        let last = shared.attempt.lock().await.clone();
+        let last = shared.last_attempt.lock().await.clone();
         if let Some((at, Ok(api))) = last
             && (at >= asked || api.confirm_quorum(QUERY_TIMEOUT).await.is_ok())
         {
             return Ok(api);
         }
-        let mut attempt = shared.attempt.lock().await;
+        let mut attempt = shared.last_attempt.lock().await;
         if let Some((_, outcome)) = attempt.as_ref().filter(|(at, _)| *at >= asked) {
             return outcome.clone();
         }
@@ -183,13 +189,14 @@ impl Cluster<'_> {
         connected
     }
 
-    async fn connect(&self) -> Result<Api, String> {
+    async fn connect(&self) -> Result<MemberApi, String> {
         let mut why = "the cluster has no server".to_owned();
-        let etcd_client = borrow(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await?;
+        let etcd_client =
+            client_with_borrowed_certificate(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await?;
         let etcd_client = &etcd_client;
         let asked = self.model.servers.keys().map(|name| async move {
             let api = etcd_client
-                .to(name, QUERY_TIMEOUT)
+                .member_api(name, QUERY_TIMEOUT)
                 .await
                 .map_err(|error| error.to_string())?;
             // A learner refuses this.

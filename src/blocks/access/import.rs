@@ -2,7 +2,7 @@
 
 use super::{failure, name_not_text};
 use crate::blocks::import::{find, given};
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{AUTH, name_or_key};
 use crate::config::schema::identity::IDENTITY;
 use crate::fleet::servers::connections::Connections;
@@ -44,7 +44,7 @@ pub async fn take_over(
     named: Option<Field<String>>,
 ) -> ImportResponse {
     ImportResponse {
-        private: PrivateState::default().with(Note::Imported).write(),
+        private: PrivateState::default().with_flag(PrivateFlag::JustImported).encode(),
         ..imported_state(connections, what, request, named).await.into()
     }
 }

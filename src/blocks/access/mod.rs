@@ -12,15 +12,15 @@ pub(crate) mod warnings;
 use std::time::Duration;
 
 use crate::config::model::cluster::{self as model, ClusterModel};
-use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::refusals::Code;
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::refusals::RefusalCode;
 use crate::config::schema::access::AUTH;
 use crate::core::access::{AccessRefusal, AuthCall};
 use crate::core::topology::Topology;
-use crate::etcd::api::{Api, ApiError};
-use crate::etcd::certificates::{ROOT, parse};
-use crate::etcd::version::{Minor, Version};
-use crate::fleet::members::borrowing::{borrow, lent};
+use crate::etcd::api::{ApiError, MemberApi};
+use crate::etcd::certificates::{ETCD_ROOT_USER, parse};
+use crate::etcd::version::{MinorVersion, Version};
+use crate::fleet::members::borrow_certificate::{borrow_from_server, client_with_borrowed_certificate};
 use crate::fleet::servers::connections::Connections;
 use crate::host::Secret;
 use crate::plugin::diagnostics::Diagnostics;
@@ -65,9 +65,9 @@ impl AccessError {
     fn code(&self) -> Option<&'static str> {
         match self {
             Self::Refused(refusal) => Some(refusal.into()),
-            Self::NoQuorum(_) => Some(Code::AccessNoQuorum.into()),
-            Self::OtherCluster(_) => Some(Code::AccessOtherCluster.into()),
-            Self::Expired => Some(Code::AccessCertificateExpired.into()),
+            Self::NoQuorum(_) => Some(RefusalCode::AccessNoQuorum.into()),
+            Self::OtherCluster(_) => Some(RefusalCode::AccessOtherCluster.into()),
+            Self::Expired => Some(RefusalCode::AccessCertificateExpired.into()),
             _ => None,
         }
     }
@@ -119,23 +119,24 @@ impl<'a> Cluster<'a> {
     ///
     /// # Errors
     /// [`AccessRefusal::PasswordWithMixedVersions`].
-    pub async fn check_passwords(&self, api: &Api, calls: &[AuthCall]) -> Result<(), AccessError> {
+    pub async fn check_passwords(&self, api: &MemberApi, calls: &[AuthCall]) -> Result<(), AccessError> {
         let has_password = |call: &AuthCall| {
             matches!(
                 call,
                 AuthCall::AddUser { has_password: true, .. } | AuthCall::ChangePassword(_)
             )
         };
-        if !calls.iter().any(has_password) || api.is_past_3_4(QUERY_TIMEOUT).await? {
+        if !calls.iter().any(has_password) || api.is_cluster_newer_than_3_4(QUERY_TIMEOUT).await? {
             return Ok(());
         }
-        let etcd_client = borrow(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await;
+        let etcd_client =
+            client_with_borrowed_certificate(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await;
         let servers: Vec<String> = self.model.servers.keys().cloned().collect();
         let answers = etcd_client
             .map_err(AccessError::NoQuorum)?
             .query_statuses(&servers, QUERY_TIMEOUT)
             .await;
-        let is_old = |version: &str| Version::parse(version).is_ok_and(|version| version.minor() == Minor::V3_4);
+        let is_old = |version: &str| Version::parse(version).is_ok_and(|version| version.minor() == MinorVersion::V3_4);
         let old = answers.iter().filter(|(.., status)| is_old(&status.version)).count();
         // A member that does not answer may be the last one of 3.4.
         match old == answers.len() || (old == 0 && answers.len() == servers.len()) {
@@ -147,10 +148,10 @@ impl<'a> Cluster<'a> {
     /// The servers whose certificate to lend is not root's. The provider could not observe their members with it.
     pub async fn without_root(&self) -> Vec<String> {
         let asked = self.model.servers.keys().map(|name| async move {
-            let lent = lent(self.connections, &self.model, name, QUERY_TIMEOUT * 3)
+            let lent = borrow_from_server(self.connections, &self.model, name, QUERY_TIMEOUT * 3)
                 .await
                 .ok()?;
-            let root = parse(&lent.certificate).is_ok_and(|certificate| certificate.common_name == ROOT);
+            let root = parse(&lent.certificate).is_ok_and(|certificate| certificate.common_name == ETCD_ROOT_USER);
             (!root).then(|| name.clone())
         });
         futures::future::join_all(asked).await.into_iter().flatten().collect()
@@ -161,9 +162,9 @@ impl<'a> Cluster<'a> {
 ///
 /// # Errors
 /// [`AccessError`].
-pub async fn perform(api: &Api, calls: Vec<AuthCall>, password: Option<&Secret>) -> Result<(), AccessError> {
+pub async fn perform(api: &MemberApi, calls: Vec<AuthCall>, password: Option<&Secret>) -> Result<(), AccessError> {
     for call in calls {
-        api.perform(&call, password, QUERY_TIMEOUT).await?;
+        api.perform_auth_call(&call, password, QUERY_TIMEOUT).await?;
     }
     Ok(())
 }
@@ -172,7 +173,7 @@ pub async fn perform(api: &Api, calls: Vec<AuthCall>, password: Option<&Secret>)
 ///
 /// # Errors
 /// [`AccessError`].
-pub async fn is_enabled(api: &Api) -> Result<bool, AccessError> {
+pub async fn is_enabled(api: &MemberApi) -> Result<bool, AccessError> {
     Ok(api.auth_enabled(QUERY_TIMEOUT).await?)
 }
 
@@ -183,12 +184,12 @@ pub async fn is_enabled(api: &Api) -> Result<bool, AccessError> {
 pub async fn belongs_to_another(
     connections: &Connections,
     thing: &AccessEntity,
-    api: &Api,
+    api: &MemberApi,
     private: &[u8],
 ) -> Result<bool, AccessError> {
     thing.done();
-    let other =
-        !PrivateState::read(private).has(Note::Created) && thing.is_superseded(connections, api, private).await?;
+    let other = !PrivateState::decode(private).has_flag(PrivateFlag::PlannedCreate)
+        && thing.is_superseded(connections, api, private).await?;
     if other {
         tracing::info!(
             "{} belongs to a newer Terraform resource: it stays as it is",
@@ -234,7 +235,7 @@ mod tests {
         ));
         let next = cluster.enter_to_refresh().now_or_never();
         assert!(matches!(next, Some(Err(AccessError::NoQuorum(_)))), "{next:?}");
-        connections.new_run();
+        connections.begin_run();
         assert!(
             cluster.enter_to_refresh().now_or_never().is_none(),
             "another run asks again"

@@ -7,11 +7,11 @@ use tokio::time::Instant;
 
 use super::{AccessError, Cluster};
 use crate::blocks::ownership::objects::{self, Creating};
-use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::model::random::fresh_incarnation;
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::model::random::random_object_id;
 use crate::core::membership::object_id::{TerraformObjectId, is_superseded_by_newer_object};
-use crate::etcd::api::{Api, ApiError};
-use crate::fleet::run_notes::{self, Event, Subject};
+use crate::etcd::api::{ApiError, MemberApi};
+use crate::fleet::run_notes::{self, NoteSubject, PlanEvent};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -74,8 +74,8 @@ impl AccessEntity {
 
     /// Whether a delete with this private state comes before a create of the same thing, tainted or not.
     pub fn is_replaced(&self, private: &[u8]) -> bool {
-        let private = PrivateState::read(private);
-        private.has(Note::Created) && private.planned_access_resource.as_ref() == Some(&self.form)
+        let private = PrivateState::decode(private);
+        private.has_flag(PrivateFlag::PlannedCreate) && private.planned_access_resource.as_ref() == Some(&self.form)
     }
 
     /// The private state for the create of its next object, where Terraform brought this.
@@ -90,7 +90,7 @@ impl AccessEntity {
     pub fn note_and_find_move(&self, connections: &Connections, goes: bool, own: Option<&TerraformObjectId>) -> bool {
         let Some(token) = &self.token else { return false };
         let known = connections
-            .newest()
+            .newest_objects()
             .and_then(|newest| newest.is_superseded(&self.known_as, own));
         // Both take a note of the plan.
         let (here, elsewhere) = (
@@ -98,27 +98,27 @@ impl AccessEntity {
                 .session(token)
                 .plans
                 .record_create_or_delete(&self.known_as, goes),
-            run_notes::note_and_find_opposite(&self.subject(), Event::planned(goes)).is_some(),
+            run_notes::note_and_find_opposite(&self.subject(), PlanEvent::from_is_delete(goes)).is_some(),
         );
         known.is_none() && (here || elsewhere)
     }
 
     /// It is created or deleted now, so the notes of this run's plan no longer count.
     pub fn done(&self) {
-        run_notes::note(&self.subject(), Event::Done);
+        run_notes::note(&self.subject(), PlanEvent::Done);
     }
 
-    fn subject(&self) -> Subject {
-        Subject::Stored {
+    fn subject(&self) -> NoteSubject {
+        NoteSubject::Stored {
             kind: self.kind.clone(),
-            token: self.token.clone().unwrap_or_default(),
+            cluster_token: self.token.clone().unwrap_or_default(),
             name: self.name.clone(),
         }
     }
 
     /// Refuses a plan that keeps this object, and deletes it at another address.
     pub fn refuse_twice(&self, connections: &Connections, private: &[u8], goes: bool) -> Diagnostics {
-        let private = PrivateState::read(private);
+        let private = PrivateState::decode(private);
         let (block, name) = (format!("etcd_{}", self.kind), self.to_string());
         objects::refuse_twice(connections, (&block, &name), (&self.known_as, &private), goes)
     }
@@ -127,15 +127,18 @@ impl AccessEntity {
     ///
     /// # Errors
     /// If etcd does not answer.
-    pub async fn note(&self, api: &Api) -> Result<Option<OwnerNote>, ApiError> {
-        Ok(api.entry(&self.key, QUERY_TIMEOUT).await?.map(|entry| OwnerNote {
-            object: TerraformObjectId::parse(&String::from_utf8_lossy(&entry.value.unwrap_or_default())),
-            revision: entry.revision,
-            is_from_snapshot: self.restored.is_some_and(|restored| entry.revision <= restored),
-        }))
+    pub async fn note(&self, api: &MemberApi) -> Result<Option<OwnerNote>, ApiError> {
+        Ok(api
+            .get_key_entry(&self.key, QUERY_TIMEOUT)
+            .await?
+            .map(|entry| OwnerNote {
+                object: TerraformObjectId::parse(&String::from_utf8_lossy(&entry.value.unwrap_or_default())),
+                revision: entry.mod_revision,
+                is_from_snapshot: self.restored.is_some_and(|restored| entry.mod_revision <= restored),
+            }))
     }
 
-    async fn belongs_to(&self, api: &Api) -> Result<Option<TerraformObjectId>, ApiError> {
+    async fn belongs_to(&self, api: &MemberApi) -> Result<Option<TerraformObjectId>, ApiError> {
         Ok(self.note(api).await?.and_then(|note| note.object))
     }
 
@@ -143,29 +146,32 @@ impl AccessEntity {
     ///
     /// # Errors
     /// If etcd does not answer.
-    pub async fn refreshed_private_state(&self, api: &Api, private: &[u8]) -> Result<Vec<u8>, ApiError> {
+    pub async fn refreshed_private_state(&self, api: &MemberApi, private: &[u8]) -> Result<Vec<u8>, ApiError> {
         let note = self.note(api).await?;
         let is_from_snapshot = note.as_ref().is_some_and(|note| note.is_from_snapshot);
         let now = note.and_then(|note| note.object);
-        let before = PrivateState::read(private);
-        let from_import = before.has(Note::Imported) || before.has(Note::FromImport);
-        let own = if before.has(Note::Imported) {
+        let before = PrivateState::decode(private);
+        let from_import =
+            before.has_flag(PrivateFlag::JustImported) || before.has_flag(PrivateFlag::UnchangedSinceImport);
+        let own = if before.has_flag(PrivateFlag::JustImported) {
             now.clone()
         } else {
-            before.object
+            before.object_id
         };
         let other = is_from_snapshot || is_superseded_by_newer_object(own.as_ref(), now.as_ref());
-        let private = PrivateState::for_object(own).with_if(other, Note::OtherObject);
-        Ok(private.with_if(from_import, Note::FromImport).write())
+        let private = PrivateState::for_object(own).with_flag_set_to(other, PrivateFlag::OwnedByOtherObject);
+        Ok(private
+            .with_flag_set_to(from_import, PrivateFlag::UnchangedSinceImport)
+            .encode())
     }
 
     /// Notes that the object with this private state is to stay. Says whether the thing belongs to another one, so that an apply has to change
     /// that.
     pub fn stays(&self, connections: &Connections, private: &[u8]) -> bool {
-        let private = PrivateState::read(private);
-        let other = private.has(Note::OtherObject);
-        if let Some(newest) = connections.newest() {
-            newest.note(&self.known_as, private.object);
+        let private = PrivateState::decode(private);
+        let other = private.has_flag(PrivateFlag::OwnedByOtherObject);
+        if let Some(newest) = connections.newest_objects() {
+            newest.record_owner(&self.known_as, private.object_id);
         }
         other
     }
@@ -174,10 +180,15 @@ impl AccessEntity {
     ///
     /// # Errors
     /// If etcd does not answer.
-    pub async fn is_superseded(&self, connections: &Connections, api: &Api, private: &[u8]) -> Result<bool, ApiError> {
-        let own = PrivateState::read(private).object;
+    pub async fn is_superseded(
+        &self,
+        connections: &Connections,
+        api: &MemberApi,
+        private: &[u8],
+    ) -> Result<bool, ApiError> {
+        let own = PrivateState::decode(private).object_id;
         let known = connections
-            .newest()
+            .newest_objects()
             .and_then(|newest| newest.is_superseded(&self.known_as, own.as_ref()));
         Ok(match known {
             Some(known) => known,
@@ -189,7 +200,7 @@ impl AccessEntity {
     ///
     /// # Errors
     /// If etcd does not write.
-    pub async fn leave_to_successor(&self, api: &Api) -> Result<(), ApiError> {
+    pub async fn leave_to_successor(&self, api: &MemberApi) -> Result<(), ApiError> {
         api.put(&self.key, LEFT.as_bytes(), QUERY_TIMEOUT).await
     }
 
@@ -197,7 +208,7 @@ impl AccessEntity {
     ///
     /// # Errors
     /// If etcd does not answer.
-    pub async fn forget(&self, api: &Api) -> Result<(), ApiError> {
+    pub async fn forget(&self, api: &MemberApi) -> Result<(), ApiError> {
         match self.belongs_to(api).await? {
             Some(_) => api.delete(&self.key, QUERY_TIMEOUT).await,
             None => Ok(()),
@@ -224,17 +235,17 @@ impl OwnerNote {
         self.object.as_ref().is_some_and(|object| object.to_string() == LEFT)
     }
 
-    /// Whether this run keeps the object that it names ([`Event::Comes`]), or deletes or replaces it ([`Event::Goes`]).
-    pub(crate) fn in_this_run(&self) -> Option<Event> {
-        let object = Subject::Object(self.object.as_ref()?.to_string());
-        run_notes::last(&run_notes::this_run()?, &object)
+    /// Whether this run keeps the object that it names ([`PlanEvent::Comes`]), or deletes or replaces it ([`PlanEvent::Goes`]).
+    pub(crate) fn in_this_run(&self) -> Option<PlanEvent> {
+        let object = NoteSubject::Object(self.object.as_ref()?.to_string());
+        run_notes::last_event_in_run(&run_notes::current_run_id()?, &object)
     }
 }
 
 /// Notes what this run does with an object, for [`OwnerNote::in_this_run`].
-pub(crate) fn note_object(object: Option<&TerraformObjectId>, event: Event) {
+pub(crate) fn note_object(object: Option<&TerraformObjectId>, event: PlanEvent) {
     if let Some(object) = object {
-        run_notes::note(&Subject::Object(object.to_string()), event);
+        run_notes::note(&NoteSubject::Object(object.to_string()), event);
     }
 }
 
@@ -260,12 +271,12 @@ impl<'a> Claim<'a> {
         creates: bool,
         private: &[u8],
     ) -> Result<Self, Diagnostic> {
-        let own = PrivateState::read(private).object.filter(|_| !creates);
+        let own = PrivateState::decode(private).object_id.filter(|_| !creates);
         let known = creates || own.is_some();
-        let object = own.map_or_else(fresh_incarnation, Ok)?;
+        let object = own.map_or_else(random_object_id, Ok)?;
         if creates {
             entity.done();
-            note_object(Some(&object), Event::Comes);
+            note_object(Some(&object), PlanEvent::Comes);
         }
         let creating = creates.then(|| Creating::new(connections, entity.known_as.clone(), &object));
         Ok(Self {
@@ -282,7 +293,7 @@ impl<'a> Claim<'a> {
         mut self,
         cluster: Result<Cluster<'a>, AccessError>,
         deadline: Instant,
-        work: impl AsyncFnOnce(&Cluster<'a>, &Api, &mut Self) -> Result<(), AccessError>,
+        work: impl AsyncFnOnce(&Cluster<'a>, &MemberApi, &mut Self) -> Result<(), AccessError>,
     ) -> (Vec<u8>, Result<(), AccessError>) {
         let entered = async {
             let cluster = cluster?;
@@ -303,7 +314,7 @@ impl<'a> Claim<'a> {
     ///
     /// # Errors
     /// If etcd does not write.
-    pub async fn take(&mut self, api: &Api, first_note: bool) -> Result<(), ApiError> {
+    pub async fn take(&mut self, api: &MemberApi, first_note: bool) -> Result<(), ApiError> {
         let before = self.entity.note(api).await?;
         let write = match before.as_ref().and_then(|note| note.object.as_ref()) {
             Some(owner) => *owner != self.object || before.as_ref().is_some_and(|note| note.is_from_snapshot),
@@ -352,9 +363,9 @@ impl<'a> Claim<'a> {
     }
 
     /// The private state to keep. Where a create failed Terraform keeps the object before it, and the thing is that one's again.
-    async fn end(self, api: Option<&Api>, outcome: &Result<(), AccessError>) -> Vec<u8> {
+    async fn end(self, api: Option<&MemberApi>, outcome: &Result<(), AccessError>) -> Vec<u8> {
         let Some(creating) = self.creating else {
-            return PrivateState::for_object(Some(self.object).filter(|_| self.known)).write();
+            return PrivateState::for_object(Some(self.object).filter(|_| self.known)).encode();
         };
         if outcome.is_ok() {
             creating.keep();
@@ -370,6 +381,6 @@ impl<'a> Claim<'a> {
                 tracing::debug!(%error, "{} was not given back", self.entity.key);
             }
         }
-        PrivateState::for_object(Some(self.object)).write()
+        PrivateState::for_object(Some(self.object)).encode()
     }
 }

@@ -4,15 +4,15 @@ use super::objects::{AccessEntity, note_object};
 use super::responses::lasting;
 use super::warnings::Warning;
 use crate::blocks::ownership::cluster_destroy_notes;
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::access::{AUTH, KEY, name_or_key};
 use crate::config::schema::server::SERVER;
 use crate::core::access::AccessRefusal;
 use crate::core::membership::object_id::TerraformObjectId;
-use crate::fleet::command;
-use crate::fleet::run_notes::Event;
+use crate::fleet::run_notes::PlanEvent;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::terraform_command;
 use crate::plugin::block::{PlanRequest, PlanResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::text;
@@ -42,7 +42,7 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
         AccessEntity::from_block(kind, &prior),
         AccessEntity::from_block(kind, &planned),
     );
-    let mut private = PrivateState::read(&request.private);
+    let mut private = PrivateState::decode(&request.private);
     let goes = !prior.is_null() && !name_or_key(&planned).is_unknown() && before.key() != now.key();
     let stays = !prior.is_null() && !goes;
     let belongs_to_another = stays && before.stays(connections, &request.private);
@@ -53,8 +53,11 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     };
     planned.set(AUTH.id(), id);
     let mut diagnostics = Diagnostics::new();
-    note_object(private.object.as_ref(), if stays { Event::Comes } else { Event::Goes });
-    if stays || (prior.is_null() && !private.has(Note::Planned)) {
+    note_object(
+        private.object_id.as_ref(),
+        if stays { PlanEvent::Comes } else { PlanEvent::Goes },
+    );
+    if stays || (prior.is_null() && !private.has_flag(PrivateFlag::BlockStaysInConfig)) {
         diagnostics.extend(declare(connections, (kind, &now), &planned));
     }
     if stays && name_or_key(&planned).is_unknown() {
@@ -64,23 +67,30 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     if stays {
         diagnostics.append(before.refuse_twice(connections, &request.private, false));
         // With its private state the object has lost its identity, so its update takes the thing again.
-        let is_others = request.private.is_empty() || private.has(Note::OtherObject);
-        private = private.with(Note::Planned).with_if(is_others, Note::OtherObject);
+        let is_others = request.private.is_empty() || private.has_flag(PrivateFlag::OwnedByOtherObject);
+        private = private
+            .with_flag(PrivateFlag::BlockStaysInConfig)
+            .with_flag_set_to(is_others, PrivateFlag::OwnedByOtherObject);
     } else if goes {
         // A replacement, whose delete gets this, is no deposed object.
         diagnostics.append(refuse_moved(
             connections,
             (kind, &before),
             true,
-            private.object.as_ref(),
+            private.object_id.as_ref(),
         ));
-        private = private.without(Note::Planned);
+        private = private.without_flag(PrivateFlag::BlockStaysInConfig);
     } else {
         if planned.get(AUTH.id()).is_unknown() {
             private = PrivateState::for_planned_create(&request.private);
         } else {
             private = now.private_state_for_create(&request.private);
-            diagnostics.append(refuse_moved(connections, (kind, &now), false, private.object.as_ref()));
+            diagnostics.append(refuse_moved(
+                connections,
+                (kind, &now),
+                false,
+                private.object_id.as_ref(),
+            ));
         }
         private = cluster_destroy_notes::remember(connections, planned.get(AUTH.cluster()), private);
     }
@@ -88,14 +98,14 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     PlanResponse {
         planned,
         requires_replace: other.then(|| AUTH.cluster().to_path()).into_iter().collect(),
-        private: private.write(),
+        private: private.encode(),
         diagnostics,
     }
 }
 
 /// Objects to a second block for the same thing. If the plan can't tell, the create of a key does.
 fn declare(connections: &Connections, (kind, entity): (&str, &AccessEntity), planned: &Value) -> Option<Diagnostic> {
-    if name_or_key(planned).is_unknown() || !command::plans_once() {
+    if name_or_key(planned).is_unknown() || !terraform_command::plans_each_block_once() {
         return None;
     }
     if connections
@@ -142,7 +152,7 @@ fn refuse_moved(
         return Diagnostics::new();
     }
     let description = description.to_string();
-    Diagnostic::from(SharedRefusal::AccessBlockMoved {
+    Diagnostic::from(SharedRefusal::AccessResourceMoved {
         resource_type,
         description,
     })
@@ -157,14 +167,17 @@ pub async fn plan_destroy(
     private: &[u8],
 ) -> (Vec<u8>, Diagnostics) {
     // A saved plan may be applied on another machine, where only the private state can tell that the cluster stays.
-    if let Some(token) = prior.known(AUTH.cluster().token()).filter(|_| !command::is_destroy()) {
+    if let Some(token) = prior
+        .known(AUTH.cluster().token())
+        .filter(|_| !terraform_command::is_destroy())
+    {
         connections.session(token).plans.wait_for_cluster_plan().await;
     }
-    let own = lasting(PrivateState::read(private));
+    let own = lasting(PrivateState::decode(private));
     let own = cluster_destroy_notes::remember(connections, prior.get(AUTH.cluster()), own);
-    note_object(own.object.as_ref(), Event::Goes);
+    note_object(own.object_id.as_ref(), PlanEvent::Goes);
     let thing = AccessEntity::from_block(kind, prior);
-    let mut refused = refuse_moved(connections, (kind, &thing), true, own.object.as_ref());
+    let mut refused = refuse_moved(connections, (kind, &thing), true, own.object_id.as_ref());
     refused.append(thing.refuse_twice(connections, private, true));
-    (own.write(), refused)
+    (own.encode(), refused)
 }

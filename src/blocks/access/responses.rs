@@ -4,13 +4,13 @@ use super::warnings::Warning;
 use super::{AccessError, QUERY_TIMEOUT, by_hand};
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{AUTH, name_or_key};
 use crate::config::warnings;
 use crate::core::membership::leaving::ClusterPlan;
 use crate::etcd::api::ApiError;
-use crate::fleet::servers::blind;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::unreachable;
 use crate::plugin::block::{ApplyRequest, ApplyResponse, ReadRequest, ReadResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -68,7 +68,7 @@ fn is_first_to_report(connections: &Connections, block: &Value, message: &str) -
 /// An error, if no server of this block's cluster is reached.
 async fn refuse_blind(connections: &Connections, block: &Value) -> Option<Diagnostic> {
     let cluster: ClusterModel = from_value(block.get(AUTH.cluster())).ok()?;
-    blind::refuse_alone(connections, &cluster.name, &cluster.servers, QUERY_TIMEOUT * 3).await
+    unreachable::refuse_unless_any_connects(connections, &cluster.name, &cluster.servers, QUERY_TIMEOUT * 3).await
 }
 
 /// Builds the response to a change. `state` is the current state.
@@ -107,12 +107,12 @@ pub async fn deleted(
     request: ApplyRequest,
     outcome: Result<(), AccessError>,
 ) -> ApplyResponse {
-    let private = PrivateState::read(&request.private);
-    let allowed = private.has(Note::AllowsUnreachable) || connections.allows_unreachable();
+    let private = PrivateState::decode(&request.private);
+    let allowed = private.has_flag(PrivateFlag::AllowsUnreachable) || connections.allows_unreachable();
     let mut said = Diagnostics::new();
     if let Err(error) = outcome {
         let cluster = request.prior.get(AUTH.cluster());
-        let unreached = blind::refuse_delete(connections, cluster, allowed).await;
+        let unreached = unreachable::refuse_delete_if_unreachable(connections, cluster, allowed).await;
         let fate = (cluster_destroy_notes::planned_outcome(cluster, &private), allowed);
         said.push(
             unreached
@@ -120,40 +120,60 @@ pub async fn deleted(
                 .at(AUTH.cluster()),
         );
     }
-    ApplyResponse::deleted(request.prior, lasting(private).write(), said)
+    ApplyResponse::deleted(request.prior, lasting(private).encode(), said)
 }
 
 /// The part of a private state that outlasts a failed delete.
 pub(super) fn lasting(private: PrivateState) -> PrivateState {
-    let notes = [Note::ExactValue, Note::Base64]
+    let notes = [PrivateFlag::StoresExactValue, PrivateFlag::ValueIsBase64]
         .into_iter()
-        .filter(|note| private.has(*note));
-    notes.fold(PrivateState::for_object(private.object.clone()), PrivateState::with)
+        .filter(|note| private.has_flag(*note));
+    notes.fold(
+        PrivateState::for_object(private.object_id.clone()),
+        PrivateState::with_flag,
+    )
 }
 
 fn not_deleted(
-    (kind, what): (&str, &str),
+    (kind, resource_description): (&str, &str),
     prior: &Value,
     (plan, allows_unreachable): (ClusterPlan, bool),
     error: &AccessError,
 ) -> Diagnostic {
     let (cluster, why) = (prior.known(AUTH.cluster().name()).unwrap_or_default(), sentence(error));
     let command = by_hand::remove(cluster, kind, name_or_key(prior).as_str().unwrap_or_default());
-    let mut failed = failure(&format!("{what} could not be removed"), error);
+    let mut failed = failure(&format!("{resource_description} could not be removed"), error);
     let repair = match (error, plan) {
         (AccessError::OtherCluster(servers), ClusterPlan::MayBeDestroyed) => {
-            return warnings::Warning::NotDeletedFromOtherCluster { what, servers }.into();
+            return warnings::SharedWarning::NotDeletedFromOtherCluster {
+                resource_description,
+                servers,
+            }
+            .into();
         }
         (AccessError::OtherCluster(_), _) => {
             "Its state has the cluster's token from before a recovery or a restore. Put the block back with the current `cluster`, and apply. Then \
              remove the block, and apply again."
         }
         _ if !is_outage(error) => return failed,
-        (_, ClusterPlan::MayBeDestroyed) => return Warning::Left { what, why }.into(),
+        (_, ClusterPlan::MayBeDestroyed) => {
+            return Warning::Left {
+                what: resource_description,
+                why,
+            }
+            .into();
+        }
         _ => "Bring a majority of the members back, and run the command again.",
     };
     let if_destroyed = match plan {
-        ClusterPlan::Unknown if allows_unreachable => return Warning::MayRemain { what, why, command }.into(),
+        ClusterPlan::Unknown if allows_unreachable => {
+            return Warning::MayRemain {
+                what: resource_description,
+                why,
+                command,
+            }
+            .into();
+        }
         ClusterPlan::Unknown => {
             "\n\nThe provider can't tell whether this run destroys the cluster too. If it does, plan and apply again with ETCD_ALLOW_UNREACHABLE=true."
         }

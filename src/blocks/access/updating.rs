@@ -5,10 +5,10 @@ use tokio::time::Instant;
 use super::objects::{AccessEntity, Claim};
 use super::responses::changed;
 use super::{AccessError, CHANGE, Cluster, known};
-use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::model::reference::accompanies;
+use crate::config::model::cluster_reference::is_cluster_reference_attribute;
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{AUTH, KEY};
-use crate::etcd::api::Api;
+use crate::etcd::api::MemberApi;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
 use crate::plugin::path::Path;
@@ -33,14 +33,15 @@ impl Cause {
     pub fn from_plan(prior: &Value, planned: &Value, private: &[u8]) -> Self {
         let others = [AUTH.cluster().as_str(), AUTH.id().as_str(), KEY.revision().as_str()];
         let attributes = planned.as_map().into_iter().flatten();
-        let mut arguments = attributes.filter(|(name, _)| !others.contains(&name.as_str()) && !accompanies(name));
+        let mut arguments =
+            attributes.filter(|(name, _)| !others.contains(&name.as_str()) && !is_cluster_reference_attribute(name));
         if prior.is_null() {
             Self::Create
         } else if arguments.any(|(name, value)| !is_same(prior.entry(name), value)) {
             Self::Arguments
         } else if has_other_data(prior, planned) {
             Self::OtherData
-        } else if PrivateState::read(private).has(Note::OtherObject) {
+        } else if PrivateState::decode(private).has_flag(PrivateFlag::OwnedByOtherObject) {
             Self::Claim
         } else {
             Self::Cluster
@@ -78,13 +79,13 @@ pub async fn apply<'a>(
     connections: &'a Connections,
     (kind, what, path): (&str, &str, Path),
     request: &ApplyRequest,
-    work: impl AsyncFnOnce(&Cluster<'a>, &Api, &mut Claim<'a>) -> Result<(), AccessError>,
+    work: impl AsyncFnOnce(&Cluster<'a>, &MemberApi, &mut Claim<'a>) -> Result<(), AccessError>,
 ) -> ApplyResponse {
     let state = known(&request.planned);
     let cause = Cause::from_plan(&request.prior, &state, &request.private);
     if cause == Cause::Cluster {
-        let private = PrivateState::for_object(PrivateState::read(&request.private).object);
-        return changed((what, cause == Cause::Create), state, private.write(), Ok(()));
+        let private = PrivateState::for_object(PrivateState::decode(&request.private).object_id);
+        return changed((what, cause == Cause::Create), state, private.encode(), Ok(()));
     }
     let claim = match Claim::new(
         connections,
@@ -131,7 +132,9 @@ mod tests {
         assert_eq!(cause(&user(&["a"], "u", None, None)), Cause::Arguments);
         assert_eq!(cause(&user(&["a", "b"], "u", Some("monday"), None)), Cause::OtherData);
         assert_eq!(cause(&user(&["a", "b"], "t", None, Some("0a"))), Cause::OtherData);
-        let taken = PrivateState::default().with(Note::OtherObject).write();
+        let taken = PrivateState::default()
+            .with_flag(PrivateFlag::OwnedByOtherObject)
+            .encode();
         assert_eq!(Cause::from_plan(&prior, &grown, &taken), Cause::Claim);
         assert_eq!(Cause::from_plan(&Value::Null, &grown, &[]), Cause::Create);
     }

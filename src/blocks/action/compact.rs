@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::invocation::{self, Invocation, Members};
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{HistoryToKeep, compaction_revision};
 use crate::core::reconcile::maintenance::take_turn_and_survey;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
@@ -64,7 +64,7 @@ async fn compact(
     let refused = |why: String| {
         Diagnostic::error("Nothing was compacted", format!("{why}."))
             .at(attribute(history))
-            .with_default_code(Some(Code::ActionRevisionInFuture.into()))
+            .with_default_code(Some(RefusalCode::ActionRevisionInFuture.into()))
     };
     let Some(revision) = compaction_revision(current, history).map_err(refused)? else {
         progress.report(format!(

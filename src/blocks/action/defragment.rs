@@ -48,7 +48,7 @@ impl Defragment {
 #[async_trait]
 impl Backend for Members<'_> {
     fn members_and_leader(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
-        (members(survey), survey.leader)
+        (members(survey), survey.leader_id)
     }
 
     fn leader_preference(&self) -> LeaderPreference {
@@ -66,9 +66,9 @@ impl Backend for Members<'_> {
 
     async fn disk_usage(&self, survey: &Survey, id: u64) -> Option<(String, u64, u64)> {
         let name = server_name_or_id(survey, id);
-        let host = self.etcd_client.host(&name, QUERY_TIMEOUT).await.ok()?;
-        let free = free_space::free(&host, &survey.servers.cluster).await?;
-        let mut in_use = survey.healthy.get(&id)?.db_size_in_use?;
+        let host = self.etcd_client.connect_to_server(&name, QUERY_TIMEOUT).await.ok()?;
+        let free = free_space::free_bytes(&host, &survey.voter_servers.cluster_name).await?;
+        let mut in_use = survey.healthy_statuses.get(&id)?.db_size_in_use?;
         if free < free_bytes_to_defragment(in_use) {
             in_use = in_use_now(self, &name).await.unwrap_or(in_use);
         }
@@ -83,7 +83,7 @@ impl Backend for Members<'_> {
             false => invocation.trouble("was not defragmented", format!("The member on {name}: {why}.")),
         };
         let api = etcd_client
-            .to(&name, QUERY_TIMEOUT)
+            .member_api(&name, QUERY_TIMEOUT)
             .await
             .map_err(|error| failed(error.to_string()))?;
         let before = api
@@ -108,9 +108,9 @@ impl Backend for Members<'_> {
 
 /// etcd counts the pages that a compaction has freed only two commits later, and a full database takes no writes that would cause them.
 async fn in_use_now(members: &Members<'_>, name: &str) -> Option<u64> {
-    let api = members.etcd_client.to(name, QUERY_TIMEOUT).await.ok()?;
+    let api = members.etcd_client.member_api(name, QUERY_TIMEOUT).await.ok()?;
     for _ in 0..2 {
-        api.commit(members.invocation.remaining()).await.ok()?;
+        api.force_backend_commit(members.invocation.remaining()).await.ok()?;
     }
     api.status(QUERY_TIMEOUT).await.ok()?.db_size_in_use
 }
@@ -118,7 +118,7 @@ async fn in_use_now(members: &Members<'_>, name: &str) -> Option<u64> {
 /// Waits until the member takes part in its quorum again, and has applied what was committed before.
 async fn serves_again(
     invocation: &Invocation<'_>,
-    api: &crate::etcd::api::Api,
+    api: &crate::etcd::api::MemberApi,
     before: &Status,
 ) -> Result<Status, String> {
     loop {
@@ -136,7 +136,10 @@ async fn serves_again(
         if invocation.remaining().is_zero() {
             return Err(format!("it was defragmented, but does not serve requests yet: {last}"));
         }
-        let waited = invocation.connections.pause(Duration::from_millis(100)).await;
+        let waited = invocation
+            .connections
+            .sleep_unless_stopped(Duration::from_millis(100))
+            .await;
         waited.map_err(|error| error.to_string())?;
     }
 }

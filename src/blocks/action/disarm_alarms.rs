@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, server_name_or_id};
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{UNKNOWN_CORRUPT_MEMBER_ID, check_db_is_below_quota};
 use crate::core::reconcile::maintenance::take_turn_and_survey;
 use crate::etcd::api::Alarm;
@@ -106,10 +106,10 @@ async fn disarm(
                 };
                 let summary = format!("The alarm of {name} was not disarmed");
                 let error = Diagnostic::error(summary, format!("{why}.")).at(at);
-                refused.push(error.with_default_code(Some(Code::ActionAlarmStays.into())));
+                refused.push(error.with_default_code(Some(RefusalCode::ActionAlarmStillRaised.into())));
             }
             Ok(()) => {
-                let disarmed = seen.api.disarm(*id, *alarm, QUERY_TIMEOUT).await;
+                let disarmed = seen.api.disarm_alarm(*id, *alarm, QUERY_TIMEOUT).await;
                 disarmed.map_err(|error| invocation.trouble("still has the alarm", format!("{error}.")))?;
                 progress.report(format!("{name}: {alarm} is disarmed"));
             }
@@ -131,7 +131,7 @@ async fn check_member_is_below_quota(etcd_client: &EtcdClient<'_>, name: &str) -
     let metrics = etcd_client.metrics(name, QUERY_TIMEOUT).await;
     let metrics =
         metrics.map_err(|error| format!("the member on {name} does not report the size of its database: {error}"))?;
-    match (metrics.db_size, metrics.quota) {
+    match (metrics.db_size, metrics.quota_bytes) {
         (Some(size), Some(quota)) => check_db_is_below_quota(name, size, quota),
         _ => Err(format!("the member on {name} does not report the size of its database")),
     }

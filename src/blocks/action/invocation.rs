@@ -10,13 +10,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::config::model::cluster::{self as model, ClusterModel};
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::config::schema::timeouts;
 use crate::core::reconcile::maintenance::MaintenanceError;
 use crate::core::topology::Topology;
-use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_as};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_for_member};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::ProgressReporter;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -43,7 +43,7 @@ impl<'a> Invocation<'a> {
     /// If the configuration is invalid.
     pub(super) fn from_config(connections: &'a Connections, config: &Value) -> Result<Self, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
-        let topology = model::topology_in(config, COMMON.cluster(), &mut diagnostics);
+        let topology = model::topology_of_cluster_argument(config, COMMON.cluster(), &mut diagnostics);
         let unread = |text: String| Diagnostic::error("The cluster can't be read", text).at(COMMON.cluster());
         let model =
             from_value::<ClusterModel>(config.get(COMMON.cluster())).map_err(|error| unread(error.to_string()))?;
@@ -55,7 +55,7 @@ impl<'a> Invocation<'a> {
             }
             return Err(diagnostics);
         };
-        let deadline = Instant::now() + timeouts::read(config, COMMON.timeout(), TIMEOUT)?;
+        let deadline = Instant::now() + timeouts::parse_or_default(config, COMMON.timeout(), TIMEOUT)?;
         Ok(Self {
             connections,
             model,
@@ -70,7 +70,7 @@ impl<'a> Invocation<'a> {
     /// If none was reached.
     pub(super) async fn etcd_client(&self) -> Result<EtcdClient<'_>, Diagnostic> {
         let within = QUERY_TIMEOUT * 3;
-        borrow(self.connections, &self.model, &self.topology, within)
+        client_with_borrowed_certificate(self.connections, &self.model, &self.topology, within)
             .await
             .map_err(|why| {
                 self.trouble(
@@ -78,7 +78,7 @@ impl<'a> Invocation<'a> {
                     format!("The action could not connect to etcd through any server of the cluster: {why}."),
                 )
             })
-            .map_err(|error| error.with_default_code(Some(Code::ActionUnreached.into())))
+            .map_err(|error| error.with_default_code(Some(RefusalCode::ActionUnreachable.into())))
     }
 
     /// Asks all members at once.
@@ -86,7 +86,7 @@ impl<'a> Invocation<'a> {
     /// # Errors
     /// If there is no quorum.
     pub(super) async fn survey(&self, etcd_client: &EtcdClient<'_>) -> Result<Survey, Diagnostic> {
-        let survey = survey_as(etcd_client, "", None, &self.topology).await;
+        let survey = survey_for_member(etcd_client, "", None, &self.topology).await;
         survey.ok_or_else(|| self.explain(MaintenanceError::NoQuorum))
     }
 
@@ -99,7 +99,10 @@ impl<'a> Invocation<'a> {
             invocation: self,
             etcd_client: self.etcd_client().await?,
             session: self.connections.session(self.model.token()),
-            limits: self.connections.limits(self.deadline).map_err(|_| self.stopped())?,
+            limits: self
+                .connections
+                .call_limits(self.deadline)
+                .map_err(|_| self.stopped())?,
             progress,
         })
     }

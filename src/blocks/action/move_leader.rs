@@ -5,10 +5,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, members, server_name_or_id};
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{choose_next_leader, exclude_disconnected_followers};
 use crate::core::reconcile::maintenance::take_turn_and_survey;
-use crate::etcd::metrics::lost_peers;
+use crate::etcd::metrics::disconnected_peers_by_member;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, ProgressReporter};
@@ -57,24 +57,24 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
         };
         Diagnostic::error("The leader was not moved", format!("This step changed nothing: {why}."))
             .at(at)
-            .with_default_code(Some(Code::ActionNoSuccessor.into()))
+            .with_default_code(Some(RefusalCode::ActionNoLeaderCandidate.into()))
     };
     let preference = backend.etcd_client.leader_preference();
     let mut members = members(seen);
     if wanted.is_none() {
         // A follower can keep up through the leader's connections, while others can't connect to it.
-        let names: Vec<String> = seen.list.healthy_servers().into_iter().collect();
+        let names: Vec<String> = seen.member_list.healthy_servers().into_iter().collect();
         let metrics = backend.etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
         exclude_disconnected_followers(
             &mut members,
-            seen.leader,
-            &lost_peers(&metrics).into_values().flatten().collect(),
+            seen.leader_id,
+            &disconnected_peers_by_member(&metrics).into_values().flatten().collect(),
         );
     }
-    let chosen = choose_next_leader(&members, seen.leader, wanted, &preference).map_err(refused)?;
+    let chosen = choose_next_leader(&members, seen.leader_id, wanted, &preference).map_err(refused)?;
     let (from, leader) = (
-        server_name_or_id(seen, seen.leader),
-        server_name_or_id(seen, chosen.unwrap_or(seen.leader)),
+        server_name_or_id(seen, seen.leader_id),
+        server_name_or_id(seen, chosen.unwrap_or(seen.leader_id)),
     );
     match chosen {
         Some(id) => {

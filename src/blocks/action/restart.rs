@@ -23,11 +23,11 @@ use crate::core::reconcile::ports::{EtcdAdmin, Fleet};
 use crate::core::topology::DialResult;
 use crate::etcd::layout::unit_name;
 use crate::etcd::lock::Lock;
-use crate::etcd::metrics::active_peers;
-use crate::fleet::members::closed::{self, Closed};
+use crate::etcd::metrics::active_peers_by_member;
+use crate::fleet::members::closed_ports::{self, ClosedPeerPort};
 use crate::fleet::members::observe_service;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::members::{comparison, stale_connections};
+use crate::fleet::members::{data_comparison, stale_connections};
 use crate::fleet::servers::connections::Connections;
 use crate::host::RunError;
 use crate::plugin::block::{Action, Context, ProgressReporter};
@@ -105,8 +105,13 @@ struct Restarting<'a> {
 
 impl Restarting<'_> {
     /// The closed peer ports between this member and those that answered `before`.
-    async fn closed(&self, name: &str, before: &Survey) -> Vec<Closed> {
-        closed::around(&self.members.etcd_client, name, &before.list.healthy_servers()).await
+    async fn closed(&self, name: &str, before: &Survey) -> Vec<ClosedPeerPort> {
+        closed_ports::find_closed_ports_of_member(
+            &self.members.etcd_client,
+            name,
+            &before.member_list.healthy_servers(),
+        )
+        .await
     }
 }
 
@@ -129,7 +134,7 @@ impl EtcdAdmin for Restarting<'_> {
     }
 
     async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
-        comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
+        data_comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
     }
 
     async fn move_leader(&self, survey: &Survey) {
@@ -141,7 +146,7 @@ impl EtcdAdmin for Restarting<'_> {
 impl Fleet for Restarting<'_> {
     async fn close_stale_connections(&self, _: Option<&Survey>) {
         let invocation = self.members.invocation;
-        stale_connections::end(
+        stale_connections::close_in_cluster(
             invocation.connections,
             &invocation.model,
             &invocation.topology,
@@ -183,7 +188,7 @@ impl Backend for Restarting<'_> {
         }
         if let Some(reboots) = &self.reboots {
             self.members.progress.report(format!("{name} is being rebooted"));
-            return reboots.reboot(name, &survey.list.healthy_servers()).await;
+            return reboots.reboot(name, &survey.member_list.healthy_servers()).await;
         }
         self.members.progress.report(format!("{name} is being restarted"));
         let ran = restart::restart(&host, &invocation.model, invocation.remaining()).await;
@@ -201,7 +206,7 @@ impl Backend for Restarting<'_> {
             .query_status(name, QUERY_TIMEOUT)
             .await
             .map_err(|error| error.to_string())?;
-        let committed = before.healthy.values().map(|status| status.raft_index).max();
+        let committed = before.healthy_statuses.values().map(|status| status.raft_index).max();
         if !status.has_leader() || status.raft_applied_index < committed.unwrap_or_default() {
             return Err("the member has not caught up with the raft log".to_owned());
         }
@@ -212,10 +217,14 @@ impl Backend for Restarting<'_> {
         }
         let members = api.members(QUERY_TIMEOUT).await.map_err(|error| error.to_string())?;
         let names = etcd_client.servers_by_member_id(&members);
-        let others = before.list.healthy_servers().into_iter().filter(|other| other != name);
+        let others = before
+            .member_list
+            .healthy_servers()
+            .into_iter()
+            .filter(|other| other != name);
         let all: Vec<String> = others.chain([name.to_owned()]).collect();
         let reached = pairs::connected_peers_by_name(
-            &active_peers(&etcd_client.metrics_by_server(&all, QUERY_TIMEOUT).await),
+            &active_peers_by_member(&etcd_client.metrics_by_server(&all, QUERY_TIMEOUT).await),
             &names,
         );
         if let Some((from, to)) = pairs::disconnected_pairs(&all, &reached).first() {
@@ -238,7 +247,7 @@ impl Backend for Restarting<'_> {
         let detail = format!(
             "The member on {name} was restarted, and is not connected with all other members. No further member was restarted.{} Then invoke this \
              action again with the remaining `servers`.",
-            closed::paragraphs(&closed)
+            closed_ports::describe_with_advice(&closed)
         );
         Err(self.members.invocation.trouble("has a closed peer port", detail))
     }

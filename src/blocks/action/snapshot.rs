@@ -75,11 +75,11 @@ impl Snapshot {
             taken.snapshot_info.revision,
             taken.snapshot_info.sha256
         ));
-        let store = self.connections.stores().for_path(&taken.file);
+        let store = self.connections.snapshot_stores().for_path(&taken.file);
         let pruned = store
             .prune(
                 &place,
-                invocation.model.own_snapshots(),
+                invocation.model.snapshot_name_and_cutoff(),
                 wanted.retention(),
                 &taken.file,
             )

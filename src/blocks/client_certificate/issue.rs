@@ -4,7 +4,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::model;
-use crate::config::model::keys::{KeyError, Keys};
+use crate::config::model::ca_keys::{CaKeyError, CaKeys};
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::core::membership::remedy::Remedy;
 use crate::etcd::certificates::{LeafRequest, PrivateKeyPem, parse};
@@ -63,16 +63,18 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<Issued, Diagno
         (None, Some(next)) => (next, text(client.next_private_key())),
         (key, _) => (certificate.clone(), key),
     };
-    let keys = Keys {
+    let keys = CaKeys {
         peer: None,
         client: key.map(PrivateKeyPem::new),
     };
     let common_name = text(CERTIFICATE.common_name()).unwrap_or_default();
-    let request = LeafRequest::operator(&common_name).with_lifetime(model::lifetime(config)?);
-    let leaf = keys.issue(&issuer, &request).map_err(|error| match error {
-        KeyError::NoKey(..) => at(format!("{error}.\n\n{}", Remedy::RotateCas)),
-        KeyError::Certificate(_) => at(format!("{error}.")),
-    })?;
+    let request = LeafRequest::for_client(&common_name).with_lifetime(model::lifetime(config)?);
+    let leaf = keys
+        .issue_from_client_ca(&issuer, &request)
+        .map_err(|error| match error {
+            CaKeyError::MissingKey(..) => at(format!("{error}.\n\n{}", Remedy::RotateCas)),
+            CaKeyError::InvalidCa(_) => at(format!("{error}.")),
+        })?;
     let info = parse(&leaf.cert_pem).map_err(|error| at(format!("{error}.")))?;
     Ok(Issued {
         certificate: leaf.cert_pem,

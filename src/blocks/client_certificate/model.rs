@@ -3,9 +3,9 @@
 use time::Duration;
 
 use crate::config::schema::certificate::CERTIFICATE;
-use crate::config::schema::durations::{LIFETIME, RENEWAL};
-use crate::config::warnings::Warning;
-use crate::etcd::certificates::LEAF_LIFETIME;
+use crate::config::schema::durations::{CLIENT_CERT_LIFETIME_RANGE, CLIENT_RENEW_BEFORE_RANGE};
+use crate::config::warnings::SharedWarning;
+use crate::etcd::certificates::DEFAULT_LEAF_LIFETIME;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
@@ -31,7 +31,8 @@ pub fn validate(config: &Value) -> Diagnostics {
             .is_some_and(|number| number.trim().parse::<u32>().is_ok())
     };
     if let Some(text) = config.known(CERTIFICATE.lifetime()).filter(is_bare) {
-        diagnostics.push(Diagnostic::from(Warning::LifetimeInMinutes { text }).at(CERTIFICATE.lifetime()));
+        diagnostics
+            .push(Diagnostic::from(SharedWarning::LifetimeInMinutes { lifetime: text }).at(CERTIFICATE.lifetime()));
     }
     if let (Ok(Some(before)), Ok(lifetime)) = (duration(config, CERTIFICATE.renew_before()), lifetime(config))
         && before >= lifetime
@@ -53,13 +54,13 @@ pub fn duration(config: &Value, name: Field<String>) -> Result<Option<Duration>,
         return Ok(None);
     };
     let range = if name == CERTIFICATE.lifetime() {
-        LIFETIME
+        CLIENT_CERT_LIFETIME_RANGE
     } else {
-        RENEWAL
+        CLIENT_RENEW_BEFORE_RANGE
     };
-    let read = range.read(text, &format!("Invalid {name}"), name.to_path())?;
+    let read = range.parse_attribute(text, &format!("Invalid {name}"), name.to_path())?;
     // The ranges are far within what a calendar can count.
-    Ok(Some(Duration::try_from(read).unwrap_or(LEAF_LIFETIME)))
+    Ok(Some(Duration::try_from(read).unwrap_or(DEFAULT_LEAF_LIFETIME)))
 }
 
 /// How long a certificate is to be valid. Only the ephemeral one has no `renew_before`.
@@ -71,7 +72,7 @@ pub fn lifetime(config: &Value) -> Result<Duration, Diagnostic> {
         .as_map()
         .is_some_and(|all| all.contains_key(CERTIFICATE.renew_before().as_str()));
     let default = if stored {
-        LEAF_LIFETIME
+        DEFAULT_LEAF_LIFETIME
     } else {
         DEFAULT_EPHEMERAL_LIFETIME
     };

@@ -13,7 +13,7 @@ use crate::blocks::access::{AccessError, Cluster, READ, name_not_text, unread};
 use crate::config::schema::access::AUTH;
 use crate::config::schema::cluster::ClusterModel;
 use crate::core::access::{AccessRefusal, KeyRange};
-use crate::etcd::api::keys::Listing;
+use crate::etcd::api::keys::KeyListing;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, DataSource, DataSourceResponse};
 use crate::plugin::declare::attributes;
@@ -53,7 +53,7 @@ impl Keys {
         let api = Cluster::from_block(&self.connections, config)?
             .enter(Instant::now() + READ)
             .await?;
-        let Listing::Complete { keys, revision } = api.list(range.key(), range.end(), READ).await? else {
+        let KeyListing::Complete { keys, revision } = api.list_keys(range.key(), range.end(), READ).await? else {
             let asked = config
                 .known(KEYS.key())
                 .or(config.known(KEYS.prefix()))

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 
 use crate::ambient::clock;
 use crate::config::schema::snapshot::check_directory;
-use crate::config::warnings::Warning;
+use crate::config::warnings::SharedWarning;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, DataSource, DataSourceResponse};
 use crate::plugin::declare::{attributes, object};
@@ -63,10 +63,10 @@ impl Snapshots {
 fn value(listed: &ListedSnapshot) -> Value {
     object!(STORED {
         file: listed.path.as_str(),
-        taken_at: listed.name.time(),
+        taken_at: listed.name.taken_at_rfc3339(),
         revision: listed.name.revision,
         size: i64::try_from(listed.size).ok(),
-        encrypted: listed.name.encrypted
+        encrypted: listed.name.is_encrypted
     })
 }
 
@@ -83,10 +83,10 @@ fn dropped(oldest_first: &[ListedSnapshot]) -> Option<Diagnostic> {
         .iter()
         .filter(is_before)
         .rfind(|one| one.name.revision > latest.name.revision)?;
-    let warning = Warning::SnapshotRevisionDropped {
+    let warning = SharedWarning::SnapshotRevisionDropped {
         newest: &latest.path,
-        before: &before.path,
-        taken: latest.name.revision > EMPTY,
+        older: &before.path,
+        is_selected: latest.name.revision > EMPTY,
     };
     Some(Diagnostic::from(warning).at(SNAPSHOTS.directory()))
 }
@@ -108,7 +108,7 @@ impl DataSource for Snapshots {
     async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
         let [folder, cluster] =
             [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|name| config.known(name).unwrap_or_default());
-        let store = self.connections.stores().for_path(folder);
+        let store = self.connections.snapshot_stores().for_path(folder);
         let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
         match store.list_snapshots(folder, cluster, clock::now()).await {
             Ok(listed) => {

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use crate::backend::k3s::server::install::kubeconfig;
 use crate::config::model::k3s::{API_PORT, K3sClusterModel};
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, Deferral, EphemeralResource, OpenResponse};
@@ -58,16 +58,14 @@ impl K3sKubeconfig {
         let Some(server) = cluster.servers.get(name) else {
             return Err(failed("The cluster's `servers` has no server of this name. Set `server` to one of the keys of the cluster's `servers`.".to_owned()));
         };
-        let host = self
-            .connections
-            .connect(server, WITHIN, false)
-            .await
-            .map_err(|error| failed(error.to_string()).with_default_code(Some(Code::ServerUnreached.into())))?;
+        let host = self.connections.connect(server, WITHIN, false).await.map_err(|error| {
+            failed(error.to_string()).with_default_code(Some(RefusalCode::ServerUnreachable.into()))
+        })?;
         let text = kubeconfig(&host).await.map_err(|error| failed(error.to_string()))?;
         let Some(text) = text else {
             let detail = "/etc/rancher/k3s/k3s.yaml does not exist, so k3s has not run on the server. If this apply installs k3s, make this block \
                 wait for it: server = etcd_k3s_server.<name>.id.";
-            return Err(failed(detail.to_owned()).with_default_code(Some(Code::KubeconfigMissing.into())));
+            return Err(failed(detail.to_owned()).with_default_code(Some(RefusalCode::KubeconfigMissing.into())));
         };
         let address = server.ssh_address();
         let url = match address.parse() {
@@ -93,7 +91,7 @@ impl EphemeralResource for K3sKubeconfig {
     }
 
     fn deferral(&self, _config: &Value) -> Option<Deferral> {
-        self.connections.defers()
+        self.connections.deferral()
     }
 
     async fn open(&self, _context: &Context, config: Value) -> OpenResponse {

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::{servers_parameter, topology, wrong};
-use crate::config::model::flows::{
-    ACCESS, Flow, LINK, PEER, between, flows_between_k3s_nodes, flows_type, is_outbound_only,
+use crate::config::model::firewall_flows::{
+    EXTERNAL_SERVICES, Flow, LINK_SERVICE, PEER_SERVICE, flows_between_k3s_nodes, flows_between_servers, flows_type,
+    is_outbound_only,
 };
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::server::SERVER;
@@ -43,7 +44,9 @@ impl Function for PeerFlows {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        call_with_validated_servers(arguments, |servers| between(servers, &[PEER, LINK]))
+        call_with_validated_servers(arguments, |servers| {
+            flows_between_servers(servers, &[PEER_SERVICE, LINK_SERVICE])
+        })
     }
 }
 
@@ -133,8 +136,8 @@ impl Function for AccessFlows {
         };
         let mut flows = BTreeMap::new();
         for (purpose, ranges) in sources {
-            let Some(service) = ACCESS.iter().find(|service| service.purpose == purpose) else {
-                let known: Vec<&str> = ACCESS.iter().map(|service| service.purpose).collect();
+            let Some(service) = EXTERNAL_SERVICES.iter().find(|service| service.purpose == purpose) else {
+                let known: Vec<&str> = EXTERNAL_SERVICES.iter().map(|service| service.purpose).collect();
                 let message = format!("{purpose:?} is not a known purpose: use one of {}", known.join(", "));
                 return Err(wrong(1, message));
             };
@@ -143,7 +146,7 @@ impl Function for AccessFlows {
             };
             for (to, server) in servers {
                 for (source, range) in ranges {
-                    let address = match server.get(SERVER.public_address()) {
+                    let destination_address = match server.get(SERVER.public_address()) {
                         Value::Null => server.get(SERVER.private_address()),
                         public => public,
                     };
@@ -151,9 +154,9 @@ impl Function for AccessFlows {
                         from: (source, &Value::Null),
                         to: (to, server),
                         source_cidr: range.clone(),
-                        address,
+                        destination_address,
                     };
-                    flow.add(service, source, &mut flows);
+                    flow.add_for_service(service, source, &mut flows);
                 }
             }
         }

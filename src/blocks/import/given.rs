@@ -1,7 +1,7 @@
 //! The input of an import: an ID in JSON, or an identity (Terraform 1.12 and later).
 
 use super::refused;
-use crate::config::model::server::{CLIENT_PORT, PEER_PORT};
+use crate::config::model::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT};
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::{SERVER, arguments};
@@ -215,7 +215,10 @@ fn servers(given: &Value, what: &str, example: &str) -> Result<Value, Diagnostic
 }
 
 fn default_ports(server: &mut Value) {
-    for (name, port) in [(SERVER.peer_port(), PEER_PORT), (SERVER.client_port(), CLIENT_PORT)] {
+    for (name, port) in [
+        (SERVER.peer_port(), DEFAULT_PEER_PORT),
+        (SERVER.client_port(), DEFAULT_CLIENT_PORT),
+    ] {
         if server.get(name).is_null() {
             server.set(name, port);
         }

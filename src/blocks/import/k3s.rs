@@ -7,15 +7,15 @@ use crate::backend::k3s::server::model::AGENT_TOKEN;
 use crate::backend::k3s::{PROBES, unit};
 use crate::blocks::import::given::Given;
 use crate::blocks::import::{hindered, query_all_servers, refused, with_keys};
-use crate::config::model::k3s::POOL;
-use crate::config::refusals::Code;
+use crate::config::model::k3s::DEFAULT_ADDRESS_POOL;
+use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 use crate::config::schema::server::SERVER;
-use crate::config::ssh_settings::ShownKeys;
+use crate::config::ssh_settings::PresentedHostKeys;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::topology::VirtualAddressPool;
 use crate::etcd::yaml;
-use crate::fleet::members::leaving::imported;
+use crate::fleet::members::removal_outcome::object_id_for_import;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Fragment, Script, Secret};
 use crate::plugin::declare::object;
@@ -34,7 +34,7 @@ pub(crate) struct ImportedK3sCluster {
 /// A k3s server as read from its machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ImportedK3sServer {
-    keys: ShownKeys,
+    keys: PresentedHostKeys,
     id: Option<String>,
     address: Option<Ipv4Addr>,
     service: Option<String>,
@@ -53,7 +53,7 @@ pub(crate) struct ImportedK3sServer {
 
 impl ImportedK3sServer {
     fn option(&self, name: &str) -> Option<String> {
-        let options = yaml::options(self.options.as_ref()?).ok()?;
+        let options = yaml::parse_options(self.options.as_ref()?).ok()?;
         options.get(name)?.as_str().map(str::to_owned)
     }
 
@@ -84,7 +84,7 @@ pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Imp
         let value = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let secret = |key: &str| output.multiline_value(key).map(|text| Secret::new(text.trim()));
         Ok(ImportedK3sServer {
-            keys: ShownKeys::with_machine(&host).await?,
+            keys: PresentedHostKeys::with_machine_revision(&host).await?,
             id: value("id"),
             address: value("address").and_then(|address| address.parse().ok()),
             service: value("service"),
@@ -93,13 +93,13 @@ pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Imp
             private_flannel: value("private-flannel").is_some(),
             options: output.multiline_value("options").map(str::to_owned),
             binary: value("binary"),
-            object: output.value("object").and_then(imported),
+            object: output.value("object").and_then(object_id_for_import),
             join_token: secret("join-token"),
         })
     })
     .await?;
     let cluster = together(name, &given.servers, &servers)
-        .map_err(|problem| hindered(Code::ImportClusterUnusable, name, &problem))?;
+        .map_err(|problem| hindered(RefusalCode::ImportClusterUnusable, name, &problem))?;
     Ok(ImportedK3sCluster { cluster, servers })
 }
 
@@ -189,7 +189,7 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, ImportedK3sSer
 /// The pool that the addresses are of which no server has itself. No server tells its length: it is taken to be 24.
 fn pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
     let own = |server: &str| given.entry(server).known(SERVER.private_address()).map(str::to_owned);
-    let default = VirtualAddressPool::parse(POOL).ok();
+    let default = VirtualAddressPool::parse(DEFAULT_ADDRESS_POOL).ok();
     let of_pool = addresses
         .iter()
         .find(|(server, address)| own(server) != Some(address.to_string()));
@@ -198,7 +198,7 @@ fn pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
             let [a, b, c, _] = address.octets();
             format!("{a}.{b}.{c}.0/24")
         }
-        _ => POOL.to_owned(),
+        _ => DEFAULT_ADDRESS_POOL.to_owned(),
     }
 }
 
@@ -230,7 +230,7 @@ mod tests {
         };
         let cluster = together("main", &given(), &servers("100.64.77.1")).unwrap();
         assert_eq!(cluster.at_path(&["addresses", "b1"]).as_str(), Some("100.64.77.1"));
-        assert_eq!(cluster.get("pool").as_str(), Some(POOL));
+        assert_eq!(cluster.get("pool").as_str(), Some(DEFAULT_ADDRESS_POOL));
         let cluster = together("main", &given(), &servers("100.65.3.1")).unwrap();
         assert_eq!(cluster.get("pool").as_str(), Some("100.65.3.0/24"));
         assert!(cluster.get("datastore").is_null());

@@ -11,18 +11,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::time::Duration;
 
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::server::ServerModel;
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
 use crate::config::schema::member::SCHEDULED;
-use crate::config::ssh_settings::ShownKeys;
+use crate::config::ssh_settings::PresentedHostKeys;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::topology::{AdvertisedUrlKind, timing};
-use crate::etcd::{certificates, program, yaml};
-use crate::fleet::members::leaving::imported;
+use crate::etcd::{binary, certificates, yaml};
+use crate::fleet::members::removal_outcome::object_id_for_import;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::on_each;
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Fragment, Host, RunError, Script};
 use crate::plugin::block::ImportResponse;
 use crate::plugin::declare::object;
@@ -32,7 +32,7 @@ use crate::plugin::value::{Value, from_value};
 
 /// How long a server may take to answer.
 const READ: Duration = Duration::from_secs(20);
-const READ_BACK: Fragment = Fragment::commands(include_str!("read_back.sh"), &[program::SCRIPT]);
+const READ_BACK: Fragment = Fragment::commands(include_str!("read_back.sh"), &[binary::BINARY_VERSION_FUNCTIONS]);
 
 /// A cluster as read from its servers.
 pub(crate) struct ImportedCluster {
@@ -67,7 +67,7 @@ impl ImportedCluster {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ImportedMember {
     /// Its host key and that of its bastion, as `etcd_server` pins them.
-    keys: ShownKeys,
+    keys: PresentedHostKeys,
     token: Option<String>,
     /// The object of Terraform's that it belongs to.
     pub object: Option<TerraformObjectId>,
@@ -128,7 +128,7 @@ where
         let model: ServerModel = from_value(server).map_err(|error| refused(name, &error.to_string()))?;
         models.insert(key.clone(), model);
     }
-    let asked = on_each(connections, &models, READ, false, |_, host| ask(host)).await;
+    let asked = run_on_each_server(connections, &models, READ, false, |_, host| ask(host)).await;
     let mut found = BTreeMap::new();
     let mut diagnostics = Diagnostics::new();
     for (server, outcome) in asked {
@@ -136,7 +136,7 @@ where
             Ok(answer) => drop(found.insert(server, answer)),
             Err(error) => {
                 let problem = format!("Server {server} could not be queried: {error}");
-                diagnostics.append(hindered(Code::ImportUnreached, name, &problem));
+                diagnostics.append(hindered(RefusalCode::ImportUnreachable, name, &problem));
             }
         }
     }
@@ -147,11 +147,11 @@ where
 }
 
 /// The servers with the host keys that they showed, as `etcd_server` pins them.
-pub(crate) fn with_keys<'k>(servers: &Value, keys: impl Iterator<Item = (&'k String, &'k ShownKeys)>) -> Value {
+pub(crate) fn with_keys<'k>(servers: &Value, keys: impl Iterator<Item = (&'k String, &'k PresentedHostKeys)>) -> Value {
     let mut pinned = servers.clone();
     for (server, keys) in keys {
         let mut with_key = servers.entry(server).clone();
-        keys.pin(&mut with_key);
+        keys.pin_in_state(&mut with_key);
         pinned.set_entry(server, with_key);
     }
     pinned
@@ -159,10 +159,11 @@ pub(crate) fn with_keys<'k>(servers: &Value, keys: impl Iterator<Item = (&'k Str
 
 /// The response for what runs on one server, with the object of Terraform's that it belongs to.
 pub(crate) fn response(found: Result<(Value, Option<TerraformObjectId>), Diagnostics>) -> ImportResponse {
-    let object = found
-        .as_ref()
-        .ok()
-        .map(|(_, object)| PrivateState::for_object(object.clone()).with(Note::FromImport).write());
+    let object = found.as_ref().ok().map(|(_, object)| {
+        PrivateState::for_object(object.clone())
+            .with_flag(PrivateFlag::UnchangedSinceImport)
+            .encode()
+    });
     ImportResponse {
         private: object.unwrap_or_default(),
         ..found.map(|(state, _)| (state, Diagnostics::new())).into()
@@ -196,9 +197,9 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
         let decoded = |key: &str| output.multiline_value(key).map(str::to_owned);
         let authority = |kind: &'static str| Some((kind, decoded(kind)?));
         Ok(ImportedMember {
-            keys: ShownKeys::with_machine(&host).await?,
+            keys: PresentedHostKeys::with_machine_revision(&host).await?,
             token: text("token"),
-            object: output.value("object").and_then(imported),
+            object: output.value("object").and_then(object_id_for_import),
             configuration: decoded("config"),
             client_url: decoded("config")
                 .and_then(|text| Some(options(&text).get("advertise-client-urls")?.as_str()?.to_owned())),
@@ -219,8 +220,8 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
         })
     })
     .await?;
-    let cluster =
-        together(name, servers, &members).map_err(|problem| hindered(Code::ImportClusterUnusable, name, &problem))?;
+    let cluster = together(name, servers, &members)
+        .map_err(|problem| hindered(RefusalCode::ImportClusterUnusable, name, &problem))?;
     Ok(ImportedCluster::new(cluster, members))
 }
 
@@ -230,7 +231,7 @@ pub(crate) fn refused(what: &str, problem: &str) -> Diagnostics {
 }
 
 /// The same, if the servers are the reason, and not the user's ID.
-pub(crate) fn hindered(code: Code, what: &str, problem: &str) -> Diagnostics {
+pub(crate) fn hindered(code: RefusalCode, what: &str, problem: &str) -> Diagnostics {
     refused(what, problem).with_default_code(code.into())
 }
 
@@ -288,7 +289,7 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, ImportedMemb
         })
     };
     let secured = scheme == "https";
-    let several = |text: &String| certificates::count(text) > 1;
+    let several = |text: &String| certificates::count_certificates(text) > 1;
     if members.values().flat_map(|member| member.ca_pems.values()).any(several) {
         return Err(
             "The members trust more than one CA, because a CA rotation was in progress when the state was lost. No file records which step the \
@@ -361,7 +362,7 @@ fn initial_members(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
 }
 
 fn options(text: &str) -> yaml::Options {
-    yaml::options(text).unwrap_or_default()
+    yaml::parse_options(text).unwrap_or_default()
 }
 
 #[cfg(test)]

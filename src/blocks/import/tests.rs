@@ -2,8 +2,8 @@ use super::*;
 
 fn member(token: Option<&str>, peer_url: &str) -> ImportedMember {
     ImportedMember {
-        keys: ShownKeys {
-            machine: None,
+        keys: PresentedHostKeys {
+            machine_revision: None,
             server: "ssh-ed25519 AAAA".into(),
             bastion: Some("bastion ssh-ed25519 BBBB".into()),
         },

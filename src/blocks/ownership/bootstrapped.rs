@@ -4,7 +4,7 @@
 use crate::config::distribution::Distribution;
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, set_phase};
 use crate::config::schema::cluster::CLUSTER;
-use crate::config::warnings::Warning;
+use crate::config::warnings::SharedWarning;
 use crate::core::membership::bootstrap_phase::RefreshedBootstrapState;
 use crate::core::reconcile::session::Session;
 use crate::fleet::servers::connections::Connections;
@@ -24,10 +24,13 @@ pub fn note_refresh(
         session.observations.record_bootstrapped(founded);
     }
     session.observations.record_all_data_lost(refreshed.all_data_is_lost);
-    let name = state.known(CLUSTER.name()).unwrap_or_default();
-    let warning = refreshed
-        .all_data_is_lost
-        .then(|| Diagnostic::from(Warning::ClusterLost { distribution, name }));
+    let cluster_name = state.known(CLUSTER.name()).unwrap_or_default();
+    let warning = refreshed.all_data_is_lost.then(|| {
+        Diagnostic::from(SharedWarning::ClusterDataLost {
+            distribution,
+            cluster_name,
+        })
+    });
     warning.into_iter().collect()
 }
 

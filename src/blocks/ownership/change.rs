@@ -1,9 +1,9 @@
 //! The steps of a create or an update that are the same for an `etcd_member` and an `etcd_k3s_server`.
 
 use super::objects::Creating;
-use crate::config::model::cluster::not_written;
+use crate::config::model::cluster::skipped_write_warning_key;
 use crate::config::model::private_state::PrivateState;
-use crate::fleet::members::claim::Claim;
+use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -16,20 +16,20 @@ pub struct Request<'a> {
     pub planned: Value,
     pub config: Value,
     pub private: PrivateState,
-    pub claim: Claim,
+    pub claim: OwnershipClaim,
 }
 
 impl<'a> Request<'a> {
     /// # Errors
     /// The response, if the object can't get an identity.
     pub fn new(connections: &'a Connections, request: ApplyRequest) -> Result<Self, Box<ApplyResponse>> {
-        match Claim::new(request.prior.is_null(), &request.private) {
+        match OwnershipClaim::new(request.prior.is_null(), &request.private) {
             Ok(claim) => Ok(Self {
                 connections,
                 prior: request.prior,
                 planned: request.planned,
                 config: request.config,
-                private: PrivateState::read(&request.private),
+                private: PrivateState::decode(&request.private),
                 claim,
             }),
             Err(error) => Err(Box::new(ApplyResponse::refused(
@@ -45,7 +45,7 @@ impl<'a> Request<'a> {
         let creating = self
             .prior
             .is_null()
-            .then(|| Creating::new(self.connections, thing, self.claim.object()));
+            .then(|| Creating::new(self.connections, thing, self.claim.object_id()));
         let outcome = work.await;
         if let Some(creating) = creating.filter(|_| has_started(&outcome)) {
             creating.keep();
@@ -59,14 +59,14 @@ impl<'a> Request<'a> {
             .connections
             .session(token)
             .once_per_run
-            .should_report(&not_written(server));
+            .should_report(&skipped_write_warning_key(server));
         is_first.then_some(warning).into_iter().collect()
     }
 
     /// A failed update keeps the prior state. A failed create returns no state on purpose: Terraform would mark the member as tainted and replace it,
     /// data and all, where the next create can go on from what it finds.
     pub fn failed(&self, diagnostics: Diagnostics) -> ApplyResponse {
-        let private = self.claim.private_state_after_failure(&self.private).write();
+        let private = self.claim.private_state_after_failure(&self.private).encode();
         ApplyResponse::refused(self.prior.clone(), private, diagnostics)
     }
 }

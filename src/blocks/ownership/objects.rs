@@ -1,12 +1,12 @@
 //! The identities of Terraform's objects. A create makes one, and private state keeps it. This process knows those that it has created or planned.
 //! The decisions are in [`crate::core::membership::object_id`].
 
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::leaving::ClusterPlan;
 use crate::core::membership::object_id::TerraformObjectId;
-use crate::fleet::run_notes::{self, Event, Subject};
+use crate::fleet::run_notes::{self, NoteSubject, PlanEvent};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -27,17 +27,19 @@ impl Members {
     pub fn comes_or_stays(&self, connections: &Connections, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         if prior.is_null() {
             let private = PrivateState::for_planned_create(&private)
-                .with_if(connections.allows_unreachable(), Note::AllowsUnreachable);
-            return (private.write(), Diagnostics::new());
+                .with_flag_set_to(connections.allows_unreachable(), PrivateFlag::AllowsUnreachable);
+            return (private.encode(), Diagnostics::new());
         }
         let twice = self.refuse_twice(connections, prior, &private, false);
         // Only what is to stay is planned so: a deposed object never is.
-        if let (Some(cluster), Some(server), Some(newest)) =
-            (self.token(prior), prior.known(MEMBER.server()), connections.newest())
-        {
-            newest.note(
+        if let (Some(cluster), Some(server), Some(newest)) = (
+            self.token(prior),
+            prior.known(MEMBER.server()),
+            connections.newest_objects(),
+        ) {
+            newest.record_owner(
                 &(self.resource_key)(cluster, server),
-                PrivateState::read(&private).object,
+                PrivateState::decode(&private).object_id,
             );
         }
         (private, twice)
@@ -51,13 +53,14 @@ impl Members {
                 connections
                     .session(token)
                     .plans
-                    .cluster_plan(run_notes::none_refreshed())
+                    .cluster_plan(run_notes::no_process_has_refreshed())
                     .await
             }
             None => ClusterPlan::MayBeDestroyed,
         };
-        let private = PrivateState::read(private).with_if(connections.allows_unreachable(), Note::AllowsUnreachable);
-        (private.with_cluster(plan), twice)
+        let private = PrivateState::decode(private)
+            .with_flag_set_to(connections.allows_unreachable(), PrivateFlag::AllowsUnreachable);
+        (private.with_cluster_plan(plan), twice)
     }
 
     fn token<'a>(&self, prior: &'a Value) -> Option<&'a str> {
@@ -69,7 +72,7 @@ impl Members {
         let Some((cluster, server)) = self.token(prior).zip(prior.known(MEMBER.server())) else {
             return Diagnostics::new();
         };
-        let (thing, private) = ((self.resource_key)(cluster, server), PrivateState::read(private));
+        let (thing, private) = ((self.resource_key)(cluster, server), PrivateState::decode(private));
         let name = format!("member {server}");
         refuse_twice(connections, (self.block, &name), (&thing, &private), goes)
     }
@@ -78,36 +81,38 @@ impl Members {
 /// Refuses a plan that keeps an object at one address, and deletes it at another one. `block` is its type, and `name` is for the user.
 pub fn refuse_twice(
     connections: &Connections,
-    (block, name): (&str, &str),
+    (resource_type, name): (&str, &str),
     (thing, private): (&str, &PrivateState),
     goes: bool,
 ) -> Diagnostics {
-    let object = private.object.as_ref();
-    let elsewhere = note_and_find_twin(thing, private.has(Note::FromImport), goes);
-    let newest = connections.newest();
-    let Some(newest) = newest.filter(|newest| newest.is_planned_twice(thing, object, goes) || elsewhere) else {
+    let object = private.object_id.as_ref();
+    let elsewhere = note_and_find_twin(thing, private.has_flag(PrivateFlag::UnchangedSinceImport), goes);
+    let newest = connections.newest_objects();
+    let Some(newest) =
+        newest.filter(|newest| newest.record_plan_and_detect_duplicate(thing, object, goes) || elsewhere)
+    else {
         return Diagnostics::new();
     };
-    if newest.forgets_earlier_plans() {
+    if newest.forget_plans_of_earlier_runs() {
         // The run before this one changed nothing, so its end was not noticed.
-        connections.new_run();
+        connections.begin_run();
         return Diagnostics::new();
     }
-    Diagnostic::from(SharedRefusal::ResourceAtTwoAddresses { block, name }).into()
+    Diagnostic::from(SharedRefusal::ResourceAtTwoAddresses { resource_type, name }).into()
 }
 
 /// Notes that this plan keeps or deletes an object. Returns whether another alias does the opposite to a second object of the same thing.
 /// Exactly one of two such objects was imported. Otherwise the other process may have planned the same object in an earlier run of `terraform test`.
 fn note_and_find_twin(thing: &str, imported: bool, goes: bool) -> bool {
-    let twins = Subject::Twins {
+    let twins = NoteSubject::Twins {
         resource_key: thing.to_owned(),
-        imported_stays: imported != goes,
+        imported_object_is_kept: imported != goes,
     };
     if run_notes::has_refreshed() {
-        return run_notes::note_and_find_opposite(&twins, Event::planned(goes)).is_some();
+        return run_notes::note_and_find_opposite(&twins, PlanEvent::from_is_delete(goes)).is_some();
     }
     // This process applies or destroys, so the plan before it is over.
-    run_notes::note(&twins, Event::Done);
+    run_notes::note(&twins, PlanEvent::Done);
     false
 }
 
@@ -123,8 +128,8 @@ impl<'a> Creating<'a> {
     /// The thing belongs to this object from now on.
     pub fn new(connections: &'a Connections, resource_key: String, object: &TerraformObjectId) -> Self {
         let before = connections
-            .newest()
-            .and_then(|newest| newest.note(&resource_key, Some(object.clone())));
+            .newest_objects()
+            .and_then(|newest| newest.record_owner(&resource_key, Some(object.clone())));
         Self {
             connections,
             resource_key,
@@ -142,9 +147,9 @@ impl<'a> Creating<'a> {
 impl Drop for Creating<'_> {
     fn drop(&mut self) {
         if !self.committed
-            && let Some(newest) = self.connections.newest()
+            && let Some(newest) = self.connections.newest_objects()
         {
-            newest.put_back(&self.resource_key, self.before.take());
+            newest.restore_owner(&self.resource_key, self.before.take());
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::reconcile::session::Session;
-use crate::fleet::members::warnings::NEWER_STATE;
+use crate::fleet::members::warnings::OUTDATED_STATE_ADVICE;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -38,8 +38,11 @@ impl OlderState {
             ),
         };
         let summary = format!("This state may be older than the cluster {cluster}");
-        Diagnostic::error(summary, format!("{evidence} This step changed nothing. {NEWER_STATE}"))
-            .with_default_code(Some(code))
+        Diagnostic::error(
+            summary,
+            format!("{evidence} This step changed nothing. {OUTDATED_STATE_ADVICE}"),
+        )
+        .with_default_code(Some(code))
     }
 }
 

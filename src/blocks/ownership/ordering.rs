@@ -85,7 +85,7 @@ pub(crate) fn refuse_join(session: &Session, prior: &Value, planned: &Value, cha
 
 /// Refuses to replace a member by one of a minor version that none of the `others` runs, if they can't restart without it.
 pub(crate) fn refuse_replacement(planned: &Value, others: &[u64]) -> Option<Diagnostic> {
-    let minor = Version::parse(planned.known(MEMBER.version())?).ok()?.number().1;
+    let minor = Version::parse(planned.known(MEMBER.version())?).ok()?.major_minor().1;
     let size = size(&Value::Null, planned);
     let have_all_answered = others.len() + 1 == size.planned_servers;
     if !have_all_answered || others.contains(&minor) || !size.restart_must_wait_for_join(others.len(), true) {

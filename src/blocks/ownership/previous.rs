@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::config::distribution::Distribution;
-use crate::config::model::server::{CLIENT_PORT, PEER_PORT, ServerModel};
+use crate::config::model::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT, ServerModel};
 use crate::config::schema::server::SERVER;
-use crate::config::warnings::Warning;
+use crate::config::warnings::SharedWarning;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
 
@@ -13,13 +13,13 @@ use crate::plugin::field::Field;
 pub fn set_aside(
     distribution: Distribution,
     cluster: &str,
-    aside: &BTreeMap<String, Vec<String>>,
+    moved_aside_by_server: &BTreeMap<String, Vec<String>>,
 ) -> Option<Diagnostic> {
-    (!aside.is_empty()).then(|| {
-        Warning::BootstrappedWithoutEarlierData {
+    (!moved_aside_by_server.is_empty()).then(|| {
+        SharedWarning::BootstrappedWithoutEarlierData {
             distribution,
             cluster,
-            aside,
+            moved_aside_by_server,
         }
         .into()
     })
@@ -27,7 +27,7 @@ pub fn set_aside(
 
 /// Advice on keeping the cluster that is already on the servers.
 pub fn how_to_keep(kind: Distribution, name: &str, servers: &BTreeMap<String, ServerModel>) -> String {
-    let (cluster, member) = (kind.cluster_block(), kind.block());
+    let (cluster, member) = (kind.cluster_resource_type(), kind.member_resource_type());
     let each = servers.iter().fold(String::new(), |text, (name, server)| {
         text + "    " + name + " = " + &arguments(server) + "\n"
     });
@@ -59,8 +59,8 @@ fn arguments(server: &ServerModel) -> String {
             .and_then(|address| text(SERVER.public_address(), address)),
         egress.map(|addresses| format!("egress_addresses = {addresses:?}")),
         (server.outbound_only == Some(true)).then(|| "outbound_only = true".to_owned()),
-        port(SERVER.peer_port(), server.peer_port, PEER_PORT),
-        port(SERVER.client_port(), server.client_port, CLIENT_PORT),
+        port(SERVER.peer_port(), server.peer_port, DEFAULT_PEER_PORT),
+        port(SERVER.client_port(), server.client_port, DEFAULT_CLIENT_PORT),
     ];
     format!(
         "{{ {} }}",

@@ -8,7 +8,7 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::rebootstrap::PlannedCluster;
-use crate::fleet::run_notes::{self, Event, Subject};
+use crate::fleet::run_notes::{self, NoteSubject, PlanEvent};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -18,26 +18,26 @@ use crate::plugin::value::Value;
 pub const TAINTED: &str =
     " If Terraform replaces the cluster because it is tainted, run `terraform untaint` for this resource, and apply.";
 
-fn subject(kind: ClusterResourceTypes, cluster: PlannedCluster) -> Subject {
-    let block = kind.cluster.to_owned();
-    Subject::Cluster { block, cluster }
+fn subject(kind: ClusterResourceTypes, cluster: PlannedCluster) -> NoteSubject {
+    let resource_type = kind.cluster.to_owned();
+    NoteSubject::Cluster { resource_type, cluster }
 }
 
 /// Returns a cluster on the same servers to which another alias does the opposite.
 fn note_and_find_opposite(
     kind: ClusterResourceTypes,
-    event: Event,
+    event: PlanEvent,
     cluster: &PlannedCluster,
 ) -> Option<PlannedCluster> {
     match run_notes::note_and_find_opposite(&subject(kind, cluster.clone()), event)? {
-        Subject::Cluster { cluster, .. } => Some(cluster),
+        NoteSubject::Cluster { cluster, .. } => Some(cluster),
         _ => None,
     }
 }
 
 /// A cluster was made or taken away.
 pub fn done(kind: ClusterResourceTypes, block: &Value) {
-    run_notes::note(&subject(kind, planned(block)), Event::Done);
+    run_notes::note(&subject(kind, planned(block)), PlanEvent::Done);
 }
 
 #[derive(Clone, Copy)]
@@ -84,14 +84,20 @@ pub fn goes(connections: &Connections, kind: ClusterResourceTypes, prior: &Value
     let mut diagnostics = refuse_twice_cluster(connections, kind, prior, true);
     let cluster = planned(prior);
     if prior.known(CLUSTER.deletion_protection()) == Some(true) {
-        let (block, name) = (kind.cluster, &cluster.name);
-        diagnostics.push(SharedRefusal::ClusterDeletionProtected { block, name }.into());
+        let (resource_type, cluster_name) = (kind.cluster, &cluster.name);
+        diagnostics.push(
+            SharedRefusal::ClusterDeletionProtected {
+                resource_type,
+                cluster_name,
+            }
+            .into(),
+        );
     }
     if has_data(connections, kind, prior) {
-        let new = connections.clusters(kind.cluster, |clusters| {
+        let new = connections.with_planned_clusters(kind.cluster, |clusters| {
             clusters.record_destroy(token(kind, prior), cluster.clone())
         });
-        let elsewhere = note_and_find_opposite(kind, Event::Goes, &cluster);
+        let elsewhere = note_and_find_opposite(kind, PlanEvent::Goes, &cluster);
         diagnostics.extend(new.flatten().or(elsewhere).map(|new| refusal(kind, &cluster, &new)));
     }
     if let Some(token) = prior.known(kind.token) {
@@ -109,15 +115,15 @@ pub fn comes_or_stays(
 ) -> Diagnostics {
     if !prior.is_null() {
         if has_data(connections, kind, prior) {
-            connections.clusters(kind.cluster, |clusters| {
+            connections.with_planned_clusters(kind.cluster, |clusters| {
                 clusters.record_retain(token(kind, prior), planned(prior))
             });
         }
         return refuse_twice_cluster(connections, kind, prior, false);
     }
     let new = planned(planned_block);
-    let old = connections.clusters(kind.cluster, |clusters| clusters.record_create(new.clone()));
-    let elsewhere = note_and_find_opposite(kind, Event::Comes, &new);
+    let old = connections.with_planned_clusters(kind.cluster, |clusters| clusters.record_create(new.clone()));
+    let elsewhere = note_and_find_opposite(kind, PlanEvent::Comes, &new);
     let old = old.flatten().or(elsewhere);
     old.map(|old| refusal(kind, &old, &new)).into_iter().collect()
 }
@@ -149,10 +155,10 @@ fn token(kind: ClusterResourceTypes, block: &Value) -> &str {
 
 fn refusal(kind: ClusterResourceTypes, old: &PlannedCluster, new: &PlannedCluster) -> Diagnostic {
     SharedRefusal::ClusterReplacedByEmpty {
-        cluster: kind.cluster,
-        member: kind.member,
-        old: &old.name,
-        new: &new.name,
+        cluster_resource_type: kind.cluster,
+        member_resource_type: kind.member,
+        old_name: &old.name,
+        new_name: &new.name,
     }
     .into()
 }

@@ -5,13 +5,13 @@ pub(crate) mod warnings;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::bootstrapped::is_bootstrapped_in_state;
-use crate::config::model::server::{has_another_instance_id, places};
+use crate::config::model::server::{has_another_instance_id, location_attributes};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::machine_replacement::{MachinePlan, UnavailableServers, find_quorum_risk};
 use crate::core::membership::member_state::MemberState;
 use crate::core::reconcile::session::Session;
-use crate::fleet::members::down::Down;
+use crate::fleet::members::member_states::DownMember;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use warnings::Finding;
@@ -22,7 +22,7 @@ pub async fn judge_plan(
     session: &Session,
     prior: &Value,
     planned: &Value,
-    down: impl Future<Output = Vec<Down>>,
+    down: impl Future<Output = Vec<DownMember>>,
 ) -> Diagnostics {
     let after = planned.get(CLUSTER.servers());
     let machines: BTreeMap<String, MachinePlan> = prior
@@ -76,8 +76,9 @@ fn machine(before: &Value, after: &Value) -> MachinePlan {
     let unknown = addresses.iter().any(|address| after.get(address).is_unknown());
     // So does a first `instance_id`. After an import, the state has no revision to compare with.
     let is_first_id = before.get(SERVER.instance_id()).is_null() && after.known(SERVER.instance_id()).is_some();
-    let is_explained =
-        is_first_id || before.get(SERVER.machine_revision()).is_null() || places().into_iter().any(is_written);
+    let is_explained = is_first_id
+        || before.get(SERVER.machine_revision()).is_null()
+        || location_attributes().into_iter().any(is_written);
     let unexplained = after.get(SERVER.machine_revision()).is_unknown() && !is_explained;
     match unknown || unexplained {
         true => MachinePlan::MayBeReplaced,

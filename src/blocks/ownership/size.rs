@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::config::schema::cluster::CLUSTER;
-use crate::config::warnings::Warning;
+use crate::config::warnings::SharedWarning;
 use crate::core::membership::ordering::staying_count_if_below_quorum;
 use crate::core::reconcile::session::Session;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
@@ -15,11 +15,11 @@ pub(crate) fn check_plan(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let after: BTreeSet<&String> = planned.known(CLUSTER.servers())?.keys().collect();
     let only_in =
         |one: &BTreeSet<&String>, other| Vec::from_iter(one.difference(other).map(|name| name.as_str())).join(", ");
-    let warning = Warning::FewServersStay {
+    let warning = SharedWarning::ClusterShrinksFirst {
         cluster: prior.known(CLUSTER.name())?,
-        staying: staying_count_if_below_quorum(&before, &after)?,
-        leaving: only_in(&before, &after),
-        coming: only_in(&after, &before),
+        remaining_members: staying_count_if_below_quorum(&before, &after)?,
+        removed_servers: only_in(&before, &after),
+        added_servers: only_in(&after, &before),
     };
     Some(warning.into())
 }

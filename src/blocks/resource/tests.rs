@@ -10,7 +10,7 @@ use crate::blocks::resource::cluster::ClusterResource;
 use crate::blocks::resource::k3s_cluster::K3sClusterResource;
 use crate::blocks::resource::member::MemberResource;
 use crate::blocks::resource::server::ServerResource;
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ApplyRequest, ApplyResponse, Context, Resource};
 use crate::plugin::value::Value;
@@ -117,7 +117,7 @@ fn a_member_and_a_server_are_as_they_were() {
     );
     assert_eq!(response.state, prior);
     assert!(
-        PrivateState::read(&response.private).has(Note::Unreached),
+        PrivateState::decode(&response.private).has_flag(PrivateFlag::ViewNotWritten),
         "the next plan would not show what is still to be done"
     );
     let response = fails(

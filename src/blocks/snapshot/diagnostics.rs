@@ -1,9 +1,9 @@
 //! The errors and warnings of taking a snapshot.
 
 use super::take::{TakeError, Taken};
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::config::schema::snapshot::SNAPSHOT;
-use crate::config::warnings::Warning;
+use crate::config::warnings::SharedWarning;
 use crate::core::membership::snapshot::SnapshotRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::store::destination::SnapshotDestination;
@@ -26,7 +26,7 @@ pub fn explain(error: &TakeError, cluster: &str, place: &SnapshotDestination) ->
     let code: Option<&'static str> = match error {
         TakeError::Refused(refusal) => Some(refusal.into()),
         TakeError::Unreached(_) => Some(SnapshotRefusal::NoMemberResponds.into()),
-        TakeError::NotEnoughFreeSpace { .. } => Some(Code::SnapshotNoFreeSpace.into()),
+        TakeError::NotEnoughFreeSpace { .. } => Some(RefusalCode::SnapshotNoFreeSpace.into()),
         _ => None,
     };
     Diagnostic::error(
@@ -51,17 +51,17 @@ fn capital(text: &str) -> String {
 
 /// The warnings about a snapshot that is stored. `pruned` is the outcome of the retention.
 pub fn warnings(taken: &Taken, pruned: &std::io::Result<crate::store::PruneResult>) -> Diagnostics {
-    let old = taken.without_leader.then_some(Warning::SnapshotMayBeOld {
+    let old = taken.without_leader.then_some(SharedWarning::SnapshotMayBeOld {
         member: &taken.member,
         revision: taken.snapshot_info.revision,
     });
     let file = &taken.file;
     let stay = match pruned {
-        Ok(pruned) => (pruned.kept_from_earlier_cluster > 0).then_some(Warning::EarlierSnapshotsStay {
+        Ok(pruned) => (pruned.kept_from_earlier_cluster > 0).then_some(SharedWarning::EarlierClusterSnapshotsKept {
             file,
             count: pruned.kept_from_earlier_cluster,
         }),
-        Err(error) => Some(Warning::OldSnapshotsStay { file, error }),
+        Err(error) => Some(SharedWarning::OldSnapshotsNotDeleted { file, error }),
     };
     old.into_iter().chain(stay).map(Diagnostic::from).collect()
 }

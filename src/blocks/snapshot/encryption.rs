@@ -1,19 +1,19 @@
 //! Warns about snapshots that go to a bucket unencrypted.
 
 use crate::config::schema::snapshot::SNAPSHOT;
-use crate::config::warnings::Warning;
+use crate::config::warnings::SharedWarning;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::store::stores::Stores;
 
 /// The warning for the bucket `place`. `prior` and `planned` are the objects that have its `age_recipients` and `plaintext`.
-pub fn warning(place: &str, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub fn warning(location: &str, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_plain = |block: &Value| block.as_map().is_some() && block.get(SNAPSHOT.age_recipients()).is_null();
     let plaintext = planned.get(SNAPSHOT.plaintext());
     match is_plain(planned) {
         true if plaintext.is_unknown() || planned.known(SNAPSHOT.plaintext()) == Some(true) => None,
-        true => Some(Warning::BucketNotEncrypted { place }.into()),
-        false => is_plain(prior).then(|| Warning::PlaintextCopiesStay { place }.into()),
+        true => Some(SharedWarning::BucketNotEncrypted { location }.into()),
+        false => is_plain(prior).then(|| SharedWarning::PlaintextCopiesRemain { location }.into()),
     }
 }
 

@@ -1,9 +1,9 @@
 //! A snapshot's configuration.
 
 use crate::config::model::cluster;
+use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::model::mocked::without_mocked_ports;
-use crate::config::model::reference::remember_cluster;
-use crate::config::schema::durations::SNAPSHOT_AGE;
+use crate::config::schema::durations::SNAPSHOT_MAX_AGE_RANGE;
 use crate::config::schema::snapshot::SNAPSHOT;
 pub use crate::config::schema::snapshot::SnapshotModel;
 use crate::core::membership::snapshot::Retention;
@@ -18,7 +18,10 @@ impl SnapshotModel {
     pub fn retention(&self) -> Retention {
         Retention {
             max_count: self.keep,
-            max_age: self.max_age.as_deref().and_then(|text| SNAPSHOT_AGE.parse(text).ok()),
+            max_age: self
+                .max_age
+                .as_deref()
+                .and_then(|text| SNAPSHOT_MAX_AGE_RANGE.parse(text).ok()),
         }
     }
 
@@ -36,7 +39,7 @@ pub fn schema() -> Schema {
         version: 0,
         description: "A snapshot of an etcd cluster in a bucket, or on the machine that runs Terraform. The provider takes it from one healthy \
             member over SSH, and verifies it.",
-        attributes: remember_cluster(SNAPSHOT.attributes()),
+        attributes: with_remembered_cluster(SNAPSHOT.attributes()),
     }
 }
 

@@ -12,12 +12,12 @@ use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::snapshot::{SnapshotCandidate, SnapshotRefusal, choose_snapshot_member};
 use crate::core::topology::Topology;
-use crate::etcd::api::{Api, ApiError, Status};
+use crate::etcd::api::{ApiError, MemberApi, Status};
 use crate::etcd::snapshot::encryption::encrypt;
-use crate::etcd::snapshot::name::Name;
-use crate::etcd::snapshot::{self, Checking, SnapshotError, SnapshotInfo};
-use crate::fleet::members::borrowing::borrow;
-use crate::fleet::members::comparison;
+use crate::etcd::snapshot::name::SnapshotName;
+use crate::etcd::snapshot::{self, SnapshotError, SnapshotHasher, SnapshotInfo};
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::members::data_comparison;
 use crate::fleet::servers::connections::Connections;
 use crate::host::platform::free_space;
 use crate::store::destination::SnapshotDestination;
@@ -124,15 +124,21 @@ impl Taking<'_> {
     }
 
     async fn take_from_best_member(&self) -> Result<Taken, TakeError> {
-        let etcd_client = borrow(self.connections, self.cluster, self.topology, QUERY_TIMEOUT).await;
+        let etcd_client =
+            client_with_borrowed_certificate(self.connections, self.cluster, self.topology, QUERY_TIMEOUT).await;
         let etcd_client = etcd_client.map_err(TakeError::Unreached)?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
         let answers = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
         let found = match self.member {
             Some(_) => None,
             None => {
-                comparison::compare_responding_voters(&answers, &self.cluster.name, Distribution::Etcd, servers.len())
-                    .await
+                data_comparison::compare_responding_voters(
+                    &answers,
+                    &self.cluster.name,
+                    Distribution::Etcd,
+                    servers.len(),
+                )
+                .await
             }
         };
         // An earlier step of this apply may have seen more members. A member that was replaced since has another ID.
@@ -161,7 +167,7 @@ impl Taking<'_> {
             source,
         };
         let goal = self.place.path();
-        let store = self.connections.stores().for_path(goal);
+        let store = self.connections.snapshot_stores().for_path(goal);
         let mut draft = store
             .create_draft(self.place, &self.cluster.name)
             .map_err(|source| unwritable(goal, source))?;
@@ -171,11 +177,11 @@ impl Taking<'_> {
             source,
         };
         let inside = snapshot::read_metadata(draft.path()).map_err(useless)?;
-        let name = Name {
+        let name = SnapshotName {
             taken_at,
             revision: inside.revision,
             cluster: self.cluster.name.clone(),
-            encrypted: self.recipients.is_some(),
+            is_encrypted: self.recipients.is_some(),
         };
         let file = match self.place {
             SnapshotDestination::File(file) => file.clone(),
@@ -209,7 +215,7 @@ impl Taking<'_> {
     }
 
     /// Size and checksum of what was written.
-    async fn write(&self, draft: &DraftFile, member: &str, api: &Api) -> Result<(u64, String), TakeError> {
+    async fn write(&self, draft: &DraftFile, member: &str, api: &MemberApi) -> Result<(u64, String), TakeError> {
         let path = draft.path();
         let api_error = |source| TakeError::Api {
             member: member.to_owned(),
@@ -221,12 +227,12 @@ impl Taking<'_> {
         };
         let file = tokio::fs::File::from_std(draft.writer().map_err(unwritable)?);
         let mut file = BufWriter::with_capacity(BUFFER, file);
-        let mut checking = Checking::default();
+        let mut checking = SnapshotHasher::default();
         let mut stream = api.snapshot(PIECE).await.map_err(api_error)?;
         let free = free_space(path).map_err(unwritable)?;
         let mut announced = None;
         let mut written: u64 = 0;
-        while let Some((piece, left)) = stream.next().await.map_err(api_error)? {
+        while let Some((piece, left)) = stream.next_chunk().await.map_err(api_error)? {
             written = written.saturating_add(piece.len() as u64);
             // The first piece says how much is to come. The disk and the patience of its user depend on that.
             let total = *announced.get_or_insert(written.saturating_add(left));

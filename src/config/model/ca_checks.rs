@@ -3,11 +3,13 @@
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
-use crate::config::refusals::{Code, SharedRefusal};
+use crate::config::refusals::{RefusalCode, SharedRefusal};
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, CaModel, TLS};
-use crate::config::warnings::Warning;
-use crate::etcd::certificates::{Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, parse_all, trial};
-use crate::etcd::version::Minor;
+use crate::config::warnings::SharedWarning;
+use crate::etcd::certificates::{
+    Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, ca_suitability, parse_all,
+};
+use crate::etcd::version::MinorVersion;
 use crate::input::{diagnose_key_text, normalize_whitespace};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::field::Field;
@@ -15,58 +17,64 @@ use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 /// So long before an authority ends a plan says so. Another one takes its place in three applies, with days between them.
-const WARN_BEFORE: Duration = Duration::days(90);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::days(90);
 
 /// An authority's kind, and the attribute by which a user gives it.
-pub(crate) const KINDS: [(Field<CaModel>, Field<String>); 2] = [
+pub(crate) const CA_FIELDS: [(Field<CaModel>, Field<String>); 2] = [
     (AUTHORITIES.peer(), TLS.peer_ca_certificate()),
     (AUTHORITIES.client(), TLS.client_ca_certificate()),
 ];
 
 /// Checks the certificates in `tls`, and where there are none those that the cluster has.
-pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diagnostics {
+pub(crate) fn check_cas(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let bundles = KINDS.map(|(kind, attribute)| {
+    let bundles = CA_FIELDS.map(|(kind, attribute)| {
         let given = planned.get(CLUSTER.tls()).get(attribute);
         let (text, given) = match given {
             Value::String(text) => (text.as_str(), true),
             Value::Unknown => return None,
-            _ => (stored(prior, kind).known(AUTHORITY.certificate())?, false),
+            _ => (ca_in_state(prior, kind).known(AUTHORITY.certificate())?, false),
         };
         let at = CLUSTER.tls().to_path().join(attribute);
         let changes = |field| prior.get(CLUSTER.tls()).get(field) != planned.get(CLUSTER.tls()).get(field);
         let replaced = changes(attribute) || changes(TLS.ca_rotation()) || !prior.get(CLUSTER.rotation()).is_null();
         match parse_all(text) {
             Ok(all) => {
-                let present = stored(prior, kind).get(AUTHORITY.certificate());
+                let present = ca_in_state(prior, kind).get(AUTHORITY.certificate());
                 let runs = present.as_str().map(normalize_whitespace) == Some(normalize_whitespace(text));
                 if given || !replaced {
                     diagnostics.append(check_ca_validity(kind, &all[0], (given, runs), now, &at));
                 }
                 if given && !runs && all[0].is_ca && all[0].not_after > now {
-                    diagnostics.extend(try_out(kind, text, planned, now).map(|refusal| refusal.at(at)));
+                    diagnostics.extend(check_by_trial_issuance(kind, text, planned, now).map(|refusal| refusal.at(at)));
                 }
                 Some(all)
             }
             Err(error) => {
-                diagnostics.push(Diagnostic::error(format!("{attribute} can't be used"), sentence(&error)).at(at));
+                diagnostics
+                    .push(Diagnostic::error(format!("{attribute} can't be used"), error_as_sentence(&error)).at(at));
                 None
             }
         }
     });
     if let [Some(peers), Some(clients)] = &bundles {
         let before = |attribute| prior.get(CLUSTER.tls()).get(attribute) == planned.get(CLUSTER.tls()).get(attribute);
-        let known = !prior.is_null() && KINDS.iter().all(|(_, attribute)| before(*attribute));
-        diagnostics.append(common(peers, clients, known));
+        let known = !prior.is_null() && CA_FIELDS.iter().all(|(_, attribute)| before(*attribute));
+        diagnostics.append(check_cas_are_separate(peers, clients, known));
         if !known && !diagnostics.has_errors() {
-            diagnostics.append(swapped(prior, peers, clients));
+            diagnostics.append(refuse_swapped_cas(prior, peers, clients));
         }
     }
     diagnostics
 }
 
 /// Refuses a new CA whose certificates would be rejected. If the servers are not known yet, the plan during the apply tries their names.
-fn try_out(kind: Field<CaModel>, certificate: &str, planned: &Value, now: OffsetDateTime) -> Option<Diagnostic> {
+fn check_by_trial_issuance(
+    kind: Field<CaModel>,
+    certificate: &str,
+    planned: &Value,
+    now: OffsetDateTime,
+) -> Option<Diagnostic> {
     let topology = super::cluster::topology(planned, &Path::root(), &mut Diagnostics::new());
     let extra = planned.known(CLUSTER.tls().extra_names()).unwrap_or_default();
     let extra: Vec<String> = extra.iter().filter_map(Value::as_str).map(str::to_owned).collect();
@@ -75,25 +83,25 @@ fn try_out(kind: Field<CaModel>, certificate: &str, planned: &Value, now: Offset
             .servers()
             .values()
             .map(|server| match kind == AUTHORITIES.peer() {
-                true => LeafRequest::peer_server(server, topology.domain(), Minor::NEWEST),
-                false => LeafRequest::client_server(server, topology.domain()).valid_for(&extra),
+                true => LeafRequest::for_incoming_peers(server, topology.domain(), MinorVersion::NEWEST),
+                false => LeafRequest::for_serving_clients(server, topology.domain()).with_extra_hosts(&extra),
             })
     });
-    let unfit = trial::unfit(certificate, &requests.collect::<Vec<_>>(), now)?;
+    let unfit = ca_suitability::find_ca_problem(certificate, &requests.collect::<Vec<_>>(), now)?;
     let detail = format!(
         "etcd would reject the certificates that this CA signs: {unfit}. This step changed nothing on any server. Use a different CA certificate, or leave \
          the attribute out to have the provider create a CA."
     );
     Some(
         Diagnostic::error(format!("The {kind} CA can't be used"), detail)
-            .with_default_code(Some(Code::CaUnusable.into())),
+            .with_default_code(Some(RefusalCode::CaUnusable.into())),
     )
 }
 
 /// The authority that one kind has now can't become that of the other kind: certificates that it signed are still in use.
-fn swapped(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
+fn refuse_swapped_cas(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
     let present = |kind: Field<CaModel>| {
-        let text = stored(prior, kind).known(AUTHORITY.certificate());
+        let text = ca_in_state(prior, kind).known(AUTHORITY.certificate());
         text.and_then(|text| parse_all(text).ok()).unwrap_or_default()
     };
     let (of_peers, of_clients) = (present(AUTHORITIES.peer()), present(AUTHORITIES.client()));
@@ -106,7 +114,7 @@ fn swapped(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]
     refused.into_iter().collect()
 }
 
-fn sentence(error: &CertificateError) -> String {
+fn error_as_sentence(error: &CertificateError) -> String {
     let text = error.to_string();
     let mut letters = text.chars();
     let first = letters
@@ -120,41 +128,41 @@ fn sentence(error: &CertificateError) -> String {
 fn check_ca_validity(
     role: Field<CaModel>,
     first: &CertificateInfo,
-    (given, runs): (bool, bool),
+    (is_user_supplied, is_in_use): (bool, bool),
     now: OffsetDateTime,
-    at: &Path,
+    attribute_path: &Path,
 ) -> Diagnostics {
     let subject = &first.subject;
-    let end = first.not_after.format(&Rfc3339).unwrap_or_default();
+    let expiry = first.not_after.format(&Rfc3339).unwrap_or_default();
     if !first.is_ca {
         let error = CertificateError::NotACa {
             subject: subject.clone(),
         };
-        return Diagnostic::error(format!("{at} can't be used"), sentence(&error))
-            .at(at.clone())
+        return Diagnostic::error(format!("{attribute_path} can't be used"), error_as_sentence(&error))
+            .at(attribute_path.clone())
             .into();
     }
     let role = role.to_string();
     if first.not_after <= now {
-        return Diagnostic::from(Warning::CaExpired {
+        return Diagnostic::from(SharedWarning::CaExpired {
             subject,
             role,
-            end,
-            at,
-            given,
-            runs,
+            expiry,
+            attribute_path,
+            is_user_supplied,
+            is_in_use,
         })
         .into();
     }
-    if first.not_after - now < WARN_BEFORE {
-        let days = (first.not_after - now).whole_days();
-        return Diagnostic::from(Warning::CaExpiresSoon {
+    if first.not_after - now < EXPIRY_WARNING_PERIOD {
+        let days_left = (first.not_after - now).whole_days();
+        return Diagnostic::from(SharedWarning::CaExpiresSoon {
             subject,
             role,
-            end,
-            at,
-            given,
-            days,
+            expiry,
+            attribute_path,
+            is_user_supplied,
+            days_left,
         })
         .into();
     }
@@ -162,7 +170,7 @@ fn check_ca_validity(
 }
 
 /// Members trust every certificate of a bundle, and what those signed. (Go takes an intermediate one for a root, too.)
-fn common(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -> Diagnostics {
+fn check_cas_are_separate(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -> Diagnostics {
     let signs =
         |one: &CertificateInfo, other: &CertificateInfo| one.public_key == other.public_key || other.was_signed_by(one);
     let pairs = peers
@@ -186,36 +194,36 @@ fn common(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -
         }
     });
     let Some(reason) = reasons.next() else {
-        return unseen_issuer(peers, clients);
+        return warn_of_unknown_issuer(peers, clients);
     };
     let severity = if known { Severity::Warning } else { Severity::Error };
-    Diagnostic::from(Warning::PeersAndClientsShareCa { reason, severity }).into()
+    Diagnostic::from(SharedWarning::PeersAndClientsShareCa { reason, severity }).into()
 }
 
 /// An authority for clients may lead to that for peers through one that is in neither bundle. A client can send that one along.
-fn unseen_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
+fn warn_of_unknown_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
     // That authority and the one for clients are between.
-    let leads_far = |peer: &&CertificateInfo| peer.path_length.is_none_or(|between| between >= 2);
-    let possible = clients.iter().find_map(|client| {
-        if client.was_signed_by(client) || clients.iter().any(|other| client.was_signed_by(other)) {
+    let leads_far = |peer_ca: &&CertificateInfo| peer_ca.path_length.is_none_or(|between| between >= 2);
+    let possible = clients.iter().find_map(|client_ca| {
+        if client_ca.was_signed_by(client_ca) || clients.iter().any(|other| client_ca.was_signed_by(other)) {
             return None;
         }
         // Both were signed by the same one: it is above that for peers, not below.
-        let peer = peers
+        let peer_ca = peers
             .iter()
             .filter(leads_far)
-            .find(|peer| peer.issuer != client.issuer)?;
-        Some((client, peer))
+            .find(|peer_ca| peer_ca.issuer != client_ca.issuer)?;
+        Some((client_ca, peer_ca))
     });
-    let Some((client, peer)) = possible else {
+    let Some((client_ca, peer_ca)) = possible else {
         return Diagnostics::new();
     };
-    Diagnostic::from(Warning::ClientCaHasUnknownIssuer { client, peer }).into()
+    Diagnostic::from(SharedWarning::ClientCaHasUnknownIssuer { client_ca, peer_ca }).into()
 }
 
 /// Refuses keys that are not the authority's. `keys` is one PEM block or several, of which one has to fit. A member has them in `attribute`, the
 /// provider's configuration in `certificate_authorities`.
-pub fn key(
+pub fn check_ca_private_key(
     cluster: &Value,
     kind: Field<CaModel>,
     keys: Option<&str>,
@@ -223,10 +231,10 @@ pub fn key(
 ) -> Option<Diagnostic> {
     let keys = keys?;
     let name = cluster.known(CLUSTER.name())?;
-    let certificate = stored(cluster, kind).known(AUTHORITY.certificate())?;
-    let next = stored(cluster, kind).known(AUTHORITY.next_certificate());
+    let certificate = ca_in_state(cluster, kind).known(AUTHORITY.certificate())?;
+    let next = ca_in_state(cluster, kind).known(AUTHORITY.next_certificate());
     let flaw = diagnose_key_text(keys);
-    let keys = PrivateKeyPem::new(keys.to_owned()).each();
+    let keys = PrivateKeyPem::new(keys.to_owned()).split_pem_blocks();
     // The last reason, if none of them fits.
     let fits = |certificate: &str| {
         let mut why = None;
@@ -245,7 +253,7 @@ pub fn key(
         .collect::<Result<Vec<()>, _>>()
     {
         Ok(_) => return None,
-        Err(Some(error)) => sentence(&error),
+        Err(Some(error)) => error_as_sentence(&error),
         Err(None) => flaw.map_or_else(
             || "The key is not in PEM form.".to_owned(),
             |flaw| format!("The key can't be read: {flaw}."),
@@ -266,13 +274,13 @@ pub fn key(
     };
     let text =
         format!("{given} does not match the {kind} CA of the cluster {name}. {why} This step changed nothing. {way}");
-    let diagnostic = Diagnostic::error(summary, text).with_default_code(Some(Code::CaKeyMismatch.into()));
+    let diagnostic = Diagnostic::error(summary, text).with_default_code(Some(RefusalCode::CaKeyMismatch.into()));
     Some(match attribute {
         Some(attribute) => diagnostic.at(attribute),
         None => diagnostic,
     })
 }
 
-fn stored(cluster: &Value, kind: Field<CaModel>) -> &Value {
+fn ca_in_state(cluster: &Value, kind: Field<CaModel>) -> &Value {
     cluster.get(CLUSTER.certificate_authorities()).get(kind)
 }

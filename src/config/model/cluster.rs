@@ -15,13 +15,13 @@ use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 /// The key of the warning that this server was not written to. The cluster's update warns, or else the member's.
-pub fn not_written(server: &str) -> String {
+pub fn skipped_write_warning_key(server: &str) -> String {
     format!("{server} was not written to")
 }
 
 impl CaModel {
     /// The certificates that members and clients trust, in PEM.
-    pub fn trusted(&self) -> &str {
+    pub fn trusted_pem(&self) -> &str {
         self.trusted.as_deref().unwrap_or(&self.certificate)
     }
 }
@@ -38,23 +38,28 @@ pub fn parse_rfc3339(text: &str) -> Option<time::OffsetDateTime> {
 }
 
 /// Reads `tls.certificate_lifetime`.
-pub fn certificate_lifetime(text: &str) -> Option<time::Duration> {
-    time::Duration::try_from(crate::config::schema::durations::MEMBER_LIFETIME.parse(text).ok()?).ok()
+pub fn parse_certificate_lifetime(text: &str) -> Option<time::Duration> {
+    time::Duration::try_from(
+        crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE
+            .parse(text)
+            .ok()?,
+    )
+    .ok()
 }
 
 impl ClusterModel {
     /// The name in its snapshots, and the time before which snapshots with that name are another cluster's.
-    pub fn own_snapshots(&self) -> (&str, Option<time::OffsetDateTime>) {
+    pub fn snapshot_name_and_cutoff(&self) -> (&str, Option<time::OffsetDateTime>) {
         (&self.name, self.founded_empty_at.as_deref().and_then(parse_rfc3339))
     }
 
     /// `None` if the members' certificates last as long as their authority.
     pub fn certificate_lifetime(&self) -> Option<time::Duration> {
-        certificate_lifetime(self.tls.as_ref()?.certificate_lifetime.as_deref()?)
+        parse_certificate_lifetime(self.tls.as_ref()?.certificate_lifetime.as_deref()?)
     }
 
     /// The further names and addresses in the members' certificates for clients.
-    pub fn extra_names(&self) -> Vec<String> {
+    pub fn extra_certificate_names(&self) -> Vec<String> {
         let names = self
             .tls
             .iter()
@@ -98,7 +103,7 @@ impl ClusterModel {
     }
 
     /// How long a connection between its members may receive nothing.
-    pub fn silent_after_ms(&self) -> u32 {
+    pub fn peer_idle_timeout_ms(&self) -> u32 {
         timing::peer_idle_timeout_ms(
             self.election_timeout
                 .unwrap_or(timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
@@ -110,9 +115,9 @@ impl ClusterModel {
     }
 
     /// The serial numbers of the certificates that are accepted no more.
-    pub fn revoked(&self) -> BTreeSet<Serial> {
+    pub fn revoked_serials(&self) -> BTreeSet<Serial> {
         let listed = self.tls.iter().flat_map(|tls| tls.revoked.iter().flatten());
-        listed.flatten().filter_map(|text| Serial::read(text).ok()).collect()
+        listed.flatten().filter_map(|text| Serial::parse(text).ok()).collect()
     }
 
     /// Its server of this name.
@@ -135,7 +140,7 @@ impl ClusterModel {
 /// The topology of a cluster block or of a member's `cluster`, below `at`. `None` while something that it needs
 /// is unknown, or where there are errors.
 pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
-    let name = parse(block, CLUSTER.name(), at, diagnostics, ClusterName::parse);
+    let name = parse_name_attribute(block, CLUSTER.name(), at, diagnostics, ClusterName::parse);
     let servers_at = at.join(CLUSTER.servers());
     let mut servers = Vec::new();
     let mut complete = block.known(CLUSTER.servers()).is_some();
@@ -153,7 +158,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
         _ => Scheme::Https,
     };
     let domain = match block.get(CLUSTER.domain()) {
-        Value::String(_) => parse(block, CLUSTER.domain(), at, diagnostics, Domain::parse)?,
+        Value::String(_) => parse_name_attribute(block, CLUSTER.domain(), at, diagnostics, Domain::parse)?,
         // Only a plan has it unknown, and only where the configuration leaves it to the default.
         _ => Domain::default_for_cluster(name.as_ref()?),
     };
@@ -199,7 +204,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
                         let name = server.as_str();
                         servers_at
                             .key(keys.get(name).map_or(name, String::as_str))
-                            .join(server::field(field))
+                            .join(server::attribute_for_field(field))
                     },
                 );
                 diagnostics.push(Diagnostic::error("These servers can't form a cluster", error.to_string()).at(path));
@@ -210,11 +215,15 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
 }
 
 /// The topology of a block's `cluster`.
-pub fn topology_in(block: &Value, cluster: Field<ClusterModel>, diagnostics: &mut Diagnostics) -> Option<Topology> {
+pub fn topology_of_cluster_argument(
+    block: &Value,
+    cluster: Field<ClusterModel>,
+    diagnostics: &mut Diagnostics,
+) -> Option<Topology> {
     topology(block.get(cluster), &cluster.to_path(), diagnostics)
 }
 
-fn parse<T>(
+fn parse_name_attribute<T>(
     block: &Value,
     name: Field<String>,
     at: &Path,

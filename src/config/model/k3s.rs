@@ -7,7 +7,7 @@ use crate::config::model::cluster::{self, ClusterModel};
 use crate::config::model::server;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
-pub use crate::config::schema::k3s::{Datastore, K3sClusterModel, POOL};
+pub use crate::config::schema::k3s::{DEFAULT_ADDRESS_POOL, Datastore, K3sClusterModel};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::{AddressTranslation, ServerName, Topology, VirtualAddressPool};
 use crate::plugin::declare::object;
@@ -15,7 +15,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
-pub const DATA: &str = "/var/lib/rancher/k3s";
+pub const DEFAULT_DATA_DIR: &str = "/var/lib/rancher/k3s";
 /// Where k3s listens for other servers, agents and `kubectl`.
 pub const API_PORT: u16 = 6443;
 
@@ -51,7 +51,7 @@ impl K3sClusterModel {
     }
 
     /// The service that is started after the translation.
-    pub fn service(&self) -> &str {
+    pub fn service_name(&self) -> &str {
         self.service.as_deref().unwrap_or("k3s.service")
     }
 
@@ -61,7 +61,7 @@ impl K3sClusterModel {
     }
 
     /// The name, servers and ID of its etcd, for the code that both kinds of cluster share. A client for it needs `EtcdClient::by_address`.
-    pub fn as_etcd(&self) -> ClusterModel {
+    pub fn as_etcd_cluster(&self) -> ClusterModel {
         ClusterModel {
             founded_empty_at: None,
             leader_networks: None,
@@ -93,7 +93,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
     });
     let topology = cluster::topology(&as_cluster, at, diagnostics)?;
     if let Some(server) = topology.servers().values().find(|server| server.outbound_only)
-        && has_etcd(block) == Some(false)
+        && has_embedded_etcd(block) == Some(false)
     {
         let detail = "Pods and agents can't reach an API server on an outbound_only server. With a `datastore`, run only an etcd_member on this \
             server, and leave the server out of the k3s cluster.";
@@ -141,7 +141,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
 }
 
 /// Whether k3s runs etcd itself; `None` while that is not known.
-pub fn has_etcd(block: &Value) -> Option<bool> {
+pub fn has_embedded_etcd(block: &Value) -> Option<bool> {
     match block.get(K3S_CLUSTER.datastore()) {
         Value::Unknown => None,
         datastore => Some(datastore.is_null()),
@@ -149,7 +149,7 @@ pub fn has_etcd(block: &Value) -> Option<bool> {
 }
 
 /// The translation of a cluster block with the addresses that were given before. `None` where there are errors.
-pub fn translation(
+pub fn address_translation(
     block: &Value,
     topology: &Topology,
     assigned: &Value,
@@ -158,7 +158,7 @@ pub fn translation(
 ) -> Option<AddressTranslation> {
     let pool = match block.get(K3S_CLUSTER.pool()) {
         Value::Unknown => return None,
-        pool => VirtualAddressPool::parse(pool.as_str().unwrap_or(POOL)),
+        pool => VirtualAddressPool::parse(pool.as_str().unwrap_or(DEFAULT_ADDRESS_POOL)),
     };
     let pool = match pool {
         Ok(pool) => pool,
@@ -183,7 +183,7 @@ pub fn translation(
                     Some((server, field)) => at
                         .join(K3S_CLUSTER.servers())
                         .key(server.as_str())
-                        .join(server::field(field)),
+                        .join(server::attribute_for_field(field)),
                 };
                 let summary = "The member addresses of these servers can't be translated";
                 diagnostics.push(Diagnostic::error(summary, error.to_string()).at(path));
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_need_more_than_links_lead_to() {
+    fn datastore_rules_out_outbound_only_servers() {
         let server = |name: &str, more: Vec<(&'static str, Value)>| {
             let mut server = Value::object([
                 ("name", name.into()),

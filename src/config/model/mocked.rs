@@ -50,17 +50,24 @@ mod tests {
         Value::object([("name", "main".into()), ("servers", servers)])
     }
 
-    fn faults(cluster: &Value) -> usize {
+    fn count_topology_errors(cluster: &Value) -> usize {
         let mut diagnostics = Diagnostics::new();
         topology(cluster, &Path::root(), &mut diagnostics);
         diagnostics.iter().count()
     }
 
     #[test]
-    fn a_mocked_port_is_no_fault_and_everything_else_is_checked() {
-        assert_eq!(faults(&cluster("10.0.0.1", 0)), 2, "a plan refuses both ports");
-        assert_eq!(faults(&without_mocked_ports(&cluster("10.0.0.1", 0))), 0);
-        assert_eq!(faults(&without_mocked_ports(&cluster("10.0.0.1", 70_000))), 1);
-        assert_eq!(faults(&without_mocked_ports(&cluster("10.0.0", 0))), 1);
+    fn a_mocked_port_is_no_error_and_everything_else_is_checked() {
+        assert_eq!(
+            count_topology_errors(&cluster("10.0.0.1", 0)),
+            2,
+            "a plan refuses both ports"
+        );
+        assert_eq!(count_topology_errors(&without_mocked_ports(&cluster("10.0.0.1", 0))), 0);
+        assert_eq!(
+            count_topology_errors(&without_mocked_ports(&cluster("10.0.0.1", 70_000))),
+            1
+        );
+        assert_eq!(count_topology_errors(&without_mocked_ports(&cluster("10.0.0", 0))), 1);
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::bootstrap_phase::STRANDED;
-use super::server::{is_elsewhere, is_reached_otherwise};
+use super::bootstrap_phase::NEEDS_NEW_PERMITS;
+use super::server::{has_link_settings_changed, may_be_another_machine};
 use crate::config::schema::cluster::CLUSTER;
 pub use crate::config::schema::cluster::PreflightModel;
 use crate::config::schema::server::SERVER;
@@ -17,41 +17,44 @@ impl PreflightModel {
     }
 
     /// Whether the user wants the check of this name.
-    pub fn is_on(&self, check: &str) -> bool {
+    pub fn is_check_enabled(&self, check: &str) -> bool {
         debug_assert!(CHECKS.iter().any(|known| known.name == check));
         self.switches.get(check) != Some(&Some(false))
     }
 
     /// Whether servers dial each other.
-    pub fn dials(&self) -> bool {
-        self.is_on(PEER_PORTS.name)
+    pub fn tests_peer_ports(&self) -> bool {
+        self.is_check_enabled(PEER_PORTS.name)
     }
 
     /// Whether what is measured decides on etcd's timing.
-    pub fn times(&self) -> bool {
-        self.dials() && self.is_on(ROUND_TRIPS.name)
+    pub fn measures_round_trips(&self) -> bool {
+        self.tests_peer_ports() && self.is_check_enabled(ROUND_TRIPS.name)
     }
 }
 
 /// The servers whose members are to listen for peers at another port than before.
-pub fn at_another_port(prior: &Value, planned: &Value) -> BTreeSet<String> {
+pub fn servers_with_new_peer_port(prior: &Value, planned: &Value) -> BTreeSet<String> {
     let servers = planned.known(CLUSTER.servers()).into_iter().flatten();
     let moved = servers.filter(|(name, server)| {
         let before = prior.get(CLUSTER.servers()).entry(name);
         let port = |block: &Value| block.known(SERVER.peer_port());
-        !before.is_null() && !is_elsewhere(before, server) && port(before) != port(server)
+        !before.is_null() && !may_be_another_machine(before, server) && port(before) != port(server)
     });
     moved.map(|(name, _)| name.clone()).collect()
 }
 
 /// The servers that a plan needs a preflight for: all of them where the cluster is to be founded, else those that come. `None` while
 /// that is not known.
-pub fn fresh(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
+pub fn servers_needing_preflight(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
     let servers = planned.known(CLUSTER.servers())?;
-    let founds = prior.is_null() || prior.known(CLUSTER.founding()) == Some(STRANDED);
+    let founds = prior.is_null() || prior.known(CLUSTER.founding()) == Some(NEEDS_NEW_PERMITS);
     let fresh = servers.iter().filter(|(name, server)| {
         let before = prior.get(CLUSTER.servers()).entry(name);
-        founds || before.is_null() || is_elsewhere(before, server) || is_reached_otherwise(before, server)
+        founds
+            || before.is_null()
+            || may_be_another_machine(before, server)
+            || has_link_settings_changed(before, server)
     });
     Some(fresh.map(|(name, _)| name.clone()).collect())
 }

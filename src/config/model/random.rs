@@ -10,7 +10,7 @@ use crate::plugin::diagnostics::Diagnostic;
 ///
 /// # Errors
 /// If the machine gives none.
-pub fn random_text() -> Result<String, Diagnostic> {
+pub fn random_hex_token() -> Result<String, Diagnostic> {
     let bytes = random::bytes()
         .map_err(|error| Diagnostic::error("The operating system returned no random numbers", error.to_string()))?;
     Ok(HEXLOWER.encode(&bytes))
@@ -20,8 +20,8 @@ pub fn random_text() -> Result<String, Diagnostic> {
 ///
 /// # Errors
 /// If the machine gives no random text.
-pub fn fresh_incarnation() -> Result<TerraformObjectId, Diagnostic> {
-    let text = random_text()?;
+pub fn random_object_id() -> Result<TerraformObjectId, Diagnostic> {
+    let text = random_hex_token()?;
     TerraformObjectId::parse(&text)
         .ok_or_else(|| Diagnostic::error("The operating system returned no random numbers", text))
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::config::schema::server::SERVER;
-pub use crate::config::schema::server::{CLIENT_PORT, PEER_PORT, ServerModel};
+pub use crate::config::schema::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT, ServerModel};
 use crate::core::topology::{Address, AddressField, NetworkName, Server, ServerField, ServerName};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -19,7 +19,10 @@ impl ServerModel {
 }
 
 /// The servers of both maps that SSH reaches at another address or port. Their old machines can be told from the new ones.
-pub fn relocated(before: &BTreeMap<String, ServerModel>, after: &BTreeMap<String, ServerModel>) -> BTreeSet<String> {
+pub fn servers_with_new_ssh_route(
+    before: &BTreeMap<String, ServerModel>,
+    after: &BTreeMap<String, ServerModel>,
+) -> BTreeSet<String> {
     let way = |server: &ServerModel| {
         let ssh = server.ssh.clone().unwrap_or_default();
         let host = ssh.host.unwrap_or_else(|| server.ssh_address().to_owned());
@@ -32,7 +35,7 @@ pub fn relocated(before: &BTreeMap<String, ServerModel>, after: &BTreeMap<String
 }
 
 /// The attribute that an error of the topology is about.
-pub fn field(field: ServerField) -> Field {
+pub fn attribute_for_field(field: ServerField) -> Field {
     match field {
         ServerField::Name => SERVER.name().untyped(),
         ServerField::Address(AddressField::Private) => SERVER.private_address().untyped(),
@@ -45,7 +48,7 @@ pub fn field(field: ServerField) -> Field {
 }
 
 /// The attributes that say where a server is, and which key it shows.
-pub fn places() -> [Field; 6] {
+pub fn location_attributes() -> [Field; 6] {
     [
         SERVER.private_address().untyped(),
         SERVER.public_address().untyped(),
@@ -58,9 +61,9 @@ pub fn places() -> [Field; 6] {
 
 /// Whether a server is to be at another place than it was, by its addresses or the way to it, or to show another key. Then it may be
 /// another machine. The same if its instance or its revision changes.
-pub fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
+pub fn may_be_another_machine(prior: &Value, planned: &Value) -> bool {
     let differs = |name: &Field| prior.get(name) != planned.get(name);
-    let moved = places().iter().any(differs) || differs(&SERVER.machine_revision().untyped());
+    let moved = location_attributes().iter().any(differs) || differs(&SERVER.machine_revision().untyped());
     !prior.is_null() && (moved || has_another_instance_id(prior, planned))
 }
 
@@ -71,14 +74,14 @@ pub fn has_another_instance_id(prior: &Value, planned: &Value) -> bool {
 }
 
 /// Whether its member is to be reached in another way from other networks: by a link, or no longer by one.
-pub fn is_reached_otherwise(prior: &Value, planned: &Value) -> bool {
+pub fn has_link_settings_changed(prior: &Value, planned: &Value) -> bool {
     let is = |server: &Value, name: &Field<bool>| server.known(name) == Some(true);
     let ways = [SERVER.outbound_only(), SERVER.ssh_link()];
     !prior.is_null() && ways.iter().any(|name| is(prior, name) != is(planned, name))
 }
 
 /// Whether two servers, as far as both are known, are at the same place: the same way in, or the same private address of one network.
-pub fn is_at(one: &Value, other: &Value) -> bool {
+pub fn has_same_location(one: &Value, other: &Value) -> bool {
     let known = |value: &Value| value.as_str().map(str::to_owned);
     let way = |server: &Value| {
         let (host, public) = (server.get(SERVER.ssh().host()), server.get(SERVER.public_address()));
@@ -133,12 +136,12 @@ pub fn planned_bastion_key(prior: &Value, planned: &Value) -> Value {
 
 /// Reads the server, as far as the topology needs it, from a value that may have unknowns. `None` where something
 /// is unknown; problems are put on the attribute below `at`.
-pub fn to_topology(value: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Server> {
-    let mut fields = Fields {
+pub fn to_topology(value: &Value, path: &Path, diagnostics: &mut Diagnostics) -> Option<Server> {
+    let mut fields = ServerFieldParser {
         value,
-        at,
+        path,
         diagnostics,
-        complete: true,
+        all_known_and_valid: true,
     };
     let name = fields.parse(SERVER.name(), |text| {
         ServerName::parse(text).map_err(|error| error.to_string())
@@ -148,12 +151,12 @@ pub fn to_topology(value: &Value, at: &Path, diagnostics: &mut Diagnostics) -> O
     });
     let private_address = fields.parse(SERVER.private_address(), parse_address);
     let public_address = fields.parse(SERVER.public_address(), str::parse);
-    let egress_addresses = fields.addresses(SERVER.egress_addresses());
-    let outbound_only = fields.flag(SERVER.outbound_only());
-    let link_forwards_ssh = fields.flag(SERVER.ssh_link());
-    let peer_port = fields.port(SERVER.peer_port(), PEER_PORT);
-    let client_port = fields.port(SERVER.client_port(), CLIENT_PORT);
-    if !fields.complete {
+    let egress_addresses = fields.parse_addresses(SERVER.egress_addresses());
+    let outbound_only = fields.parse_bool(SERVER.outbound_only());
+    let link_forwards_ssh = fields.parse_bool(SERVER.ssh_link());
+    let peer_port = fields.parse_port(SERVER.peer_port(), DEFAULT_PEER_PORT);
+    let client_port = fields.parse_port(SERVER.client_port(), DEFAULT_CLIENT_PORT);
+    if !fields.all_known_and_valid {
         return None;
     }
     Some(Server {
@@ -175,49 +178,49 @@ fn parse_address(text: &str) -> Result<IpAddr, String> {
     })
 }
 
-struct Fields<'a> {
+struct ServerFieldParser<'a> {
     value: &'a Value,
-    at: &'a Path,
+    path: &'a Path,
     diagnostics: &'a mut Diagnostics,
-    complete: bool,
+    all_known_and_valid: bool,
 }
 
-impl Fields<'_> {
+impl ServerFieldParser<'_> {
     fn parse<T>(&mut self, name: Field<String>, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
         let value = self.value.get(name);
-        self.complete &= !value.is_unknown();
+        self.all_known_and_valid &= !value.is_unknown();
         match parse(value.as_str()?) {
             Ok(parsed) => Some(parsed),
             Err(problem) => {
-                self.wrong(self.at.join(name), problem);
+                self.report_error(self.path.join(name), problem);
                 None
             }
         }
     }
 
-    fn addresses(&mut self, name: Field<Vec<Value>>) -> Vec<IpAddr> {
+    fn parse_addresses(&mut self, name: Field<Vec<Value>>) -> Vec<IpAddr> {
         let value = self.value.get(name);
-        self.complete &= value.is_wholly_known();
+        self.all_known_and_valid &= value.is_wholly_known();
         let mut addresses = Vec::new();
         for (position, item) in (0i64..).zip(value.as_list().unwrap_or_default()) {
             match item.as_str().map(parse_address) {
                 Some(Ok(address)) => addresses.push(address),
-                Some(Err(problem)) => self.wrong(self.at.join(name).index(position), problem),
+                Some(Err(problem)) => self.report_error(self.path.join(name).index(position), problem),
                 None => {}
             }
         }
         addresses
     }
 
-    fn flag(&mut self, name: Field<bool>) -> bool {
+    fn parse_bool(&mut self, name: Field<bool>) -> bool {
         let value = self.value.get(name);
-        self.complete &= !value.is_unknown();
+        self.all_known_and_valid &= !value.is_unknown();
         value.as_bool() == Some(true)
     }
 
-    fn port(&mut self, name: Field<i64>, default: i64) -> Option<u16> {
+    fn parse_port(&mut self, name: Field<i64>, default: i64) -> Option<u16> {
         let value = self.value.get(name);
-        self.complete &= !value.is_unknown();
+        self.all_known_and_valid &= !value.is_unknown();
         let number = match value {
             Value::Null => Some(default),
             Value::Unknown => return None,
@@ -229,16 +232,16 @@ impl Fields<'_> {
             .filter(|port| *port > 0);
         if port.is_none() {
             let number = number.map_or("this number".to_owned(), |number| number.to_string());
-            self.wrong(
-                self.at.join(name),
+            self.report_error(
+                self.path.join(name),
                 format!("{number} is not a port: it has to be between 1 and 65535"),
             );
         }
         port
     }
 
-    fn wrong(&mut self, path: Path, problem: String) {
-        self.complete = false;
+    fn report_error(&mut self, path: Path, problem: String) {
+        self.all_known_and_valid = false;
         self.diagnostics
             .push(Diagnostic::error("Invalid server", problem).at(path));
     }
@@ -249,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_address_is_another_place_and_another_user_is_not() {
+    fn a_new_address_may_be_another_machine_but_a_new_user_is_not() {
         let server = |address: &str, user: &str| {
             Value::object([
                 ("private_address", address.into()),
@@ -257,9 +260,9 @@ mod tests {
             ])
         };
         let before = server("10.0.0.1", "admin");
-        assert!(is_elsewhere(&before, &server("10.0.0.2", "admin")));
-        assert!(!is_elsewhere(&before, &server("10.0.0.1", "root")));
-        assert!(!is_elsewhere(&Value::Null, &before));
+        assert!(may_be_another_machine(&before, &server("10.0.0.2", "admin")));
+        assert!(!may_be_another_machine(&before, &server("10.0.0.1", "root")));
+        assert!(!may_be_another_machine(&Value::Null, &before));
     }
 
     #[test]

@@ -15,17 +15,17 @@ pub enum ServiceState {
     /// It runs, and has to be restarted for a change that was made.
     RestartPending,
     /// It runs, and answers no client.
-    Silent,
+    Unresponsive,
     /// It runs, and its etcd has no vote yet.
     Learner,
     /// Its member was taken out of the cluster by other means.
-    Removed,
+    MemberRemoved,
     /// It runs, and certificates of its etcd have ended. k3s renews them when it starts.
-    Expired,
+    CertificatesExpired,
     /// It runs, or would, as the member of another server, whose data it has.
-    Copied,
+    HasCopiedData,
     /// Another object of Terraform's has it.
-    TakenOver,
+    OwnedByOtherObject,
 }
 
 impl ServiceState {
@@ -37,22 +37,22 @@ impl ServiceState {
             Self::Failed => "failed",
             Self::Restarting => "restarting",
             Self::RestartPending => "restart-pending",
-            Self::Silent => "silent",
+            Self::Unresponsive => "silent",
             Self::Learner => "learner",
-            Self::Removed => "removed",
-            Self::Expired => "expired",
-            Self::Copied => "copied",
-            Self::TakenOver => "taken-over",
+            Self::MemberRemoved => "removed",
+            Self::CertificatesExpired => "expired",
+            Self::HasCopiedData => "copied",
+            Self::OwnedByOtherObject => "taken-over",
         }
     }
 
     /// Whether a state has this one.
-    pub fn is_in(self, state: &Value) -> bool {
+    pub fn is_recorded_in(self, state: &Value) -> bool {
         state.known(MEMBER.service()) == Some(self.code())
     }
 
     /// Sets it in a plan or state.
-    pub fn set(self, block: &mut Value) {
+    pub fn write_to(self, block: &mut Value) {
         block.set(MEMBER.service(), self.code());
     }
 }

@@ -12,7 +12,7 @@ use crate::plugin::value::Value;
 
 attributes! {
     /// `etcd_auth`. Users and roles have these attributes too.
-    pub struct Auth as AUTH {
+    pub struct AuthModel as AUTH {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
         cluster: ClusterModel [required, nested(inputs_for_client_blocks())],
         /// The cluster's name.
@@ -20,7 +20,7 @@ attributes! {
     }
 
     /// `etcd_user`.
-    pub struct User as USER {
+    pub struct UserModel as USER {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the user. A client whose certificate has this common name logs in as this user.
         name: String [required, requires_replace],
@@ -28,7 +28,7 @@ attributes! {
         roles: BTreeSet<String>,
         /// The user's password, for clients that have no certificate with the user's name. Never stored. Without a password, the user can log in only with
         /// such a certificate. Needs `password_wo_version`.
-        password_wo: String [sensitive, write_only, check(password)],
+        password_wo: String [sensitive, write_only, check(check_password_not_empty)],
         /// The version of `password_wo`. Raise it to set a new password.
         password_wo_version: i64,
         /// The ID of the user: `<cluster>/<name>`.
@@ -36,31 +36,31 @@ attributes! {
     }
 
     /// `etcd_role`.
-    pub struct Role as ROLE {
+    pub struct RoleModel as ROLE {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the role.
         name: String [required, requires_replace],
         /// The permissions of the role. All other access is denied.
-        permissions: BTreeSet<Permission>,
+        permissions: BTreeSet<PermissionModel>,
         /// The ID of the role: `<cluster>/<name>`.
         id: String [computed, use_state_for_unknown],
     }
 
     /// `etcd_key`.
-    pub struct Key as KEY {
+    pub struct KeyModel as KEY {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the key. Keys that begin with `terraform-provider-etcd/` are reserved for the provider.
-        key: String [required, requires_replace, check(key)],
+        key: String [required, requires_replace, check(check_key_name)],
         /// The key's value, which plans and the state show. Set one of `value`, `value_base64`, `value_wo` and `value_base64_wo`. If etcd has bytes that
         /// can't be a Terraform string, a refresh sets `value` to null and fills `value_base64`.
         value: String,
         /// The key's value in base64, for arbitrary bytes. Null while `value` is set. Sensitive, since a refresh may move a secret from `value` to this
         /// attribute.
-        value_base64: String [optional_computed, sensitive, check(base64)],
+        value_base64: String [optional_computed, sensitive, check(check_base64)],
         /// The key's value, for secrets. Never stored. Needs `value_wo_version`.
         value_wo: String [sensitive, write_only],
         /// The key's value in base64, for secrets. Never stored. Needs `value_wo_version`.
-        value_base64_wo: String [sensitive, write_only, check(base64)],
+        value_base64_wo: String [sensitive, write_only, check(check_base64)],
         /// Raise this number to write `value_wo` or `value_base64_wo` again.
         value_wo_version: i64,
         /// The revision of the key's last change.
@@ -70,7 +70,7 @@ attributes! {
     }
 
     /// An element of `permissions`.
-    pub struct Permission as PERMISSION {
+    pub struct PermissionModel as PERMISSION {
         /// The access to grant: `read`, `write` or `readwrite`. Deleting counts as writing, and watching as reading.
         access: String [required],
         /// The single key that the permission covers or, with `range_end`, the first key of a range.
@@ -82,7 +82,7 @@ attributes! {
     }
 }
 
-fn key(value: &Value) -> Option<Diagnostic> {
+fn check_key_name(value: &Value) -> Option<Diagnostic> {
     let is_unfit = value
         .as_str()
         .is_some_and(|key| key.is_empty() || key.starts_with("terraform-provider-etcd/"));
@@ -97,7 +97,7 @@ pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }
 
-fn base64(value: &Value) -> Option<Diagnostic> {
+fn check_base64(value: &Value) -> Option<Diagnostic> {
     let detail = "The value is not valid base64. Make it with `base64encode` or `filebase64`.";
     decode_base64(value.as_str()?)
         .is_none()
@@ -112,7 +112,7 @@ pub fn name_or_key(block: &Value) -> &Value {
     }
 }
 
-fn password(value: &Value) -> Option<Diagnostic> {
+fn check_password_not_empty(value: &Value) -> Option<Diagnostic> {
     (value.as_str() == Some("")).then(|| {
         Diagnostic::error(
             "The password is empty",

@@ -1,13 +1,13 @@
 //! The attributes of `etcd_client_certificate`.
 
-use super::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, ClusterModel, inputs};
-use crate::config::schema::durations::{LIFETIME, RENEWAL};
+use super::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, ClusterModel, common_inputs};
+use crate::config::schema::durations::{CLIENT_CERT_LIFETIME_RANGE, CLIENT_RENEW_BEFORE_RANGE};
 use crate::plugin::declare::attributes;
 use crate::plugin::schema::Attribute;
 
 attributes! {
     /// The resource and the ephemeral resource. Each omits some attributes.
-    pub struct Certificate as CERTIFICATE {
+    pub struct ClientCertificateModel as CERTIFICATE {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(cluster_inputs(true))],
         /// The common name of the certificate's subject. If etcd's authentication (RBAC) is enabled, this is the client's user. Leave it out for a client
@@ -15,9 +15,9 @@ attributes! {
         /// client logs in with a password.
         common_name: String,
         /// How long the certificate is valid, such as `720h`, from `1m` to `3650d`. Default: a year.
-        lifetime: String [check(|value| LIFETIME.check(value, "Invalid lifetime"))],
+        lifetime: String [check(|value| CLIENT_CERT_LIFETIME_RANGE.check(value, "Invalid lifetime"))],
         /// How long before the certificate expires an apply issues a new one. Must be less than `lifetime`. Default: a third of `lifetime`.
-        renew_before: String [check(|value| RENEWAL.check(value, "Invalid renew_before"))],
+        renew_before: String [check(|value| CLIENT_RENEW_BEFORE_RANGE.check(value, "Invalid renew_before"))],
         /// The private key of your own client CA, in PEM. Needed if the provider's `certificate_authorities` does not have it.
         client_ca_private_key_wo: String [sensitive, write_only],
         /// The private key of your own client CA, in PEM. Needed if the provider's `certificate_authorities` does not have it.
@@ -66,7 +66,7 @@ fn cluster_inputs(write_only: bool) -> Vec<Attribute> {
         key(AUTHORITY.next_private_key().as_optional_input()),
     ]);
     let text = "The client CA of the cluster.";
-    inputs([CLUSTER
+    common_inputs([CLUSTER
         .certificate_authorities()
         .as_described_input(text)
         .nested(vec![client])])

@@ -2,13 +2,13 @@
 
 use std::ops::RangeBounds;
 
-use crate::config::schema::durations::SNAPSHOT_AGE;
+use crate::config::schema::durations::SNAPSHOT_MAX_AGE_RANGE;
 use crate::etcd::snapshot::encryption::is_recipient;
 use crate::input;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-pub(super) fn whole_number(
+pub(super) fn check_whole_number(
     value: &Value,
     range: impl RangeBounds<i64>,
     summary: &str,
@@ -18,17 +18,17 @@ pub(super) fn whole_number(
     (!fits).then(|| Diagnostic::error(summary, detail))
 }
 
-pub(super) fn on_destroy(value: &Value, keep: &str, delete: &str) -> Option<Diagnostic> {
+pub(super) fn check_on_destroy(value: &Value, keep: &str, delete: &str) -> Option<Diagnostic> {
     let choice = value.as_str().filter(|choice| ![keep, delete].contains(choice))?;
     let text = format!("{choice:?} is neither {keep:?} nor {delete:?}.");
     Some(Diagnostic::error("Invalid on_destroy", text))
 }
 
-pub(super) fn max_age(value: &Value) -> Option<Diagnostic> {
-    SNAPSHOT_AGE.check(value, "Invalid max_age")
+pub(super) fn check_max_age(value: &Value) -> Option<Diagnostic> {
+    SNAPSHOT_MAX_AGE_RANGE.check(value, "Invalid max_age")
 }
 
-pub(super) fn age_recipients(value: &Value) -> Option<Diagnostic> {
+pub(super) fn check_age_recipients(value: &Value) -> Option<Diagnostic> {
     let all = value.as_list()?;
     let good = |one: &Value| one.is_unknown() || one.as_str().is_some_and(is_recipient);
     // The value is not repeated: it may be the private key.
@@ -36,20 +36,20 @@ pub(super) fn age_recipients(value: &Value) -> Option<Diagnostic> {
     (all.is_empty() || !all.iter().all(good)).then(|| Diagnostic::error("Invalid age_recipients", text))
 }
 
-pub(crate) fn port(value: &Value) -> Option<Diagnostic> {
+pub(crate) fn check_port(value: &Value) -> Option<Diagnostic> {
     let text = "The port has to be a whole number from 1 to 65535.";
-    whole_number(value, 1..=65535, "Invalid port", text)
+    check_whole_number(value, 1..=65535, "Invalid port", text)
 }
 
 /// The value is not repeated: it may be a private key.
-pub(crate) fn path(value: &Value) -> Option<Diagnostic> {
+pub(crate) fn check_path(value: &Value) -> Option<Diagnostic> {
     let text =
         "The value is the contents of a file, but must be the path of the file. Remove `file(…)` from around the path.";
     input::resembles_file_contents(value.as_str()?).then(|| Diagnostic::error("Invalid path", text))
 }
 
 /// Checks the contents of a file with keys or certificates. An empty text is left to its reader, for which it may mean that nothing is set.
-pub(crate) fn contents(value: &Value) -> Option<Diagnostic> {
+pub(crate) fn check_key_or_certificate(value: &Value) -> Option<Diagnostic> {
     let flaw = input::diagnose_key_text(value.as_str()?).filter(|flaw| *flaw != input::KeyTextError::Empty)?;
     Some(Diagnostic::error(
         "Invalid key or certificate",

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checks;
 use super::server::ServerModel;
-use crate::config::schema::durations::MEMBER_LIFETIME;
+use crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::core::membership::preflight::CHECKS;
 use crate::core::topology::{Address, AdvertisedUrlKind, Domain};
@@ -33,7 +33,7 @@ attributes! {
         /// What the members advertise to clients that follow the member list, such as Patroni, Vault or `etcdctl --cluster`: `names`, `private_addresses` or
         /// `public_addresses`. Public addresses need TLS, and a server without one advertises its private address. A change causes a rolling restart.
         /// Default: `names`, which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
-        pub advertise_to_clients: Option<AdvertisedUrlKind> [optional_computed, check(advertise_to_clients)],
+        pub advertise_to_clients: Option<AdvertisedUrlKind> [optional_computed, check(check_advertise_to_clients)],
         /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight measured, but at least 100.
         pub heartbeat_interval: Option<u32> [optional_computed, use_state_for_unknown],
         /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight measured, but at least 1000.
@@ -47,14 +47,14 @@ attributes! {
         /// Whether a plan that destroys the cluster is refused. Set it to false and apply before `terraform destroy`. Default: false.
         deletion_protection: bool,
         /// The checks that run on new servers before anything is changed. Each check can be switched off.
-        pub preflight: Option<PreflightModel> [nested(preflight())],
+        pub preflight: Option<PreflightModel> [nested(preflight_attributes())],
         /// Restores the cluster from a snapshot, as a new cluster with its own token. Takes effect only when the cluster is created.
         pub restore: Option<RestoreModel>,
         /// Makes a new cluster with the old name, CAs and endpoints, from the data of a `survivor` or from a `snapshot_file`. A survivor is refused while
         /// the cluster may still have a quorum. See "Recover from quorum loss" and "Roll back to a snapshot" in the guide "Disaster recovery".
         recovery: RecoveryModel,
         /// The snapshot that the cluster was restored from, or last rolled back to. Null if there was none.
-        pub restored: Option<Restored> [computed, use_state_for_unknown],
+        pub restored: Option<RestoredSnapshot> [computed, use_state_for_unknown],
         /// When the cluster was bootstrapped without data, in RFC 3339. Older snapshots belong to an earlier cluster, and no retention deletes them. The
         /// members of such a cluster compact their history and keep 8 hours, unless their `config` has a compaction option. Null for a cluster that was
         /// restored, created by other means, or bootstrapped by an earlier provider version.
@@ -62,7 +62,7 @@ attributes! {
         /// The name of the cluster.
         id: String [computed, use_state_for_unknown],
         /// The URLs of each server's member and the peer addresses that the server uses, by the server's name.
-        members: BTreeMap<String, View> [computed, use_state_for_unknown],
+        members: BTreeMap<String, MemberViewModel> [computed, use_state_for_unknown],
         /// The endpoints at which clients reach the members. Known in the plan if the servers' addresses are known.
         endpoints: Endpoints [computed, use_state_for_unknown, verbatim],
         /// The lists of `endpoints` without the members outside `leader_networks`. A list stays complete unless every quorum includes one of its remaining
@@ -86,7 +86,7 @@ attributes! {
         /// `issuing`: the new CAs start to issue the certificates. `issued`: the new CAs have issued all certificates. Null if no rotation is in progress.
         rotation: String [computed],
         /// The network measurements that the preflight took when servers were added. Null if there are none.
-        pub measured: Option<Measured> [computed, use_state_for_unknown],
+        pub measured: Option<NetworkMeasurements> [computed, use_state_for_unknown],
         /// The source addresses of each server's outgoing connections, if a NAT changes them. Only etcd 3.4 needs them, as `egress_addresses`.
         source_addresses: BTreeMap<String, Vec<String>> [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
@@ -113,10 +113,10 @@ attributes! {
         pub revoked: Option<Vec<Option<String>>>,
         /// How long the members' certificates and `operator.crt` are valid, from `1h` to `3650d`. Only an apply renews them, so apply at least twice in
         /// that time. A change restarts no member. Default: until their CA expires.
-        pub certificate_lifetime: Option<String> [check(|value| MEMBER_LIFETIME.check(value, "Invalid certificate_lifetime"))],
+        pub certificate_lifetime: Option<String> [check(|value| MEMBER_CERT_LIFETIME_RANGE.check(value, "Invalid certificate_lifetime"))],
         /// Additional DNS names and IP addresses in the certificates that members present to clients, such as those of a load balancer. A change restarts
         /// no member.
-        pub extra_names: Option<Vec<Option<String>>> [check(extra_names)],
+        pub extra_names: Option<Vec<Option<String>>> [check(check_extra_names)],
     }
 
     /// The attribute `certificate_authorities`.
@@ -148,7 +148,7 @@ attributes! {
     #[derive(Clone, Debug, Default, Deserialize)]
     pub struct PreflightModel as PREFLIGHT {
         /// The data directory that the preflight checks. Set it if the members have a custom `data_dir`. Default: `/var/lib/etcd/<cluster>`.
-        pub data_dir: Option<String> [check(checks::path)],
+        pub data_dir: Option<String> [check(checks::check_path)],
     } + {
         /// By the names of the checks.
         #[serde(flatten)]
@@ -159,16 +159,16 @@ attributes! {
     #[derive(Clone, Debug, Deserialize)]
     pub struct RestoreModel {
         /// The snapshot to restore: a file on the machine that runs Terraform, or `s3://bucket/key`. If it is encrypted, the provider needs `age_identity`.
-        pub snapshot_file: String [required, check(checks::path)],
+        pub snapshot_file: String [required, check(checks::check_path)],
         /// The amount to add to the snapshot's revision. All earlier revisions are marked as compacted, so clients that watch the cluster notice the
         /// rollback. Kubernetes needs that. Use a number above the count of lost revisions, such as `1000000000`, and `1000000000000000` at most. Needs
         /// etcd 3.6, or a later release of 3.5. `0` keeps the snapshot's revision. Default: `0`, with a warning.
-        pub bump_revision: Option<u64> [check(bump_revision)],
+        pub bump_revision: Option<u64> [check(check_bump_revision)],
     }
 
     /// The attribute `restored`.
     #[derive(Clone, Debug, Deserialize)]
-    pub struct Restored as RESTORED {
+    pub struct RestoredSnapshot as RESTORED {
         /// The SHA-256 of the snapshot file, in hexadecimal.
         pub sha256: Option<String> [computed],
         /// The revision of the newest change in the snapshot.
@@ -184,7 +184,7 @@ attributes! {
         pub survivor: Option<String>,
         /// The snapshot to roll back to: a file on the machine that runs Terraform, or `s3://bucket/key`. It has to be known in the plan. A rollback ends
         /// the cluster even if it is healthy, and runs only while the state has the token that `accept_data_loss` names.
-        pub snapshot_file: Option<String> [check(checks::path)],
+        pub snapshot_file: Option<String> [check(checks::check_path)],
         /// The servers that are permanently lost. They must no longer be in `servers`. Default: none.
         pub lost: Option<BTreeSet<String>> [with_type(Type::List(Box::new(Type::String)))],
         /// Confirms the data loss with a sentence, which the error also shows: `Recover <cluster> from <survivor>, and lose the writes that only
@@ -215,7 +215,7 @@ attributes! {
     }
 
     /// An element of `members`.
-    pub struct View as VIEW {
+    pub struct MemberViewModel as VIEW {
         /// The peer URL of the server's member, which is the same on every server.
         peer_url: String [computed],
         /// The client URL of the server's member.
@@ -244,7 +244,7 @@ attributes! {
 
     /// The attribute `measured`.
     #[derive(Clone, Debug, Deserialize)]
-    pub struct Measured as MEASURED {
+    pub struct NetworkMeasurements as MEASURED {
         /// The longest round trip between two servers, in ms.
         longest_round_trip_ms: f64 [computed],
         /// Each server's round trip to the nearest servers that form a majority with it, in ms. Every write waits that long while its member leads.
@@ -271,7 +271,7 @@ attributes! {
 }
 
 /// Each check declares its own switch.
-fn preflight() -> Vec<Attribute> {
+fn preflight_attributes() -> Vec<Attribute> {
     let switches = CHECKS
         .iter()
         .map(|check| Attribute::bool(check.name).describe(check.description));
@@ -285,14 +285,14 @@ impl DeclaredType for AdvertisedUrlKind {
     }
 }
 
-fn advertise_to_clients(value: &Value) -> Option<Diagnostic> {
+fn check_advertise_to_clients(value: &Value) -> Option<Diagnostic> {
     let text = "`advertise_to_clients` has to be \"names\", \"private_addresses\" or \"public_addresses\".";
     from_value::<AdvertisedUrlKind>(value)
         .err()
         .map(|_| Diagnostic::error("Invalid advertise_to_clients", text))
 }
 
-fn extra_names(value: &Value) -> Option<Diagnostic> {
+fn check_extra_names(value: &Value) -> Option<Diagnostic> {
     let wrong = |name: &str| {
         let name = name.to_ascii_lowercase();
         let error = name.strip_prefix("*.").unwrap_or(&name).parse::<Address>().err();
@@ -303,14 +303,14 @@ fn extra_names(value: &Value) -> Option<Diagnostic> {
     Some(Diagnostic::error("Invalid extra_names", format!("{why}.")))
 }
 
-fn bump_revision(value: &Value) -> Option<Diagnostic> {
+fn check_bump_revision(value: &Value) -> Option<Diagnostic> {
     let text = "`bump_revision` has to be a whole number from 0 to 1000000000000000, because etcd's revisions end at 2^63. 0 keeps the snapshot's \
         revision.";
-    checks::whole_number(value, 0..=1_000_000_000_000_000, "Invalid bump_revision", text)
+    checks::check_whole_number(value, 0..=1_000_000_000_000_000, "Invalid bump_revision", text)
 }
 
 /// The attributes that every block takes from a cluster, and further ones.
-pub fn inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
+pub fn common_inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
     let name = CLUSTER.name().as_optional_input().required();
     [name, CLUSTER.servers().attribute(), CLUSTER.tls().attribute()]
         .into_iter()
@@ -338,7 +338,7 @@ pub fn inputs_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Attribute> {
         .peer()
         .as_described_input("The peer CA, for connections between members.");
     let both = [peer, AUTHORITIES.client().as_optional_input()].map(|one| one.nested(authority.clone()));
-    inputs([
+    common_inputs([
         CLUSTER.token().as_described_input("The token of the cluster."),
         CLUSTER
             .domain()
@@ -354,7 +354,7 @@ pub fn inputs_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Attribute> {
 }
 
 /// The same with certificates. Keys would get into the block's state.
-pub fn inputs_without_keys() -> Vec<Attribute> {
+pub fn inputs_without_ca_keys() -> Vec<Attribute> {
     let trusted = "The CA certificates that members and clients must trust, in PEM.";
     inputs_with_ca_attributes(vec![
         AUTHORITY.certificate().as_optional_input(),
@@ -364,7 +364,7 @@ pub fn inputs_without_keys() -> Vec<Attribute> {
 
 /// The same for a block that also reaches members before they are adopted.
 pub fn inputs_for_client_blocks() -> Vec<Attribute> {
-    let mut all = inputs_without_keys();
+    let mut all = inputs_without_ca_keys();
     all.push(
         CLUSTER
             .adopted_from()

@@ -10,7 +10,7 @@ use crate::plugin::value::Value;
 
 attributes! {
     /// The part that `binary` of a member and `install` of a k3s server have in common.
-    pub struct Download as DOWNLOAD {
+    pub struct DownloadModel as DOWNLOAD {
         url: String,
         // Terraform shows no write-only value. If it were sensitive too, the plan of an older state would update each member.
         /// The password of the user in `url`, such as `https://user@mirror.example/file`. Never stored.
@@ -18,19 +18,21 @@ attributes! {
     }
 }
 
-const PASSWORD: Field<String> = DOWNLOAD.url_password_wo();
+const URL_PASSWORD_FIELD: Field<String> = DOWNLOAD.url_password_wo();
 
 /// Refuses a password in `url`, and one that no user has. `source` has both attributes.
 pub fn validate(source: &Value, at: &Path) -> Diagnostics {
-    let (Some(url), password) = (source.known(DOWNLOAD.url()), source.get(PASSWORD)) else {
+    let (Some(url), password) = (source.known(DOWNLOAD.url()), source.get(URL_PASSWORD_FIELD)) else {
         return Diagnostics::new();
     };
-    let text = match user(url) {
+    let text = match split_url_user(url) {
         Some((user, _)) if user.contains(':') => {
-            format!("Plans and states show `url`, so it must not contain a password. Write the password in {PASSWORD}.")
+            format!(
+                "Plans and states show `url`, so it must not contain a password. Write the password in {URL_PASSWORD_FIELD}."
+            )
         }
         None if !password.is_null() => {
-            format!("{PASSWORD} is set, but `url` has no user name. Write https://<user>@…")
+            format!("{URL_PASSWORD_FIELD} is set, but `url` has no user name. Write https://<user>@…")
         }
         _ => return Diagnostics::new(),
     };
@@ -40,9 +42,9 @@ pub fn validate(source: &Value, at: &Path) -> Diagnostics {
 }
 
 /// Puts the password of `source` into the address that the server fetches from.
-pub fn add(url: &mut Option<String>, source: &Value) {
-    if let (Some(address), Some(password)) = (url.as_mut(), source.known(PASSWORD))
-        && let Some((name, rest)) = user(address)
+pub fn insert_into_url(url: &mut Option<String>, source: &Value) {
+    if let (Some(address), Some(password)) = (url.as_mut(), source.known(URL_PASSWORD_FIELD))
+        && let Some((name, rest)) = split_url_user(address)
     {
         let begin = address.len() - rest.len() - name.len() - 1;
         let encoded = password.bytes().fold(String::new(), |mut text, byte| {
@@ -59,7 +61,7 @@ pub fn add(url: &mut Option<String>, source: &Value) {
 }
 
 /// The user in an address, and what follows the `@`.
-fn user(url: &str) -> Option<(&str, &str)> {
+fn split_url_user(url: &str) -> Option<(&str, &str)> {
     let (_, rest) = url.split_once("://")?;
     let authority = rest.split(['/', '?', '#']).next()?;
     let (user, _) = authority.rsplit_once('@')?;
@@ -75,7 +77,7 @@ mod tests {
         let source = |url: &str, password: Value| Value::object([("url", url.into()), ("url_password_wo", password)]);
         let fetched = |url: &str| {
             let mut address = Some(url.to_owned());
-            add(&mut address, &source(url, "p@ss/1:ü".into()));
+            insert_into_url(&mut address, &source(url, "p@ss/1:ü".into()));
             address.unwrap_or_default()
         };
         assert_eq!(

@@ -10,67 +10,67 @@ use crate::plugin::value::Value;
 
 /// How long something may be.
 #[derive(Clone, Copy, Debug)]
-pub struct Range {
-    shortest: (&'static str, u64),
-    longest: (&'static str, u64),
+pub struct DurationRange {
+    min: (&'static str, u64),
+    max: (&'static str, u64),
     example: &'static str,
 }
 
-const HOUR: u64 = 3600;
-const DAY: u64 = 24 * HOUR;
+const SECONDS_PER_HOUR: u64 = 3600;
+const SECONDS_PER_DAY: u64 = 24 * SECONDS_PER_HOUR;
 
 /// How long an operation or an answer may take.
-pub const WAIT: Range = Range {
-    shortest: ("1s", 1),
-    longest: ("7d", 7 * DAY),
+pub const TIMEOUT_RANGE: DurationRange = DurationRange {
+    min: ("1s", 1),
+    max: ("7d", 7 * SECONDS_PER_DAY),
     example: "90s",
 };
 /// How long one attempt to connect may take.
-pub const CONNECT: Range = Range {
-    shortest: ("1s", 1),
-    longest: ("1h", HOUR),
+pub const CONNECT_TIMEOUT_RANGE: DurationRange = DurationRange {
+    min: ("1s", 1),
+    max: ("1h", SECONDS_PER_HOUR),
     example: "15s",
 };
 /// How often a sign of life is sent. SSH counts it in seconds, and a connection is given up after three.
 /// libssh2 makes two seconds of one.
-pub const KEEP_ALIVE: Range = Range {
-    shortest: ("2s", 2),
-    longest: ("1h", HOUR),
+pub const KEEP_ALIVE_RANGE: DurationRange = DurationRange {
+    min: ("2s", 2),
+    max: ("1h", SECONDS_PER_HOUR),
     example: "15s",
 };
 /// How long a client's certificate is good for: no longer than the authorities that the provider makes.
-pub const LIFETIME: Range = Range {
-    shortest: ("1m", 60),
-    longest: ("3650d", 3650 * DAY),
+pub const CLIENT_CERT_LIFETIME_RANGE: DurationRange = DurationRange {
+    min: ("1m", 60),
+    max: ("3650d", 3650 * SECONDS_PER_DAY),
     example: "720h",
 };
 /// How long before its end a client's certificate is renewed.
-pub const RENEWAL: Range = Range {
-    shortest: ("0s", 0),
-    longest: ("3650d", 3650 * DAY),
+pub const CLIENT_RENEW_BEFORE_RANGE: DurationRange = DurationRange {
+    min: ("0s", 0),
+    max: ("3650d", 3650 * SECONDS_PER_DAY),
     example: "240h",
 };
 /// How long a member's certificates are valid, if not as long as their authority.
-pub const MEMBER_LIFETIME: Range = Range {
-    shortest: ("1h", HOUR),
-    longest: ("3650d", 3650 * DAY),
+pub const MEMBER_CERT_LIFETIME_RANGE: DurationRange = DurationRange {
+    min: ("1h", SECONDS_PER_HOUR),
+    max: ("3650d", 3650 * SECONDS_PER_DAY),
     example: "365d",
 };
 
 /// How long before its end a member's certificate is renewed.
-pub const MEMBER_RENEWAL: Range = Range {
-    shortest: ("0s", 0),
-    longest: ("182d", 182 * DAY),
+pub const MEMBER_RENEW_BEFORE_RANGE: DurationRange = DurationRange {
+    min: ("0s", 0),
+    max: ("182d", 182 * SECONDS_PER_DAY),
     example: "720h",
 };
 /// How long a snapshot stays. "1m" is a minute and not a month, so it is refused.
-pub const SNAPSHOT_AGE: Range = Range {
-    shortest: ("1h", HOUR),
-    longest: ("3650d", 3650 * DAY),
+pub const SNAPSHOT_MAX_AGE_RANGE: DurationRange = DurationRange {
+    min: ("1h", SECONDS_PER_HOUR),
+    max: ("3650d", 3650 * SECONDS_PER_DAY),
     example: "30d",
 };
 
-impl Range {
+impl DurationRange {
     /// The duration of a text.
     ///
     /// # Errors
@@ -80,10 +80,7 @@ impl Range {
             let example = self.example;
             format!("{text:?} is not a duration ({error}). Write a number with a unit, such as \"{example}\": {self}.")
         })?;
-        let (shortest, longest) = (
-            Duration::from_secs(self.shortest.1),
-            Duration::from_secs(self.longest.1),
-        );
+        let (shortest, longest) = (Duration::from_secs(self.min.1), Duration::from_secs(self.max.1));
         if (shortest..=longest).contains(&parsed) {
             Ok(parsed)
         } else if parsed < shortest {
@@ -97,7 +94,7 @@ impl Range {
     ///
     /// # Errors
     /// As [`Self::parse`].
-    pub fn read(&self, text: &str, summary: &str, at: Path) -> Result<Duration, Diagnostic> {
+    pub fn parse_attribute(&self, text: &str, summary: &str, at: Path) -> Result<Duration, Diagnostic> {
         self.parse(text).map_err(|why| Diagnostic::error(summary, why).at(at))
     }
 
@@ -107,9 +104,9 @@ impl Range {
     }
 }
 
-impl fmt::Display for Range {
+impl fmt::Display for DurationRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "it has to be from {} to {}", self.shortest.0, self.longest.0)
+        write!(f, "it has to be from {} to {}", self.min.0, self.max.0)
     }
 }
 
@@ -119,24 +116,32 @@ mod tests {
     use proptest::prelude::*;
     use time::OffsetDateTime;
 
-    const ALL: [Range; 6] = [WAIT, CONNECT, KEEP_ALIVE, LIFETIME, RENEWAL, MEMBER_RENEWAL];
+    const ALL_RANGES: [DurationRange; 6] = [
+        TIMEOUT_RANGE,
+        CONNECT_TIMEOUT_RANGE,
+        KEEP_ALIVE_RANGE,
+        CLIENT_CERT_LIFETIME_RANGE,
+        CLIENT_RENEW_BEFORE_RANGE,
+        MEMBER_RENEW_BEFORE_RANGE,
+    ];
 
     #[test]
     fn text_of_each_bound_matches_its_seconds() {
-        for range in ALL {
-            for (text, seconds) in [range.shortest, range.longest] {
+        for range in ALL_RANGES {
+            for (text, seconds) in [range.min, range.max] {
                 assert_eq!(range.parse(text), Ok(Duration::from_secs(seconds)));
             }
-            let over = format!("{} 1ms", range.longest.0);
+            let over = format!("{} 1ms", range.max.0);
             assert!(range.parse(&over).unwrap_err().contains("too long: it has to be from"));
             assert!(range.parse(range.example).is_ok());
         }
         assert_eq!(
-            KEEP_ALIVE.parse("500ms").unwrap_err(),
+            KEEP_ALIVE_RANGE.parse("500ms").unwrap_err(),
             "\"500ms\" is too short: it has to be from 2s to 1h."
         );
         assert!(
-            WAIT.parse("soon")
+            TIMEOUT_RANGE
+                .parse("soon")
                 .unwrap_err()
                 .starts_with("\"soon\" is not a duration (")
         );
@@ -144,8 +149,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn accepted_durations_can_be_counted(text in "([0-9]{1,25} ?(ns|us|ms|s|sec|m|min|h|hr|d|day|days|w|month|y|year|years)? ?){1,3}|.{0,20}") {
-            for range in ALL {
+        fn accepted_durations_do_not_overflow(text in "([0-9]{1,25} ?(ns|us|ms|s|sec|m|min|h|hr|d|day|days|w|month|y|year|years)? ?){1,3}|.{0,20}") {
+            for range in ALL_RANGES {
                 let Ok(duration) = range.parse(&text) else { continue };
                 let now = OffsetDateTime::now_utc();
                 let long = time::Duration::try_from(duration).expect("it fits");

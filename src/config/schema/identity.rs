@@ -4,7 +4,7 @@ use crate::plugin::declare::attributes;
 
 attributes! {
     /// A cluster, or something in it. Each resource has some of these attributes.
-    pub struct Identity as IDENTITY {
+    pub struct ResourceIdentity as IDENTITY {
         /// The name of the cluster.
         name: String [required],
         /// The name of the cluster.

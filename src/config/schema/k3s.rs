@@ -16,7 +16,7 @@ use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
 /// The pool unless the configuration has one.
-pub const POOL: &str = "100.64.77.0/24";
+pub const DEFAULT_ADDRESS_POOL: &str = "100.64.77.0/24";
 
 attributes! {
     /// `etcd_k3s_cluster`, or the `cluster` of another block.
@@ -31,15 +31,15 @@ attributes! {
         pub datastore: Option<Datastore>,
         /// The address range for members whose servers' private addresses are not unique. Nothing else in your networks may use this range. Default:
         /// `100.64.77.0/24`.
-        pool: String [default(POOL)],
+        pool: String [default(DEFAULT_ADDRESS_POOL)],
         /// The secret that servers and agents join with. Default: random. To change it later, run `k3s token rotate` first.
         token: String [optional_computed, use_state_for_unknown, sensitive],
         /// The write-only form of `token`, which is never stored (Terraform 1.11 and later). If you use it, set `token_wo` of every `etcd_k3s_server` too.
         token_wo: String [write_only, sensitive],
         /// A separate secret for agents, of at least 16 letters, digits, `-` and `_`. If it is set, agents join with `agent_join_token` of an
         /// `etcd_k3s_server`, and k3s no longer admits them with `join_token`. A change causes a rolling restart.
-        agent_token: String [sensitive, check(agent_token)],
-        /// A random ID of the current `agent_token`, by which plans show a change of that secret. Null without an `agent_token`.
+        agent_token: String [sensitive, check(check_agent_token)],
+        /// A random ID of the current `check_agent_token`, by which plans show a change of that secret. Null without an `check_agent_token`.
         pub agent_token_id: Option<String> [computed],
         /// Whether agents are in different networks than the servers, now or later. If `true`, the servers advertise their public addresses and pods use
         /// WireGuard, as if the servers were in several networks. A change restarts the servers if they are all in one network.
@@ -82,11 +82,11 @@ attributes! {
         /// The value of k3s' `datastore-endpoint`, such as the `client_url` of all members, with commas between them.
         pub endpoint: String [required],
         /// The path, on every server, of the CA certificate that signed the datastore's certificate.
-        pub ca_file: Option<String> [check(checks::path)],
+        pub ca_file: Option<String> [check(checks::check_path)],
         /// The path, on every server, of the client certificate that k3s presents to the datastore.
-        pub cert_file: Option<String> [check(checks::path)],
+        pub cert_file: Option<String> [check(checks::check_path)],
         /// The path, on every server, of the private key for `cert_file`.
-        pub key_file: Option<String> [check(checks::path)],
+        pub key_file: Option<String> [check(checks::check_path)],
     }
 
     /// `etcd_k3s_server`.
@@ -98,7 +98,7 @@ attributes! {
         pub server: String [required, requires_replace],
         /// A source of the k3s binary other than the k3s release on GitHub: one of `host_path`, `upload`, or `url` with `sha256`. A different binary causes a
         /// rolling restart, with the leader last.
-        pub install: Option<Install>,
+        pub install: Option<InstallModel>,
         /// The version of k3s, such as `v1.36.3+k3s1`. Without `install` it is required, and the server downloads that release. With `install`, a binary
         /// of a different version is refused.
         pub version: Option<String>,
@@ -109,7 +109,7 @@ attributes! {
         restart_triggers: BTreeMap<String, String>,
         /// What happens when this resource is destroyed or replaced: `keep_data` (the default) renames the database and the credentials of k3s, and leaves
         /// local volumes in place. `delete_data` deletes `/var/lib/rancher/k3s` with the local volumes, and `/var/lib/kubelet`.
-        pub on_destroy: Option<String> [default("keep_data"), check(on_destroy)],
+        pub on_destroy: Option<String> [default("keep_data"), check(check_on_destroy)],
         /// The cluster's token. Needed if the `etcd_k3s_cluster` uses `token_wo`. Never stored.
         token_wo: String [write_only, sensitive],
         /// The ID of the k3s server: `<cluster>/<server>`. Unknown until k3s is installed.
@@ -139,7 +139,7 @@ attributes! {
         /// The server token, with the checksum of the cluster's CA. A machine that has it can join as a server, read the CA keys and all secrets, and
         /// so control the whole cluster. Give agents `agent_join_token` instead. Null with `token_wo`.
         join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
-        /// The cluster's `agent_token`, with the checksum of the cluster's CA. It lets a machine join as an agent only. Null without an `agent_token`.
+        /// The cluster's `check_agent_token`, with the checksum of the cluster's CA. It lets a machine join as an agent only. Null without an `check_agent_token`.
         agent_join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
         timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long k3s may take to start and become a voting member. Default: `10m`."),
@@ -150,16 +150,16 @@ attributes! {
 
     /// The attribute `install`.
     #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-    pub struct Install as INSTALL {
+    pub struct InstallModel as INSTALL {
         /// The path of a `k3s` binary that is already on the server. The binary must be writable only by root.
-        pub host_path: Option<String> [check(checks::path)],
+        pub host_path: Option<String> [check(checks::check_path)],
         /// The path of a `k3s` binary on the machine that runs Terraform, which is copied to the server.
-        pub upload: Option<String> [check(checks::path)],
+        pub upload: Option<String> [check(checks::check_path)],
         /// The URL from which the server downloads the `k3s` binary.
         pub url: Option<String>,
         url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
         /// The SHA-256 of the `k3s` binary, in hexadecimal. Required with `url`. A binary with a different checksum is refused.
-        pub sha256: Option<String> [check(sha256)],
+        pub sha256: Option<String> [check(check_sha256)],
     }
 }
 
@@ -198,7 +198,7 @@ fn cluster_inputs() -> Vec<Attribute> {
 }
 
 /// k3s reads a text with colons or a dot as another kind of token, and trims white space.
-fn agent_token(value: &Value) -> Option<Diagnostic> {
+fn check_agent_token(value: &Value) -> Option<Diagnostic> {
     let token = value.as_str()?;
     let is_plain = token
         .bytes()
@@ -209,13 +209,13 @@ fn agent_token(value: &Value) -> Option<Diagnostic> {
         .then(|| Diagnostic::error("Invalid agent_token", detail))
 }
 
-fn on_destroy(value: &Value) -> Option<Diagnostic> {
+fn check_on_destroy(value: &Value) -> Option<Diagnostic> {
     let mode = value.as_str()?;
     let detail = format!("{mode:?} is neither keep_data nor delete_data.");
     (!["keep_data", "delete_data"].contains(&mode)).then(|| Diagnostic::error("Invalid on_destroy", detail))
 }
 
-fn sha256(value: &Value) -> Option<Diagnostic> {
+fn check_sha256(value: &Value) -> Option<Diagnostic> {
     let error = Sha256Sum::parse(value.as_str()?).err()?;
     Some(Diagnostic::error("Invalid sha256", error.to_string()))
 }

@@ -7,9 +7,9 @@ use serde::Deserialize;
 use super::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, ClusterModel};
 use super::{checks, cluster};
 use crate::config::schema::download_password::DOWNLOAD;
-use crate::config::schema::durations::MEMBER_RENEWAL;
+use crate::config::schema::durations::MEMBER_RENEW_BEFORE_RANGE;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
-use crate::etcd::scheduled::bucket::Part;
+use crate::etcd::scheduled_snapshots::bucket::BucketSetting;
 use crate::host::{Secret, calendar};
 use crate::plugin::declare::{DeclaredType, attributes};
 use crate::plugin::diagnostics::Diagnostic;
@@ -17,13 +17,13 @@ use crate::plugin::schema::{Attribute, AttributeKind};
 use crate::plugin::value::{Value, from_value};
 
 /// How many snapshots stay on a server by default.
-pub const KEEP: u32 = 24;
+pub const DEFAULT_SNAPSHOTS_KEPT: u32 = 24;
 /// The default region of a bucket.
-pub const REGION: &str = "us-east-1";
+pub const DEFAULT_S3_REGION: &str = "us-east-1";
 /// The default folder in a bucket.
-pub const FOLDER: &str = "etcd";
+pub const DEFAULT_BUCKET_DIRECTORY: &str = "etcd";
 /// As kubeadm and k3s have it.
-const METRICS_PORT: i64 = 2381;
+const DEFAULT_METRICS_PORT: i64 = 2381;
 
 attributes! {
     /// `etcd_member`.
@@ -43,22 +43,22 @@ attributes! {
         pub binary: Option<BinaryModel>,
         /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`. On a server whose member was adopted, the default is usually
         /// `/var/lib/etcd-members/<cluster>`, outside of the old installation.
-        pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::path)],
+        pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_path)],
         /// Additional etcd options by the names of their flags, without leading dashes, such as `{ "quota-backend-bytes" = "8589934592" }`.
         pub config: Option<BTreeMap<String, String>>,
         /// What happens when the member is destroyed: `keep_data` (the default) renames its data directory. `delete_data` deletes the data directory and
         /// the `snapshots` on the server.
-        pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::on_destroy(value, "keep_data", "delete_data"))],
+        pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::check_on_destroy(value, "keep_data", "delete_data"))],
         /// How long before the member's certificates expire an apply renews them, without a restart. A duration such as `720h`, from `0s` to `182d`. It is
         /// capped at half of `tls.certificate_lifetime`. Default: `60d`.
-        pub renew_before: Option<String> [default("60d"), check(|value| MEMBER_RENEWAL.check(value, "Invalid renew_before"))],
+        pub renew_before: Option<String> [default("60d"), check(|value| MEMBER_RENEW_BEFORE_RANGE.check(value, "Invalid renew_before"))],
         /// The value of `net.ipv4.tcp_retries2` on the member's server, from 3 to 15: how often Linux retransmits unacknowledged data before it closes a
         /// connection. With `5`, a connection that stops responding is closed after about 15 seconds instead of 15 minutes, and the member then reconnects.
         /// The setting applies to all connections of the server, and is only needed where the cluster's `close_silent_connections` can't work. Default: unchanged.
-        pub tcp_retries2: Option<i64> [check(tcp_retries2)],
+        pub tcp_retries2: Option<i64> [check(check_tcp_retries2)],
         /// Scheduled snapshots that the server takes of its own member, with a systemd timer. They don't need the machine that runs Terraform. Default:
         /// none.
-        pub snapshots: Option<ScheduledModel>,
+        pub snapshots: Option<ScheduledSnapshotsModel>,
         /// A separate listener that serves `/metrics` and `/health` without TLS and without a login. A change restarts the member. Default: they are served
         /// only on the client port.
         pub metrics: Option<MetricsModel>,
@@ -93,7 +93,7 @@ attributes! {
         /// a code. Empty if there is no drift. The next apply repairs the drift.
         pub drift: Option<BTreeMap<String, String>> [computed],
         /// When the member's certificates expire, in RFC 3339. Null without TLS.
-        certificate_expiry: Certificates [computed, use_state_for_unknown, nested(CERTIFICATES.attributes_without(&[CERTIFICATES.operator().untyped()]))],
+        certificate_expiry: PerCertificateValues [computed, use_state_for_unknown, nested(CERTIFICATES.attributes_without(&[CERTIFICATES.operator().untyped()]))],
         /// The serial numbers of the member's certificates in hexadecimal, for `tls.revoked` of the cluster. Null without TLS.
         pub certificate_serials: Option<BTreeMap<String, Option<String>>> [computed, use_state_for_unknown, nested(CERTIFICATES.attributes())],
         /// The expiry of every unexpired certificate that was issued to this server, by serial number. Certificates that were since replaced are included.
@@ -110,7 +110,7 @@ attributes! {
     }
 
     /// One fact about each certificate of a member.
-    pub struct Certificates as CERTIFICATES {
+    pub struct PerCertificateValues as CERTIFICATES {
         /// The value for the certificate that the member presents on incoming peer connections.
         peer: String [computed],
         /// The value for the certificate that the member presents on outgoing peer connections.
@@ -125,9 +125,9 @@ attributes! {
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
     pub struct BinaryModel as BINARY {
         /// The path of an `etcd` binary, or of a directory with it, that is already on the server. The binary must be writable only by root.
-        pub host_path: Option<String> [check(checks::path)],
+        pub host_path: Option<String> [check(checks::check_path)],
         /// The path of a local `etcd` binary, or of a directory with `etcd`, `etcdctl` and `etcdutl`, that is copied to the server.
-        pub upload: Option<String> [check(checks::path)],
+        pub upload: Option<String> [check(checks::check_path)],
         /// The URL of an etcd archive (`.tar.gz`) that the server downloads itself.
         pub url: Option<String>,
         url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
@@ -140,9 +140,9 @@ attributes! {
     #[derive(Clone, Copy, Debug, Deserialize)]
     pub struct MetricsModel as METRICS {
         /// Where the metrics are served: `loopback` (the default) for a collector on the server itself, or `private` for the server's private address.
-        pub listen: Listen [default("loopback"), check(listen)],
+        pub listen: MetricsListenAddress [default("loopback"), check(check_metrics_listen)],
         /// The TCP port for the metrics, 1024 or higher. Default: 2381.
-        pub port: u16 [default(METRICS_PORT), check(metrics_port)],
+        pub port: u16 [default(DEFAULT_METRICS_PORT), check(check_metrics_port)],
     }
 
     /// The attribute `scrape_target`.
@@ -155,15 +155,15 @@ attributes! {
 
     /// The attribute `snapshots`.
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-    pub struct ScheduledModel as SCHEDULED {
+    pub struct ScheduledSnapshotsModel as SCHEDULED {
         /// When to take snapshots, as a systemd calendar expression such as `hourly`, `*-*-* 03:30` or `*:0/15`. Times are in the server's time zone,
         /// unless the expression ends with a time zone. Each snapshot starts after a random delay of up to a minute, so that the members don't all take
         /// theirs at once.
-        pub schedule: String [required, check(schedule)],
+        pub schedule: String [required, check(check_schedule)],
         /// How many snapshots are kept on the server. The oldest are deleted after a new snapshot is stored. Default: 24.
-        pub keep: Option<u32> [default(i64::from(KEEP)), check(keep_on_server)],
+        pub keep: Option<u32> [default(i64::from(DEFAULT_SNAPSHOTS_KEPT)), check(check_keep_on_server)],
         /// The directory for the snapshots on the server, which only root can access. Default: `/var/lib/etcd-snapshots/<cluster>`.
-        pub directory: Option<String> [optional_computed, check(checks::path)],
+        pub directory: Option<String> [optional_computed, check(checks::check_path)],
         /// A bucket of an S3-compatible store that the server copies each snapshot to. Default: none.
         pub s3: Option<BucketModel>,
     }
@@ -172,32 +172,32 @@ attributes! {
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     pub struct BucketModel as BUCKET {
         /// The URL of the S3 store: `https://`, a name or an address, and a port if it is not 443. Without the bucket's name.
-        pub endpoint: String [required, check(|value| part(value, Part::Endpoint))],
+        pub endpoint: String [required, check(|value| check_bucket_setting(value, BucketSetting::Endpoint))],
         /// The name of the bucket, which must exist.
-        pub bucket: String [required, check(|value| part(value, Part::Name))],
+        pub bucket: String [required, check(|value| check_bucket_setting(value, BucketSetting::BucketName))],
         /// The region of the S3 store. Default: `us-east-1`.
-        pub region: Option<String> [default(REGION), check(|value| part(value, Part::Region))],
+        pub region: Option<String> [default(DEFAULT_S3_REGION), check(|value| check_bucket_setting(value, BucketSetting::Region))],
         /// The directory (key prefix) in the bucket. Each server writes to a subdirectory with its own name. Default: `etcd`.
-        pub folder: Option<String> [default(FOLDER), check(|value| part(value, Part::Folder))],
+        pub folder: Option<String> [default(DEFAULT_BUCKET_DIRECTORY), check(|value| check_bucket_setting(value, BucketSetting::Directory))],
         /// The S3 access key ID. Default: the instance profile of a server on Amazon EC2.
-        pub access_key: Option<String> [check(|value| part(value, Part::AccessKey))],
+        pub access_key: Option<String> [check(|value| check_bucket_setting(value, BucketSetting::AccessKey))],
         /// The S3 secret access key. It is not in the state, and an ephemeral value is not in the plan. On the servers only root can read it.
         secret_key_wo: String [sensitive, write_only],
         /// The version of `secret_key_wo`. Raise it when the key changes, since Terraform can't detect that change. Default: 1.
         secret_key_wo_version: i64 [default(1)],
         /// How many snapshots of each server are kept in the bucket, from 1 to 100000. If it is set, the access key needs permission to list and delete
         /// objects. Default: all.
-        pub keep: Option<u32> [check(keep_in_bucket)],
+        pub keep: Option<u32> [check(check_keep_in_bucket)],
         /// The age beyond which this server's snapshots are deleted from the bucket, after a new snapshot is stored. A duration such as `30d`. Default: no
         /// limit.
-        pub max_age: Option<String> [check(checks::max_age)],
+        pub max_age: Option<String> [check(checks::check_max_age)],
         /// Public keys for age encryption (`age1…`). The server encrypts each copy for these keys, and needs the `age` binary. Copies that are already
         /// in the bucket stay as they are. Default: not encrypted, with a warning.
-        pub age_recipients: Option<Vec<String>> [check(checks::age_recipients)],
+        pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
         /// Confirms that copies without `age_recipients` are meant to be unencrypted, which silences the warning. Default: false.
         plaintext: bool,
         /// The CA that signed the S3 store's certificate, in PEM. Default: the CAs that the server trusts.
-        pub ca_certificate: Option<String> [check(checks::contents)],
+        pub ca_certificate: Option<String> [check(checks::check_key_or_certificate)],
     } + {
         /// The key: while a change is made only, as neither plan nor state has it.
         #[serde(skip)]
@@ -208,13 +208,13 @@ attributes! {
 /// The address at which a member serves metrics.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Listen {
+pub enum MetricsListenAddress {
     /// For a collector on the server itself.
     Loopback,
     Private,
 }
 
-impl DeclaredType for Listen {
+impl DeclaredType for MetricsListenAddress {
     type Holds = String;
     fn kind() -> AttributeKind {
         String::kind()
@@ -229,7 +229,7 @@ fn cluster_inputs() -> Vec<Attribute> {
         AUTHORITY.trusted().as_optional_input(),
     ];
     let both = [AUTHORITIES.peer(), AUTHORITIES.client()].map(|one| one.as_optional_input().nested(authority.clone()));
-    cluster::inputs([
+    cluster::common_inputs([
         CLUSTER.token().as_described_input("The token of the cluster."),
         CLUSTER.domain().as_described_input("The domain of the members' host names."),
         CLUSTER
@@ -259,23 +259,23 @@ fn cluster_inputs() -> Vec<Attribute> {
     ].into_iter().chain(cluster::leader_choice_inputs()))
 }
 
-fn tcp_retries2(value: &Value) -> Option<Diagnostic> {
+fn check_tcp_retries2(value: &Value) -> Option<Diagnostic> {
     let text = "`tcp_retries2` has to be a whole number from 3 to 15. With fewer retries, Linux would close connections on a network that loses \
         packets. The default of Linux is 15.";
-    checks::whole_number(value, 3..=15, "Invalid tcp_retries2", text)
+    checks::check_whole_number(value, 3..=15, "Invalid tcp_retries2", text)
 }
 
-fn listen(value: &Value) -> Option<Diagnostic> {
-    let wrong = from_value::<Listen>(value).is_err();
+fn check_metrics_listen(value: &Value) -> Option<Diagnostic> {
+    let wrong = from_value::<MetricsListenAddress>(value).is_err();
     wrong.then(|| Diagnostic::error("Invalid metrics", "`listen` has to be \"loopback\" or \"private\"."))
 }
 
-fn metrics_port(value: &Value) -> Option<Diagnostic> {
+fn check_metrics_port(value: &Value) -> Option<Diagnostic> {
     let text = "`port` has to be a whole number from 1024 to 65535.";
-    checks::whole_number(value, 1024..=65535, "Invalid metrics", text)
+    checks::check_whole_number(value, 1024..=65535, "Invalid metrics", text)
 }
 
-fn schedule(value: &Value) -> Option<Diagnostic> {
+fn check_schedule(value: &Value) -> Option<Diagnostic> {
     let schedule = value.as_str()?;
     let why = calendar::check(schedule).err()?;
     let text = format!(
@@ -285,19 +285,19 @@ fn schedule(value: &Value) -> Option<Diagnostic> {
     Some(Diagnostic::error("Invalid schedule", text))
 }
 
-fn keep_on_server(value: &Value) -> Option<Diagnostic> {
+fn check_keep_on_server(value: &Value) -> Option<Diagnostic> {
     let text = "`keep` has to be a whole number, at least 1.";
-    checks::whole_number(value, 1..=i64::from(u32::MAX), "Invalid keep", text)
+    checks::check_whole_number(value, 1..=i64::from(u32::MAX), "Invalid keep", text)
 }
 
 /// The script reads 200 answers of the store, and each lists up to 1000 objects.
-fn keep_in_bucket(value: &Value) -> Option<Diagnostic> {
+fn check_keep_in_bucket(value: &Value) -> Option<Diagnostic> {
     let text =
         "`keep` has to be a whole number from 1 to 100000. To keep more, let the store itself delete old objects.";
-    checks::whole_number(value, 1..=100_000, "Invalid bucket for snapshots", text)
+    checks::check_whole_number(value, 1..=100_000, "Invalid bucket for snapshots", text)
 }
 
-fn part(value: &Value, part: Part) -> Option<Diagnostic> {
+fn check_bucket_setting(value: &Value, part: BucketSetting) -> Option<Diagnostic> {
     let text = value.as_str()?;
     let detail = format!("{text:?} can't be used: {}.", part.check(text).err()?);
     Some(Diagnostic::error("Invalid bucket for snapshots", detail))

@@ -7,9 +7,9 @@ use crate::plugin::declare::attributes;
 use crate::plugin::schema::Attribute;
 
 /// The port for peers that etcd has by default.
-pub const PEER_PORT: i64 = 2380;
+pub const DEFAULT_PEER_PORT: i64 = 2380;
 /// The port for clients that etcd has by default.
-pub const CLIENT_PORT: i64 = 2379;
+pub const DEFAULT_CLIENT_PORT: i64 = 2379;
 
 attributes! {
     /// A server in the `servers` of a cluster.
@@ -34,9 +34,9 @@ attributes! {
         /// servers that accept the links, at port 10000 + `peer_port`. Use one of these servers as `ssh.bastion`. Default: false.
         pub ssh_link: Option<bool>,
         /// The port for peers, the same inside and outside of the network. Default: 2380.
-        pub peer_port: u16 [default(PEER_PORT)],
+        pub peer_port: u16 [default(DEFAULT_PEER_PORT)],
         /// The port for clients. Default: 2379.
-        pub client_port: u16 [default(CLIENT_PORT)],
+        pub client_port: u16 [default(DEFAULT_CLIENT_PORT)],
         /// The ID of the server's instance or boot disk, such as `aws_instance.this.id`. A changed ID means that the machine is new: the same apply pins
         /// its host key and brings its member back. A cluster's `deletion_protection` refuses a plan that changes too many of these IDs at once.
         instance_id: String,
@@ -56,7 +56,7 @@ attributes! {
         /// The host name or IP address for SSH connections to the server. Default: `public_address` or, if the server has none, `private_address`.
         pub host: Option<String>,
         /// The SSH port of the server. Default: the provider's `ssh.port`.
-        pub port: Option<u16> [check(checks::port)],
+        pub port: Option<u16> [check(checks::check_port)],
         /// The user to log in as. Default: the provider's `ssh.user`.
         pub user: Option<String>,
         /// The server's host key, as a line such as `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.
@@ -71,7 +71,7 @@ attributes! {
         /// The host name or IP address of the bastion.
         pub host: Option<String>,
         /// The SSH port of the bastion.
-        pub port: Option<u16> [check(checks::port)],
+        pub port: Option<u16> [check(checks::check_port)],
         /// The user to log in as on the bastion.
         pub user: Option<String>,
         /// The bastion's host key, as a line such as `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.

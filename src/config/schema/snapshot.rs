@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::checks;
-use super::cluster::{ClusterModel, inputs_without_keys};
+use super::cluster::{ClusterModel, inputs_without_ca_keys};
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
@@ -17,20 +17,20 @@ attributes! {
     #[derive(Clone, Debug, Deserialize)]
     pub struct SnapshotModel as SNAPSHOT {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
-        pub cluster: ClusterModel [required, nested(inputs_without_keys())],
+        pub cluster: ClusterModel [required, nested(inputs_without_ca_keys())],
         /// The file for the snapshot: a path on the machine that runs Terraform, or `s3://bucket/key`. Each new snapshot replaces the whole file.
-        pub path: Option<String> [check(|value| check_place(value, "Invalid path"))],
+        pub path: Option<String> [check(|value| check_snapshot_path(value, "Invalid path"))],
         /// The directory for snapshots, in place of `path`: a directory on the machine that runs Terraform, or `s3://bucket/prefix`. Each file is named
         /// after cluster, time and revision, such as `main-20260131T235959Z-r4711.db`.
         pub directory: Option<String> [check(check_directory)],
         /// How many snapshots of this cluster are kept in `directory`. When there are more, the oldest are deleted. Default: all.
-        pub keep: Option<usize> [check(|value| checks::whole_number(value, 1.., "Invalid keep", "`keep` has to be a whole number, at least 1."))],
+        pub keep: Option<usize> [check(|value| checks::check_whole_number(value, 1.., "Invalid keep", "`keep` has to be a whole number, at least 1."))],
         /// The age beyond which this cluster's snapshots are deleted from `directory`, after a new snapshot is stored. A duration such as `30d`. Default:
         /// no limit.
-        pub max_age: Option<String> [check(checks::max_age)],
+        pub max_age: Option<String> [check(checks::check_max_age)],
         /// Public keys for age encryption (`age1…`), for snapshots in a bucket. The provider encrypts the snapshot for these keys before the upload.
         /// Snapshots that are already in the bucket stay as they are. Default: not encrypted, with a warning.
-        pub age_recipients: Option<Vec<String>> [check(checks::age_recipients)],
+        pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
         /// Confirms that snapshots in a bucket without `age_recipients` are meant to be unencrypted, which silences the warning. Default: false.
         plaintext: bool,
         /// The server whose member the snapshot is taken from. A member that is named here is used even after quorum loss. Default: a healthy voting member
@@ -39,7 +39,7 @@ attributes! {
         /// Arbitrary values. When one of them changes, the next apply takes a new snapshot.
         triggers: BTreeMap<String, String>,
         /// When this resource is destroyed, `keep` (the default) keeps the file, and `delete` deletes it.
-        on_destroy: String [default("keep"), check(|value| checks::on_destroy(value, "keep", "delete"))],
+        on_destroy: String [default("keep"), check(|value| checks::check_on_destroy(value, "keep", "delete"))],
         /// The path of the snapshot file.
         id: String [computed, use_state_for_unknown],
         /// The path of the snapshot file.
@@ -65,10 +65,10 @@ attributes! {
 
 /// Checks a folder on this machine or in a bucket.
 pub fn check_directory(value: &Value) -> Option<Diagnostic> {
-    check_place(value, "Invalid directory")
+    check_snapshot_path(value, "Invalid directory")
 }
 
-fn check_place(value: &Value, summary: &str) -> Option<Diagnostic> {
+fn check_snapshot_path(value: &Value, summary: &str) -> Option<Diagnostic> {
     let text = match value.as_str()? {
         "" => "The path is empty.".to_owned(),
         path if path.trim().contains('\n') => {

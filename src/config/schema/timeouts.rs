@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use super::durations::WAIT;
+use super::durations::TIMEOUT_RANGE;
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
-const INVALID: &str = "Invalid timeout";
+const INVALID_TIMEOUT_SUMMARY: &str = "Invalid timeout";
 
 attributes! {
     /// Each block describes the operations that it has.
     pub struct Timeouts as TIMEOUTS {
-        create: String [check(check)],
-        update: String [check(check)],
-        delete: String [check(check)],
+        create: String [check(check_timeout)],
+        update: String [check(check_timeout)],
+        delete: String [check(check_timeout)],
     }
 }
 
@@ -34,20 +34,20 @@ pub fn attribute(operations: &[(Field<String>, &'static str)]) -> Attribute {
 ///
 /// # Errors
 /// If it is no duration within bounds.
-pub fn read(block: &Value, field: Field<String>, default: Duration) -> Result<Duration, Diagnostic> {
-    block
-        .known(field)
-        .map_or(Ok(default), |text| WAIT.read(text, INVALID, field.to_path()))
+pub fn parse_or_default(block: &Value, field: Field<String>, default: Duration) -> Result<Duration, Diagnostic> {
+    block.known(field).map_or(Ok(default), |text| {
+        TIMEOUT_RANGE.parse_attribute(text, INVALID_TIMEOUT_SUMMARY, field.to_path())
+    })
 }
 
 /// Checks that a time-out is a duration within bounds.
-pub fn check(value: &Value) -> Option<Diagnostic> {
-    WAIT.check(value, INVALID)
+pub fn check_timeout(value: &Value) -> Option<Diagnostic> {
+    TIMEOUT_RANGE.check(value, INVALID_TIMEOUT_SUMMARY)
 }
 
 /// The time-out of an operation, or its default.
-pub fn get(block: &Value, operation: Field<String>, default: Duration) -> Duration {
-    read(block, operation, default).unwrap_or(default)
+pub fn get_or_default(block: &Value, operation: Field<String>, default: Duration) -> Duration {
+    parse_or_default(block, operation, default).unwrap_or(default)
 }
 
 #[cfg(test)]
@@ -61,14 +61,14 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_and_nonsense_is_named() {
+    fn timeouts_are_parsed_and_invalid_ones_reported() {
         let block = |text: &str| Value::object([("timeouts", Value::object([("create", text.into())]))]);
         assert_eq!(
-            get(&block("90s"), CLUSTER.timeouts().create(), Duration::ZERO),
+            get_or_default(&block("90s"), CLUSTER.timeouts().create(), Duration::ZERO),
             Duration::from_secs(90)
         );
         assert_eq!(
-            get(&block("90s"), CLUSTER.timeouts().delete(), Duration::from_secs(5)),
+            get_or_default(&block("90s"), CLUSTER.timeouts().delete(), Duration::from_secs(5)),
             Duration::from_secs(5)
         );
         let wrong = validate(&block("soon"));
@@ -85,7 +85,7 @@ mod tests {
         assert!(long.iter().next().unwrap().detail.contains("from 1s to 7d"));
         // One of a state that was written before there were bounds.
         assert_eq!(
-            get(&block("584554530872y"), CLUSTER.timeouts().create(), Duration::ZERO),
+            get_or_default(&block("584554530872y"), CLUSTER.timeouts().create(), Duration::ZERO),
             Duration::ZERO
         );
     }

@@ -3,25 +3,25 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::openssh::{Agent, HostSettings};
-use super::openssh_paths::beside;
-use super::{ConfigError, SshConfig};
+use super::openssh::{HostSettings, IdentityAgent};
+use super::openssh_paths::path_with_suffix;
+use super::{SshConfig, SshConfigError};
 use crate::host::platform::{has_agent, with_home};
 use crate::host::{Credential, Identity, Secret};
 use crate::input;
 
 /// ssh looks for these and some more, if its configuration names no key.
-const USUAL_KEYS: [&str; 3] = ["id_rsa", "id_ecdsa", "id_ed25519"];
+const DEFAULT_KEY_FILE_NAMES: [&str; 3] = ["id_rsa", "id_ecdsa", "id_ed25519"];
 
-struct GivenKey {
+struct ConfiguredKey {
     text: String,
     /// From the file of the same name that ends in `.pub`.
-    public_beside: Option<Identity>,
+    public_key_from_pub_file: Option<Identity>,
     certificates: Vec<String>,
 }
 
 /// Whether a certificate is one for this key. Its text ends in the key's own comment, so only the key's algorithm and wire form tell.
-fn certifies(certificate: &str, key: Option<&Identity>) -> bool {
+fn certificate_matches_key(certificate: &str, key: Option<&Identity>) -> bool {
     key.is_none_or(|key| key.is_certified_by(certificate))
 }
 
@@ -29,29 +29,29 @@ fn read_text(path: &Path) -> io::Result<String> {
     input::decode(&std::fs::read(path)?).map_err(|flaw| io::Error::new(io::ErrorKind::InvalidData, flaw))
 }
 
-impl GivenKey {
+impl ConfiguredKey {
     fn read(path: &Path, certificates: impl Iterator<Item = PathBuf>) -> io::Result<Self> {
         let text = read_text(path)?;
-        let public = read_text(&beside(path, ".pub")).ok();
-        let public_beside = public.as_deref().and_then(Identity::from_public_key);
+        let public = read_text(&path_with_suffix(path, ".pub")).ok();
+        let public_key_from_pub_file = public.as_deref().and_then(Identity::from_public_key);
         let identity = Identity::from_private_key(&text).or_else(|| Identity::from_public_key(&text));
-        let identity = identity.or_else(|| public_beside.clone());
+        let identity = identity.or_else(|| public_key_from_pub_file.clone());
         let certificates = certificates.filter_map(|file| read_text(&file).ok());
         Ok(Self {
             certificates: certificates
-                .filter(|certificate| certifies(certificate, identity.as_ref()))
+                .filter(|certificate| certificate_matches_key(certificate, identity.as_ref()))
                 .collect(),
             text,
-            public_beside,
+            public_key_from_pub_file,
         })
     }
 }
 
 /// The keys of ssh's configuration, and the files that could not be read, each with the reason.
-fn identity_files(said: &HostSettings) -> (Vec<GivenKey>, Vec<String>) {
+fn read_identity_files(said: &HostSettings) -> (Vec<ConfiguredKey>, Vec<String>) {
     let (mut keys, mut unread) = (Vec::new(), Vec::new());
     let names = |name: &&str| said.identity_files.iter().any(|path| path.ends_with(name));
-    let are_usual = USUAL_KEYS.iter().all(names);
+    let are_usual = DEFAULT_KEY_FILE_NAMES.iter().all(names);
     let mut missing = Vec::new();
     // One `IdentityFile` may name a certificate, and another one its key.
     let is_certificate = |text: String| {
@@ -62,10 +62,13 @@ fn identity_files(said: &HostSettings) -> (Vec<GivenKey>, Vec<String>) {
     let mut named = said.identity_files.clone();
     named.retain(|path| read_text(path).is_ok_and(is_certificate));
     for path in &said.identity_files {
-        let others = named.iter().filter(|file| **file != beside(path, "-cert.pub"));
-        let read = |file: &Path| GivenKey::read(file, said.certificate_paths_for(path).chain(others.clone().cloned()));
+        let others = named
+            .iter()
+            .filter(|file| **file != path_with_suffix(path, "-cert.pub"));
+        let read =
+            |file: &Path| ConfiguredKey::read(file, said.certificate_paths_for(path).chain(others.clone().cloned()));
         // With only the public key there, an agent has the private one.
-        match read(path).or_else(|error| read(&beside(path, ".pub")).map_err(|_| error)) {
+        match read(path).or_else(|error| read(&path_with_suffix(path, ".pub")).map_err(|_| error)) {
             Ok(key) => keys.push(key),
             Err(error) if error.kind() == io::ErrorKind::NotFound => missing.push(path.display().to_string()),
             Err(error) => unread.push(format!("IdentityFile {} can't be read: {error}", path.display())),
@@ -83,15 +86,15 @@ fn identity_files(said: &HostSettings) -> (Vec<GivenKey>, Vec<String>) {
 
 impl SshConfig {
     /// The credentials to offer a machine, in order. `said` has its settings from the configuration of OpenSSH's client.
-    pub(super) fn credentials(&self, said: Option<&HostSettings>) -> Result<Vec<Credential>, ConfigError> {
+    pub(super) fn credentials(&self, said: Option<&HostSettings>) -> Result<Vec<Credential>, SshConfigError> {
         let mut credentials = Vec::new();
         let mut named = Vec::new();
         let mut agents = false;
-        let (of_ssh, unread) = said.map(identity_files).unwrap_or_default();
+        let (of_ssh, unread) = said.map(read_identity_files).unwrap_or_default();
         let mut certificates = Vec::new();
         // Whether only an agent can sign with a key, and whether each such key can be told from the agent's others.
         let (mut locked, mut all_named) = (false, true);
-        for key in self.keys()?.into_iter().chain(of_ssh) {
+        for key in self.read_configured_keys()?.into_iter().chain(of_ssh) {
             certificates.extend(
                 key.certificates
                     .iter()
@@ -102,7 +105,7 @@ impl SshConfig {
                 agents = true;
                 continue;
             }
-            let identity = Identity::from_private_key(&key.text).or(key.public_beside);
+            let identity = Identity::from_private_key(&key.text).or(key.public_key_from_pub_file);
             if identity.as_ref().is_some_and(Identity::is_security_key)
                 || (self.private_key_passphrase.is_none() && Identity::is_encrypted(&key.text))
             {
@@ -115,7 +118,7 @@ impl SshConfig {
                 certificates: key.certificates,
             });
         }
-        let wrong = |name, value: bool, problem| ConfigError::Value {
+        let wrong = |name, value: bool, problem| SshConfigError::InvalidValue {
             name,
             value: value.to_string(),
             problem,
@@ -123,9 +126,9 @@ impl SshConfig {
         // Refusals of the agent's other keys must not use up the tries that a password needs.
         let needs_agent = (locked && all_named) || ((locked || credentials.is_empty()) && self.password.is_none());
         let (socket, there) = match said.map(|said| &said.agent) {
-            Some(Agent::None) => (None, false),
-            Some(Agent::At(socket)) => (Some(socket.clone()), true),
-            Some(Agent::FromEnvironment) => (None, has_agent()),
+            Some(IdentityAgent::None) => (None, false),
+            Some(IdentityAgent::AtSocket(socket)) => (Some(socket.clone()), true),
+            Some(IdentityAgent::FromEnvironment) => (None, has_agent()),
             None => (None, needs_agent && has_agent()),
         };
         let agent = self.agent.unwrap_or(agents || there);
@@ -165,17 +168,17 @@ impl SshConfig {
     }
 
     /// The keys that are given, by their text or by a file.
-    fn keys(&self) -> Result<Vec<GivenKey>, ConfigError> {
+    fn read_configured_keys(&self) -> Result<Vec<ConfiguredKey>, SshConfigError> {
         let mut keys = Vec::new();
-        keys.extend(self.private_key.as_deref().map(|text| GivenKey {
+        keys.extend(self.private_key.as_deref().map(|text| ConfiguredKey {
             text: input::normalize_whitespace(text),
-            public_beside: None,
+            public_key_from_pub_file: None,
             certificates: Vec::new(),
         }));
         if let Some(file) = &self.private_key_file {
             let path = with_home(file);
-            let key = GivenKey::read(&path, std::iter::once(beside(&path, "-cert.pub")));
-            keys.push(key.map_err(|source| ConfigError::KeyFile {
+            let key = ConfiguredKey::read(&path, std::iter::once(path_with_suffix(&path, "-cert.pub")));
+            keys.push(key.map_err(|source| SshConfigError::KeyFileUnreadable {
                 path: path.display().to_string(),
                 source,
             })?);

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::ConfigError;
-use super::openssh_paths::{self as paths, beside};
+use super::SshConfigError;
+use super::openssh_paths::{self as paths, path_with_suffix};
 use crate::host::platform::with_home;
 use crate::host::remote_text::to_single_line;
 
 /// The file that ssh reads by itself, together with the machine's.
-const USUAL: &str = "~/.ssh/config";
+const DEFAULT_CONFIG_FILE: &str = "~/.ssh/config";
 
 /// The settings that `ssh` would use to connect to a machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,29 +23,29 @@ pub(super) struct HostSettings {
     pub(super) identity_files: Vec<PathBuf>,
     pub(super) certificate_files: Vec<PathBuf>,
     pub(super) identities_only: bool,
-    pub(super) agent: Agent,
+    pub(super) agent: IdentityAgent,
     pub(super) known_hosts: Vec<PathBuf>,
     /// The file with keys that are never right, which the provider can't read.
     pub(super) revoked_host_keys: Option<String>,
-    pub(super) known_as: Option<String>,
+    pub(super) host_key_alias: Option<String>,
     /// The machines to jump over, the first one first.
-    pub(super) jumps: Vec<Jump>,
+    pub(super) proxy_jumps: Vec<JumpHost>,
     pub(super) proxy_command: Option<String>,
 }
 
 /// Which ssh-agent ssh would ask.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) enum Agent {
+pub(super) enum IdentityAgent {
     /// The one that `SSH_AUTH_SOCK` names.
     #[default]
     FromEnvironment,
-    At(PathBuf),
+    AtSocket(PathBuf),
     None,
 }
 
 /// One machine of `ProxyJump`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Jump {
+pub(super) struct JumpHost {
     pub(super) host: String,
     pub(super) user: Option<String>,
     pub(super) port: Option<u16>,
@@ -67,24 +67,24 @@ impl HostSettingsCache {
     /// A machine's settings in the configuration `file`.
     ///
     /// # Errors
-    /// [`ConfigError::OpenSsh`] if there is no ssh here, or it refuses the file or the name.
-    pub(super) fn about(&self, file: &str, asked: &HostQuery) -> Result<HostSettings, ConfigError> {
+    /// [`SshConfigError::OpenSshConfigFailed`] if there is no ssh here, or it refuses the file or the name.
+    pub(super) fn get_or_query(&self, file: &str, asked: &HostQuery) -> Result<HostSettings, SshConfigError> {
         let answers = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = answers().get(asked) {
             return Ok(known.clone());
         }
         let answer = dump_ssh_config(file, asked, None)?;
-        let mut settings = HostSettings::read(&answer, asked);
-        settings.find_keys_as_ssh_does(&answer, |option| dump_ssh_config(file, asked, Some(option)).ok());
+        let mut settings = HostSettings::parse(&answer, asked);
+        settings.expand_missing_key_paths_via_ssh(&answer, |option| dump_ssh_config(file, asked, Some(option)).ok());
         answers().insert(asked.clone(), settings.clone());
         Ok(settings)
     }
 }
 
-fn dump_ssh_config(file: &str, asked: &HostQuery, option: Option<&str>) -> Result<String, ConfigError> {
+fn dump_ssh_config(file: &str, asked: &HostQuery, option: Option<&str>) -> Result<String, SshConfigError> {
     let mut ssh = Command::new("ssh");
     ssh.arg("-G");
-    if file != USUAL {
+    if file != DEFAULT_CONFIG_FILE {
         ssh.arg("-F").arg(with_home(file));
     }
     if let Some(option) = option {
@@ -96,7 +96,7 @@ fn dump_ssh_config(file: &str, asked: &HostQuery, option: Option<&str>) -> Resul
     if let Some(user) = &asked.user {
         ssh.arg("-l").arg(user);
     }
-    let failed = |detail: String| ConfigError::OpenSsh {
+    let failed = |detail: String| SshConfigError::OpenSshConfigFailed {
         host: asked.host.clone(),
         detail,
     };
@@ -111,7 +111,7 @@ fn dump_ssh_config(file: &str, asked: &HostQuery, option: Option<&str>) -> Resul
 
 impl HostSettings {
     /// Reads what `ssh -G` prints: a keyword in small letters and its value on each line.
-    fn read(text: &str, asked: &HostQuery) -> Self {
+    fn parse(text: &str, asked: &HostQuery) -> Self {
         let mut read = Self {
             host: asked.host.clone(),
             ..Self::default()
@@ -127,11 +127,12 @@ impl HostSettings {
                 "identitiesonly" => read.identities_only = value == "yes",
                 "identityagent" => {
                     read.agent = match value {
-                        "none" => Agent::None,
-                        "SSH_AUTH_SOCK" => Agent::FromEnvironment,
+                        "none" => IdentityAgent::None,
+                        "SSH_AUTH_SOCK" => IdentityAgent::FromEnvironment,
                         path => match path.strip_prefix('$').filter(|name| !name.starts_with('{')) {
-                            Some(name) => std::env::var_os(name).map_or(Agent::None, |path| Agent::At(path.into())),
-                            None => Agent::At(with_home(&with_variables(path))),
+                            Some(name) => std::env::var_os(name)
+                                .map_or(IdentityAgent::None, |path| IdentityAgent::AtSocket(path.into())),
+                            None => IdentityAgent::AtSocket(with_home(&expand_environment_variables(path))),
                         },
                     }
                 }
@@ -142,25 +143,26 @@ impl HostSettings {
                     } else {
                         read.known_hosts.len()
                     };
-                    read.known_hosts.splice(at..at, paths::split(value, Path::is_file));
+                    read.known_hosts
+                        .splice(at..at, paths::split_path_list(value, Path::is_file));
                 }
                 "revokedhostkeys" => read.revoked_host_keys = given(),
-                "hostkeyalias" => read.known_as = given(),
+                "hostkeyalias" => read.host_key_alias = given(),
                 "proxyjump" => {
-                    read.jumps = given()
+                    read.proxy_jumps = given()
                         .iter()
-                        .flat_map(|list| list.split(',').map(Jump::read))
+                        .flat_map(|list| list.split(',').map(JumpHost::parse))
                         .collect()
                 }
                 "proxycommand" => read.proxy_command = given(),
                 _ => {}
             }
         }
-        let expanded = |text: &str| read.expanded(text, &asked.host);
+        let expanded = |text: &str| read.expand_tokens(text, &asked.host);
         let files = |files: &[PathBuf]| {
             files
                 .iter()
-                .map(|file| with_variables(&expanded(&file.to_string_lossy())).into())
+                .map(|file| expand_environment_variables(&expanded(&file.to_string_lossy())).into())
                 .collect()
         };
         let (keys, certificates) = (files(&read.identity_files), files(&read.certificate_files));
@@ -171,12 +173,12 @@ impl HostSettings {
 
     /// ssh knows further tokens and `~user`, and takes the home folder from the user database and not from `HOME`. So it is asked for the paths
     /// of keys and certificates that are not found otherwise.
-    fn find_keys_as_ssh_does(&mut self, answer: &str, ask: impl FnOnce(&str) -> Option<String>) {
+    fn expand_missing_key_paths_via_ssh(&mut self, answer: &str, ask: impl FnOnce(&str) -> Option<String>) {
         let written = |keyword: &'static str| {
             let values = answer.lines().filter_map(move |line| line.strip_prefix(keyword));
             values.filter(|value| *value != "none")
         };
-        let is_there = |path: &Path| path.exists() || beside(path, ".pub").exists();
+        let is_there = |path: &Path| path.exists() || path_with_suffix(path, ".pub").exists();
         let ours = self.identity_files.iter_mut().chain(&mut self.certificate_files);
         let (missing, texts): (Vec<&mut PathBuf>, Vec<&str>) = ours
             .zip(written("identityfile ").chain(written("certificatefile ")))
@@ -185,7 +187,7 @@ impl HostSettings {
         if missing.is_empty() {
             return;
         }
-        let found = paths::expanded(&ask(&paths::option_to_expand(&texts)).unwrap_or_default());
+        let found = paths::parse_expanded_paths(&ask(&paths::path_expansion_option(&texts)).unwrap_or_default());
         for (path, found) in missing.into_iter().zip(found) {
             if is_there(&found) {
                 *path = found;
@@ -194,7 +196,7 @@ impl HostSettings {
     }
 
     /// Puts in the common tokens of ssh_config(5). Others stay as they are.
-    fn expanded(&self, line: &str, name: &str) -> String {
+    fn expand_tokens(&self, line: &str, name: &str) -> String {
         let port = self.port.unwrap_or(22).to_string();
         let mut text = String::new();
         let mut rest = line.chars();
@@ -209,7 +211,7 @@ impl HostSettings {
                 Some('p') => text.push_str(&port),
                 Some('r') => text.push_str(self.user.as_deref().unwrap_or("root")),
                 Some('d') => text.push_str(&with_home("~/").to_string_lossy()),
-                Some('k') => text.push_str(self.known_as.as_deref().unwrap_or(name)),
+                Some('k') => text.push_str(self.host_key_alias.as_deref().unwrap_or(name)),
                 Some('u') => text.extend(
                     ["USER", "LOGNAME", "USERNAME"]
                         .into_iter()
@@ -224,12 +226,12 @@ impl HostSettings {
 
     /// The certificate for a key: the one beside it, or one of `CertificateFile`.
     pub(super) fn certificate_paths_for<'a>(&'a self, key: &Path) -> impl Iterator<Item = PathBuf> + 'a {
-        std::iter::once(beside(key, "-cert.pub")).chain(self.certificate_files.iter().cloned())
+        std::iter::once(path_with_suffix(key, "-cert.pub")).chain(self.certificate_files.iter().cloned())
     }
 }
 
 /// Replaces each `${NAME}` in a path by that environment variable. If it is not set, the text stays, and names no file.
-fn with_variables(path: &str) -> String {
+fn expand_environment_variables(path: &str) -> String {
     let mut pieces = path.split("${");
     let first = pieces.next().unwrap_or_default().to_owned();
     pieces.fold(first, |text, piece| {
@@ -240,9 +242,9 @@ fn with_variables(path: &str) -> String {
     })
 }
 
-impl Jump {
+impl JumpHost {
     /// `[user@]host[:port]`, or the same as `ssh://…`. An IPv6 address with a port is in brackets.
-    fn read(text: &str) -> Self {
+    fn parse(text: &str) -> Self {
         let text = text.trim().trim_start_matches("ssh://").trim_end_matches('/');
         let (user, place) = match text.rsplit_once('@') {
             Some((user, place)) => (Some(user.to_owned()), place),
@@ -280,8 +282,8 @@ mod tests {
         let text = "host inner\nuser admin\nhostname 10.0.0.5\nport 2222\nidentitiesonly yes\nidentityagent none\nhostkeyalias known\n\
                     identityfile /keys/with space/key\nidentityfile none\ncertificatefile /keys/c-cert.pub\n\
                     userknownhostsfile /k/one /k/two\nrevokedhostkeys /k/lost\nproxyjump me@b1:2200,[fd00::1]:22,ssh://b3,fd00::2\n";
-        let read = HostSettings::read(text, &query_for("inner"));
-        let jump = |host: &str, user: Option<&str>, port| Jump {
+        let read = HostSettings::parse(text, &query_for("inner"));
+        let jump = |host: &str, user: Option<&str>, port| JumpHost {
             host: host.to_owned(),
             user: user.map(str::to_owned),
             port,
@@ -293,11 +295,11 @@ mod tests {
             identity_files: vec!["/keys/with space/key".into()],
             certificate_files: vec!["/keys/c-cert.pub".into()],
             identities_only: true,
-            agent: Agent::None,
+            agent: IdentityAgent::None,
             known_hosts: vec!["/k/one".into(), "/k/two".into()],
             revoked_host_keys: Some("/k/lost".to_owned()),
-            known_as: Some("known".to_owned()),
-            jumps: vec![
+            host_key_alias: Some("known".to_owned()),
+            proxy_jumps: vec![
                 jump("b1", Some("me"), Some(2200)),
                 jump("fd00::1", None, Some(22)),
                 jump("b3", None, None),
@@ -309,30 +311,30 @@ mod tests {
     }
 
     #[test]
-    fn paths_get_their_variables() {
+    fn variables_in_paths_are_expanded() {
         let path = std::env::var("PATH").unwrap();
         let text = "hostkeyalias known\nidentityfile ${PATH}/%k\ncertificatefile ${NOT_SET}/c\nidentityagent $PATH\nproxycommand x ${PATH}";
-        let read = HostSettings::read(text, &query_for("inner"));
+        let read = HostSettings::parse(text, &query_for("inner"));
         assert_eq!(read.identity_files, [PathBuf::from(format!("{path}/known"))]);
         assert_eq!(read.certificate_files, [PathBuf::from("${NOT_SET}/c")]);
-        assert_eq!(read.agent, Agent::At(path.into()));
+        assert_eq!(read.agent, IdentityAgent::AtSocket(path.into()));
         assert_eq!(read.proxy_command.as_deref(), Some("x ${PATH}"));
         assert_eq!(
-            HostSettings::read("identityagent $NOT_SET", &query_for("a")).agent,
-            Agent::None
+            HostSettings::parse("identityagent $NOT_SET", &query_for("a")).agent,
+            IdentityAgent::None
         );
     }
 
     #[test]
-    fn a_proxy_command_gets_its_tokens() {
+    fn tokens_in_a_proxy_command_are_expanded() {
         let text = "user admin\nhostname 10.0.0.5\nport 2222\nproxycommand nc -x p%% %h %p %r %n %C\n";
-        let read = HostSettings::read(text, &query_for("inner"));
+        let read = HostSettings::parse(text, &query_for("inner"));
         assert_eq!(
             read.proxy_command.as_deref(),
             Some("nc -x p% 10.0.0.5 2222 admin inner %C")
         );
         assert_eq!(
-            HostSettings::read("proxycommand none\nproxyjump none", &query_for("a")),
+            HostSettings::parse("proxycommand none\nproxyjump none", &query_for("a")),
             HostSettings {
                 host: "a".to_owned(),
                 ..HostSettings::default()

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use crate::host::platform::with_home;
 
 /// Separates the paths that ssh is asked to expand.
-const BETWEEN: &str = " /| ";
+const PATH_LIST_SEPARATOR: &str = " /| ";
 
 /// Splits a line of paths, which may have spaces in them. The longest run of words that names a file is one path.
-pub(super) fn split(line: &str, is_file: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
+pub(super) fn split_path_list(line: &str, is_file: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
     let words: Vec<&str> = line.split(' ').collect();
     let path = |from: usize, to: usize| with_home(&words[from..to].join(" "));
     let end_of_file = |from: usize| (from + 1..=words.len()).rev().find(|to| is_file(&path(from, *to)));
@@ -25,21 +25,26 @@ pub(super) fn split(line: &str, is_file: impl Fn(&Path) -> bool) -> Vec<PathBuf>
 }
 
 /// An option that makes `ssh -G` print these paths expanded. It does that for the known_hosts files alone, from OpenSSH 8.4 on.
-pub(super) fn option_to_expand(paths: &[&str]) -> String {
+pub(super) fn path_expansion_option(paths: &[&str]) -> String {
     let quoted = paths
         .iter()
         .map(|path| format!("\"{}\"", path.replace('\\', "\\\\").replace('"', "\\\"")));
-    format!("UserKnownHostsFile={}", quoted.collect::<Vec<_>>().join(BETWEEN))
+    format!(
+        "UserKnownHostsFile={}",
+        quoted.collect::<Vec<_>>().join(PATH_LIST_SEPARATOR)
+    )
 }
 
-/// The paths in the answer to [`option_to_expand`].
-pub(super) fn expanded(answer: &str) -> Vec<PathBuf> {
+/// The paths in the answer to [`path_expansion_option`].
+pub(super) fn parse_expanded_paths(answer: &str) -> Vec<PathBuf> {
     let line = answer.lines().find_map(|line| line.strip_prefix("userknownhostsfile "));
-    line.map_or_else(Vec::new, |line| line.split(BETWEEN).map(PathBuf::from).collect())
+    line.map_or_else(Vec::new, |line| {
+        line.split(PATH_LIST_SEPARATOR).map(PathBuf::from).collect()
+    })
 }
 
 /// The file beside a key, such as `id_ed25519.pub`.
-pub(super) fn beside(key: &Path, ending: &str) -> PathBuf {
+pub(super) fn path_with_suffix(key: &Path, ending: &str) -> PathBuf {
     let mut name = key.as_os_str().to_owned();
     name.push(ending);
     name.into()
@@ -56,9 +61,9 @@ mod tests {
             &["/home/John Doe/known", "/home/John Doe/known2"][..],
             &["/not there/known", "near", "/a  b /c", "/etc/ssh/known"],
         ] {
-            let paths = split(&wanted.join(" "), |path| there.iter().any(|one| Path::new(one) == path));
+            let paths = split_path_list(&wanted.join(" "), |path| there.iter().any(|one| Path::new(one) == path));
             assert_eq!(paths, wanted.iter().map(PathBuf::from).collect::<Vec<_>>());
         }
-        assert!(split("none", |_| false).is_empty());
+        assert!(split_path_list("none", |_| false).is_empty());
     }
 }

@@ -14,7 +14,7 @@ attributes! {
         /// User to log in as. Default: `root`. Environment: `ETCD_SSH_USER`.
         pub(super) user: Option<String>,
         /// Port of the SSH server. Default: 22. Environment: `ETCD_SSH_PORT`.
-        pub(super) port: Option<u16> [check(checks::port)],
+        pub(super) port: Option<u16> [check(checks::check_port)],
         /// A private key in PEM or OpenSSH form. Environment: `ETCD_SSH_PRIVATE_KEY`.
         pub(super) private_key: Option<String> [sensitive],
         /// The path of a private key, or of a public key whose private key is in the agent. `~` is your home directory. Environment:

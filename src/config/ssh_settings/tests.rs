@@ -22,14 +22,14 @@ fn the_environment_fills_in_what_is_left_out() {
     };
     let ssh = config(&[("user", "root")]).with_environment(environment).unwrap();
     let target = ssh
-        .target(&SshOverrides::default(), "192.0.2.1", Pins::default())
+        .resolve_target(&SshOverrides::default(), "192.0.2.1", PinnedHostKeys::default())
         .unwrap();
     assert_eq!((target.user.as_str(), target.port), ("root", 2222));
     assert_eq!(target.credentials, [Credential::Password(Secret::new("secret"))]);
 }
 
 #[test]
-fn a_wrong_value_is_named() {
+fn an_invalid_value_is_reported_by_name() {
     let error = config(&[("host_key_checking", "maybe")])
         .with_environment(|_| None)
         .err()
@@ -49,17 +49,17 @@ fn a_wrong_value_is_named() {
     );
 }
 
-const ED: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
-const OTHER: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBJTmMXnHmZJ4TxRjFmUpGmCbQn0zH6UqOTUvu1yTZ4V";
+const HOST_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
+const OTHER_HOST_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBJTmMXnHmZJ4TxRjFmUpGmCbQn0zH6UqOTUvu1yTZ4V";
 
-fn pinned_by_the_state(server: &'static str, bastion: &'static str) -> Pins<'static> {
-    Pins {
+fn pinned_host_keys(server: &'static str, bastion: &'static str) -> PinnedHostKeys<'static> {
+    PinnedHostKeys {
         server: Some(server).filter(|line| !line.is_empty()),
         bastion: Some(bastion).filter(|line| !line.is_empty()),
     }
 }
 
-fn with_bastion(servers: &[(&str, &str)], bastion: &[(&str, &str)]) -> SshConfig {
+fn config_with_bastion(servers: &[(&str, &str)], bastion: &[(&str, &str)]) -> SshConfig {
     let mut ssh = config(servers);
     ssh.bastion = Some(Box::new(config(bastion)));
     ssh
@@ -67,7 +67,7 @@ fn with_bastion(servers: &[(&str, &str)], bastion: &[(&str, &str)]) -> SshConfig
 
 #[test]
 fn a_server_overrides_and_the_bastion_inherits() {
-    let mut ssh = with_bastion(
+    let mut ssh = config_with_bastion(
         &[("user", "admin"), ("private_key", "a key")],
         &[("host", "198.51.100.1")],
     );
@@ -76,9 +76,11 @@ fn a_server_overrides_and_the_bastion_inherits() {
         port: Some(2200),
         ..SshOverrides::default()
     };
-    let target = ssh.target(&own, "10.0.0.11", pinned_by_the_state(ED, "")).unwrap();
+    let target = ssh
+        .resolve_target(&own, "10.0.0.11", pinned_host_keys(HOST_KEY, ""))
+        .unwrap();
     assert_eq!((target.host.as_str(), target.port), ("10.0.0.11", 2200));
-    assert_eq!(target.host_key_policy.pinned(), Some(ED));
+    assert_eq!(target.host_key_policy.pinned(), Some(HOST_KEY));
     let bastion = target.bastion.unwrap();
     assert_eq!(
         (bastion.host.as_str(), bastion.user.as_str(), bastion.port),
@@ -91,7 +93,7 @@ fn a_server_overrides_and_the_bastion_inherits() {
 /// The credentials that the bastion of a server gets.
 fn bastion_credentials(ssh: &SshConfig) -> Vec<String> {
     let target = ssh
-        .target(&SshOverrides::default(), "10.0.0.11", Pins::default())
+        .resolve_target(&SshOverrides::default(), "10.0.0.11", PinnedHostKeys::default())
         .unwrap();
     let bastion = target.bastion.unwrap();
     assert_eq!(bastion.sudo, Sudo::Disabled, "the provider does not become root there");
@@ -118,24 +120,27 @@ fn a_bastion_gets_no_password_but_its_own_and_no_key_beside_its_own() {
         ("password", "secret"),
     ];
     let host = ("host", "198.51.100.1");
-    assert_eq!(bastion_credentials(&with_bastion(&servers, &[host])), ["key k pp"]);
     assert_eq!(
-        bastion_credentials(&with_bastion(&servers, &[host, ("private_key", "own")])),
+        bastion_credentials(&config_with_bastion(&servers, &[host])),
+        ["key k pp"]
+    );
+    assert_eq!(
+        bastion_credentials(&config_with_bastion(&servers, &[host, ("private_key", "own")])),
         ["key own "]
     );
     assert_eq!(
-        bastion_credentials(&with_bastion(&servers, &[host, ("password", "own")])),
+        bastion_credentials(&config_with_bastion(&servers, &[host, ("password", "own")])),
         ["password own"]
     );
-    let mut agent = with_bastion(&servers, &[host]);
+    let mut agent = config_with_bastion(&servers, &[host]);
     agent.bastion.as_mut().unwrap().agent = Some(true);
     assert_eq!(bastion_credentials(&agent), ["agent"]);
-    let mut agent = with_bastion(&[("password", "secret")], &[host]);
+    let mut agent = config_with_bastion(&[("password", "secret")], &[host]);
     agent.agent = Some(true);
     assert_eq!(bastion_credentials(&agent), ["agent"]);
     agent.bastion.as_mut().unwrap().password = Some("own".to_owned());
     assert_eq!(bastion_credentials(&agent), ["password own"]);
-    let mut none = with_bastion(&[("password", "secret")], &[host]);
+    let mut none = config_with_bastion(&[("password", "secret")], &[host]);
     none.agent = Some(false);
     assert!(bastion_credentials(&none).is_empty());
     // A server's own bastion, where the provider has none.
@@ -146,7 +151,9 @@ fn a_bastion_gets_no_password_but_its_own_and_no_key_beside_its_own() {
         }),
         ..SshOverrides::default()
     };
-    let target = config(&servers).target(&own, "10.0.0.11", Pins::default()).unwrap();
+    let target = config(&servers)
+        .resolve_target(&own, "10.0.0.11", PinnedHostKeys::default())
+        .unwrap();
     assert_eq!(target.credentials.len(), 2);
     let bastion = target.bastion.unwrap();
     assert!(
@@ -158,23 +165,23 @@ fn a_bastion_gets_no_password_but_its_own_and_no_key_beside_its_own() {
 
 #[test]
 fn a_bastion_is_pinned_by_its_name() {
-    let ssh = with_bastion(
+    let ssh = config_with_bastion(
         &[("host_key_checking", "accept_new")],
         &[("host", "bastion.example.com")],
     );
     let pinned = |ssh: &SshConfig, own: &SshOverrides, line: &'static str| {
-        let target = ssh.target(own, "10.0.0.11", pinned_by_the_state("", line))?;
+        let target = ssh.resolve_target(own, "10.0.0.11", pinned_host_keys("", line))?;
         let bastion = target.bastion.unwrap();
-        Ok::<_, ConfigError>(bastion.host_key_policy.pinned().map(str::to_owned))
+        Ok::<_, SshConfigError>(bastion.host_key_policy.pinned().map(str::to_owned))
     };
     let none = SshOverrides::default();
     let line = "bastion.example.com ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
-    assert_eq!(pinned(&ssh, &none, line).unwrap().as_deref(), Some(ED));
+    assert_eq!(pinned(&ssh, &none, line).unwrap().as_deref(), Some(HOST_KEY));
     assert_eq!(pinned(&ssh, &none, "").unwrap(), None);
     // A configured key wins over the pin.
     let mut written = ssh.clone();
-    written.bastion.as_mut().unwrap().host_key = Some(OTHER.to_owned());
-    assert_eq!(pinned(&written, &none, line).unwrap().as_deref(), Some(OTHER));
+    written.bastion.as_mut().unwrap().host_key = Some(OTHER_HOST_KEY.to_owned());
+    assert_eq!(pinned(&written, &none, line).unwrap().as_deref(), Some(OTHER_HOST_KEY));
     // Another bastion: neither the pin nor the key of the provider's bastion is right for it.
     let own = |port| SshOverrides {
         bastion: Some(BastionOverrides {
@@ -188,7 +195,7 @@ fn a_bastion_is_pinned_by_its_name() {
         assert_eq!(pinned(&written, &own(port), line).unwrap(), None);
     }
     for wrong in [
-        ED,
+        HOST_KEY,
         "bastion.example.com",
         "bastion.example.com ssh-ed25519",
         "192.0.2.1 nonsense",
@@ -201,16 +208,16 @@ fn a_bastion_is_pinned_by_its_name() {
 #[test]
 fn a_named_key_is_the_only_one_that_an_agent_offers() {
     let agent = |ssh: &SshConfig| {
-        let target = ssh.target(&SshOverrides::default(), "10.0.0.11", Pins::default())?;
+        let target = ssh.resolve_target(&SshOverrides::default(), "10.0.0.11", PinnedHostKeys::default())?;
         let found = target.credentials.into_iter().find_map(|one| match one {
             Credential::Agent { allowed_keys, .. } => Some(allowed_keys),
             _ => None,
         });
-        Ok::<_, ConfigError>(found)
+        Ok::<_, SshConfigError>(found)
     };
-    let named = Identity::from_public_key(ED);
+    let named = Identity::from_public_key(HOST_KEY);
     // A public key is the agent's, and no other is offered unless that is asked for.
-    let mut public = config(&[("private_key", ED)]);
+    let mut public = config(&[("private_key", HOST_KEY)]);
     assert_eq!(agent(&public).unwrap(), Some(named.clone().map(|one| vec![one])));
     public.identities_only = Some(false);
     assert_eq!(agent(&public).unwrap(), Some(None));
@@ -236,7 +243,7 @@ fn a_named_key_is_the_only_one_that_an_agent_offers() {
             .to_string()
             .contains("ssh.identities_only is \"true\"")
     );
-    std::fs::write(folder.path().join("key.pub"), format!("{ED} me@here\n")).unwrap();
+    std::fs::write(folder.path().join("key.pub"), format!("{HOST_KEY} me@here\n")).unwrap();
     assert_eq!(agent(&private).unwrap(), Some(named.map(|one| vec![one])));
     // Without a named key nothing could be offered.
     let mut nothing = config(&[]);
@@ -245,7 +252,7 @@ fn a_named_key_is_the_only_one_that_an_agent_offers() {
     assert!(agent(&nothing).is_err());
     // The environment has it too.
     let environment = |name: &str| match name {
-        "ETCD_SSH_PRIVATE_KEY" => Some(ED.to_owned()),
+        "ETCD_SSH_PRIVATE_KEY" => Some(HOST_KEY.to_owned()),
         "ETCD_SSH_IDENTITIES_ONLY" => Some("false".to_owned()),
         _ => None,
     };

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use etcd_client::{Permission, PermissionType, RoleRevokePermissionOptions, UserAddOptions};
 
-use super::reason::Reason;
-use super::{Api, ApiError, bounds};
+use super::rejection_reason::RejectionReason;
+use super::{ApiError, MemberApi, response_limits};
 use crate::core::access::{AccessLevel, AuthCall, KeyRange, Permissions};
 use crate::host::Secret;
 
@@ -25,17 +25,20 @@ struct AuthStatus {
     enabled: bool,
 }
 
-impl Api {
+impl MemberApi {
     /// Whether access control is on.
     ///
     /// # Errors
     /// [`ApiError`].
     pub async fn auth_enabled(&self, timeout: Duration) -> Result<bool, ApiError> {
         // AuthStatus goes through the log of all members, and one of 3.4 panics at an entry that it does not know.
-        if !self.is_past_3_4(timeout).await? {
-            return self.is_login_checked(timeout).await;
+        if !self.is_cluster_newer_than_3_4(timeout).await? {
+            return self.probe_auth_with_empty_login(timeout).await;
         }
-        let mut client = tonic::client::Grpc::new(bounds::bounded(self.channel.clone(), bounds::MAX_RESPONSE_BYTES));
+        let mut client = tonic::client::Grpc::new(response_limits::limited_channel(
+            self.channel.clone(),
+            response_limits::MAX_RESPONSE_BYTES,
+        ));
         let asked = async {
             let unready = |error: tower::BoxError| tonic::Status::unavailable(error.to_string());
             client.ready().await.map_err(unready)?;
@@ -47,14 +50,14 @@ impl Api {
                 .into_inner()
                 .enabled)
         };
-        self.call("auth status", timeout, asked).await
+        self.call_with_timeout("auth status", timeout, asked).await
     }
 
     /// Logs in with an empty name. The member logs that as a failed login.
-    async fn is_login_checked(&self, timeout: Duration) -> Result<bool, ApiError> {
+    async fn probe_auth_with_empty_login(&self, timeout: Duration) -> Result<bool, ApiError> {
         let mut client = self.client().auth_client();
         match self
-            .call(
+            .call_with_timeout(
                 "auth status",
                 timeout,
                 client.authenticate(String::new(), String::new()),
@@ -62,8 +65,8 @@ impl Api {
             .await
         {
             Ok(_) => Ok(true),
-            Err(error) if error.is_rejected_for(Reason::AuthenticationOff) => Ok(false),
-            Err(error) if error.is_rejected_for(Reason::AuthenticationFailed) => Ok(true),
+            Err(error) if error.is_rejected_for(RejectionReason::AuthenticationOff) => Ok(false),
+            Err(error) if error.is_rejected_for(RejectionReason::AuthenticationFailed) => Ok(true),
             Err(error) => Err(error),
         }
     }
@@ -74,7 +77,7 @@ impl Api {
     /// [`ApiError`].
     pub async fn auth_disable(&self, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
-        self.call("auth disable", timeout, client.auth_disable())
+        self.call_with_timeout("auth disable", timeout, client.auth_disable())
             .await
             .map(drop)
     }
@@ -83,9 +86,9 @@ impl Api {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn role(&self, name: &str, timeout: Duration) -> Result<Option<Permissions>, ApiError> {
+    pub async fn role_permissions(&self, name: &str, timeout: Duration) -> Result<Option<Permissions>, ApiError> {
         let mut client = self.client();
-        match self.call("role get", timeout, client.role_get(name)).await {
+        match self.call_with_timeout("role get", timeout, client.role_get(name)).await {
             Ok(answer) => {
                 let permissions = answer.permissions();
                 let one = |one: &Permission| {
@@ -96,7 +99,7 @@ impl Api {
                 };
                 Ok(Some(permissions.iter().map(one).collect()))
             }
-            Err(error) if error.is_rejected_for(Reason::NoSuchRole) => Ok(None),
+            Err(error) if error.is_rejected_for(RejectionReason::NoSuchRole) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -105,11 +108,11 @@ impl Api {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn user(&self, name: &str, timeout: Duration) -> Result<Option<BTreeSet<String>>, ApiError> {
+    pub async fn user_roles(&self, name: &str, timeout: Duration) -> Result<Option<BTreeSet<String>>, ApiError> {
         let mut client = self.client();
-        match self.call("user get", timeout, client.user_get(name)).await {
+        match self.call_with_timeout("user get", timeout, client.user_get(name)).await {
             Ok(answer) => Ok(Some(answer.roles().iter().cloned().collect())),
-            Err(error) if error.is_rejected_for(Reason::NoSuchUser) => Ok(None),
+            Err(error) if error.is_rejected_for(RejectionReason::NoSuchUser) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -118,17 +121,22 @@ impl Api {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn perform(&self, call: &AuthCall, password: Option<&Secret>, timeout: Duration) -> Result<(), ApiError> {
+    pub async fn perform_auth_call(
+        &self,
+        call: &AuthCall,
+        password: Option<&Secret>,
+        timeout: Duration,
+    ) -> Result<(), ApiError> {
         let mut client = self.client();
         let password = password.map_or(String::new(), |secret| secret.expose().to_owned());
         match call {
             AuthCall::AddRole(role) => {
                 let asked = client.role_add(role.as_str());
-                self.call("role add", timeout, asked).await.map(drop)
+                self.call_with_timeout("role add", timeout, asked).await.map(drop)
             }
             AuthCall::DeleteRole(role) => {
                 let asked = client.role_delete(role.as_str());
-                self.call("role delete", timeout, asked).await.map(drop)
+                self.call_with_timeout("role delete", timeout, asked).await.map(drop)
             }
             AuthCall::GrantPermission(role, range, access) => {
                 let kind = match access {
@@ -138,12 +146,16 @@ impl Api {
                 };
                 let permission = Permission::new(kind, range.key()).with_range_end(range.end());
                 let asked = client.role_grant_permission(role.as_str(), permission);
-                self.call("role grant-permission", timeout, asked).await.map(drop)
+                self.call_with_timeout("role grant-permission", timeout, asked)
+                    .await
+                    .map(drop)
             }
             AuthCall::RevokePermission(role, range) => {
                 let options = RoleRevokePermissionOptions::new().with_range_end(range.end());
                 let asked = client.role_revoke_permission(role.as_str(), range.key(), Some(options));
-                self.call("role revoke-permission", timeout, asked).await.map(drop)
+                self.call_with_timeout("role revoke-permission", timeout, asked)
+                    .await
+                    .map(drop)
             }
             AuthCall::AddUser {
                 user,
@@ -151,32 +163,39 @@ impl Api {
             } => {
                 let options = UserAddOptions::new().with_no_pwd();
                 let asked = client.user_add(user.as_str(), "", Some(options));
-                self.call("user add", timeout, asked).await.map(drop)
+                self.call_with_timeout("user add", timeout, asked).await.map(drop)
             }
             AuthCall::AddUser {
                 user,
                 has_password: true,
             } => {
                 let asked = client.user_add(user.as_str(), password, None);
-                self.call("user add", timeout, asked).await.map(drop)
+                self.call_with_timeout("user add", timeout, asked).await.map(drop)
             }
             AuthCall::DeleteUser(user) => {
                 let asked = client.user_delete(user.as_str());
-                self.call("user delete", timeout, asked).await.map(drop)
+                self.call_with_timeout("user delete", timeout, asked).await.map(drop)
             }
             AuthCall::ChangePassword(user) => {
                 let asked = client.user_change_password(user.as_str(), password);
-                self.call("user passwd", timeout, asked).await.map(drop)
+                self.call_with_timeout("user passwd", timeout, asked).await.map(drop)
             }
             AuthCall::GrantRole(user, role) => {
                 let asked = client.user_grant_role(user.as_str(), role.as_str());
-                self.call("user grant-role", timeout, asked).await.map(drop)
+                self.call_with_timeout("user grant-role", timeout, asked)
+                    .await
+                    .map(drop)
             }
             AuthCall::RevokeRole(user, role) => {
                 let asked = client.user_revoke_role(user.as_str(), role.as_str());
-                self.call("user revoke-role", timeout, asked).await.map(drop)
+                self.call_with_timeout("user revoke-role", timeout, asked)
+                    .await
+                    .map(drop)
             }
-            AuthCall::EnableAuth => self.call("auth enable", timeout, client.auth_enable()).await.map(drop),
+            AuthCall::EnableAuth => self
+                .call_with_timeout("auth enable", timeout, client.auth_enable())
+                .await
+                .map(drop),
         }
     }
 }

@@ -9,15 +9,15 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::BoxError;
 
-use super::reason::Reason;
+use super::rejection_reason::RejectionReason;
 
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Makes a call again for as long as etcd refuses it for that reason. The caller has a time-out around it.
 ///
 /// # Errors
 /// Those of `ask`, and of the answer's body.
-pub(super) async fn until_current<F>(
+pub(super) async fn retry_on_old_auth_revision<F>(
     request: Request<Body>,
     ask: impl Fn(Request<Body>) -> F,
 ) -> Result<Response<Body>, BoxError>
@@ -33,16 +33,16 @@ where
         let again = Request::from_parts(question.clone(), Body::new(Full::new(body.clone())));
         let (answer, body) = ask(again).await?.into_parts();
         let body = body.collect().await?;
-        if !is_refused(&answer.headers) && !body.trailers().is_some_and(is_refused) {
+        if !is_old_auth_revision_error(&answer.headers) && !body.trailers().is_some_and(is_old_auth_revision_error) {
             return Ok(Response::from_parts(answer, Body::new(body)));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-fn is_refused(headers: &HeaderMap) -> bool {
+fn is_old_auth_revision_error(headers: &HeaderMap) -> bool {
     Status::from_header_map(headers)
-        .is_some_and(|status| Reason::from_message(status.message()) == Some(Reason::OldAuthRevision))
+        .is_some_and(|status| RejectionReason::from_message(status.message()) == Some(RejectionReason::OldAuthRevision))
 }
 
 /// Leases are kept alive, and snapshots fetched, over streams.
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     /// How often a call is made where etcd refuses it this often, with its status before or after a body.
-    async fn made(path: &str, refusals: usize, message: &str, after: bool) -> usize {
+    async fn count_attempts(path: &str, refusals: usize, message: &str, after: bool) -> usize {
         let made = AtomicUsize::new(0);
         let made = &made;
         let etcd = |request: Request<Body>| async move {
@@ -81,7 +81,7 @@ mod tests {
         };
         let question = Body::new(Full::new(Bytes::from_static(b"question")));
         let request = Request::builder().uri(path).body(question).unwrap();
-        until_current(request, etcd).await.unwrap();
+        retry_on_old_auth_revision(request, etcd).await.unwrap();
         made.load(Ordering::SeqCst)
     }
 
@@ -89,10 +89,13 @@ mod tests {
     async fn a_call_with_an_old_auth_revision_is_retried() {
         let old = "etcdserver: revision of auth store is old";
         for after in [false, true] {
-            assert_eq!(made("/etcdserverpb.KV/Range", 3, old, after).await, 4);
+            assert_eq!(count_attempts("/etcdserverpb.KV/Range", 3, old, after).await, 4);
             let denied = "etcdserver: permission denied";
-            assert_eq!(made("/etcdserverpb.KV/Range", 3, denied, after).await, 1);
-            assert_eq!(made("/etcdserverpb.Maintenance/Snapshot", 3, old, after).await, 1);
+            assert_eq!(count_attempts("/etcdserverpb.KV/Range", 3, denied, after).await, 1);
+            assert_eq!(
+                count_attempts("/etcdserverpb.Maintenance/Snapshot", 3, old, after).await,
+                1
+            );
         }
     }
 }

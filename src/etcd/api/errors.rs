@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use etcd_client::Error;
 
-use super::bounds;
-use super::reason::Reason;
-use super::transport::{LastTlsError, tls_reason};
+use super::rejection_reason::RejectionReason;
+use super::response_limits;
+use super::transport::{LastTlsError, tls_error_message};
 use crate::host::remote_text;
 
 /// Why a member did not do what it was asked.
@@ -38,30 +38,30 @@ pub enum ApiError {
         "{member}: etcd refused \"{call}\": {message}. Authentication (RBAC) is enabled in this cluster, and the client certificate that was presented \
          does not belong to the user root. See the guide \"Access control (RBAC)\""
     )]
-    NotRoot {
+    PermissionDenied {
         /// The member's name in its certificate.
         member: String,
         call: String,
         message: String,
     },
     /// One of the two sides does not trust the other.
-    #[error("{member}: TLS failed: {why}")]
+    #[error("{member}: TLS failed: {reason}")]
     Tls {
         /// The member's name in its certificate.
         member: String,
-        why: String,
+        reason: String,
     },
     /// The answer was longer than any of etcd's.
     #[error(
         "{member}: the answer to \"{call}\" is longer than any answer that etcd gives{}: check which process listens on the member's client port",
-        most.map(|most| format!(" (more than {} KiB)", most >> 10)).unwrap_or_default()
+        limit_bytes.map(|most| format!(" (more than {} KiB)", most >> 10)).unwrap_or_default()
     )]
-    TooMuch {
+    ResponseTooLarge {
         /// The member's name in its certificate.
         member: String,
         call: String,
         /// How many bytes are read at most, where that is one number for all.
-        most: Option<usize>,
+        limit_bytes: Option<usize>,
     },
     #[error("{member}: etcd refused \"{call}\": {message} ({code})")]
     Rejected {
@@ -76,35 +76,35 @@ pub enum ApiError {
 }
 
 impl ApiError {
-    pub(super) fn is_rejected_for(&self, reason: Reason) -> bool {
-        matches!(self, Self::Rejected { message, .. } if Reason::from_message(message) == Some(reason))
+    pub(super) fn is_rejected_for(&self, reason: RejectionReason) -> bool {
+        matches!(self, Self::Rejected { message, .. } if RejectionReason::from_message(message) == Some(reason))
     }
 
     /// Whether an alarm keeps all writes off: the database is full (or was, and that was not disarmed), or members' data differ.
     pub fn is_caused_by_alarm(&self) -> bool {
-        self.is_rejected_for(Reason::Alarm)
+        self.is_rejected_for(RejectionReason::AlarmRaised)
     }
 
     /// Whether etcd refuses because access control is on, and we are no user of it. From 3.6 on it does not even give its status then.
-    pub fn needs_user(&self) -> bool {
-        matches!(self, Self::NotRoot { .. })
-            || self.is_rejected_for(Reason::AuthenticationFailed)
-            || self.is_rejected_for(Reason::InvalidToken)
+    pub fn is_auth_failure(&self) -> bool {
+        matches!(self, Self::PermissionDenied { .. })
+            || self.is_rejected_for(RejectionReason::AuthenticationFailed)
+            || self.is_rejected_for(RejectionReason::InvalidToken)
     }
 
     /// Whether the request is above the member's `max-request-bytes`.
     pub fn is_request_too_large(&self) -> bool {
-        self.is_rejected_for(Reason::RequestTooLarge)
+        self.is_rejected_for(RejectionReason::RequestTooLarge)
     }
 
     /// Whether the revision that was asked for is compacted already.
     pub fn is_compacted(&self) -> bool {
-        self.is_rejected_for(Reason::Compacted)
+        self.is_rejected_for(RejectionReason::Compacted)
     }
 }
 
 /// The cause of all, which says most.
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+fn root_cause_message(error: &(dyn std::error::Error + 'static)) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;
@@ -115,11 +115,11 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
 /// An error of tonic's in connecting.
 pub(super) fn classify_connect_error(member: &str, error: &tonic::transport::Error) -> ApiError {
     let member = member.to_owned();
-    match tls_reason(error) {
-        Some(why) => ApiError::Tls { member, why },
+    match tls_error_message(error) {
+        Some(reason) => ApiError::Tls { member, reason },
         None => ApiError::Unreachable {
             member,
-            detail: innermost(error),
+            detail: root_cause_message(error),
         },
     }
 }
@@ -138,19 +138,19 @@ pub(super) fn classify_call_error(
             detail: remote_text::to_single_line(&error.to_string()),
         };
     };
-    if bounds::is_too_much(status) {
-        return ApiError::TooMuch {
+    if response_limits::is_size_limit_error(status) {
+        return ApiError::ResponseTooLarge {
             member,
             call: call.to_owned(),
-            most: None,
+            limit_bytes: None,
         };
     }
     let message = remote_text::to_single_line(status.message());
-    let reason = Reason::from_message(&message);
-    if reason == Some(Reason::NoLeader) {
+    let reason = RejectionReason::from_message(&message);
+    if reason == Some(RejectionReason::NoLeader) {
         return ApiError::NoLeader { member };
     }
-    if status.code() == tonic::Code::DeadlineExceeded || reason == Some(Reason::TimedOut) {
+    if status.code() == tonic::Code::DeadlineExceeded || reason == Some(RejectionReason::TimedOut) {
         return ApiError::Timeout {
             member,
             call: call.to_owned(),
@@ -159,16 +159,16 @@ pub(super) fn classify_call_error(
     }
     // Only an error of the connection has a source.
     if let Some(source) = std::error::Error::source(status) {
-        return match tls_reason(source).or_else(|| objection.take()) {
-            Some(why) => ApiError::Tls { member, why },
+        return match tls_error_message(source).or_else(|| objection.take()) {
+            Some(why) => ApiError::Tls { member, reason: why },
             None => ApiError::Unreachable {
                 member,
-                detail: innermost(source),
+                detail: root_cause_message(source),
             },
         };
     }
-    if reason == Some(Reason::NotRoot) {
-        return ApiError::NotRoot {
+    if reason == Some(RejectionReason::PermissionDenied) {
+        return ApiError::PermissionDenied {
             member,
             call: call.to_owned(),
             message,

@@ -4,46 +4,49 @@ use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
 
-use super::{Api, ApiError, bounds};
+use super::{ApiError, MemberApi, response_limits};
 
 /// The most keys of one listing.
-pub const MOST_KEYS: usize = 10_000;
+pub const MAX_LISTING_KEYS: usize = 10_000;
 /// The most bytes of one listing's keys and values. etcd's default limit for one value is 1.5 MiB.
-pub const MOST_BYTES: usize = 2 << 20;
+pub const MAX_LISTING_BYTES: usize = 2 << 20;
 /// etcd builds a whole page in memory, and the sizes of the values are not known yet. So pages begin small.
-const FIRST_PAGE: i64 = 16;
-const LARGEST_PAGE: i64 = 1024;
+const FIRST_PAGE_KEYS: i64 = 16;
+const MAX_PAGE_KEYS: i64 = 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stored {
+pub struct KeyValue {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
     /// The revision of its last change.
-    pub revision: i64,
+    pub mod_revision: i64,
 }
 
 /// One key that was asked for by its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// `None` if key and value have more than [`MOST_BYTES`].
+pub struct KeyEntry {
+    /// `None` if key and value have more than [`MAX_LISTING_BYTES`].
     pub value: Option<Vec<u8>>,
     /// The revision of its last change.
-    pub revision: i64,
+    pub mod_revision: i64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Listing {
+pub enum KeyListing {
     /// All keys as they were at this revision.
-    Complete { keys: Vec<Stored>, revision: i64 },
-    /// More than [`MOST_KEYS`] or [`MOST_BYTES`].
+    Complete { keys: Vec<KeyValue>, revision: i64 },
+    /// More than [`MAX_LISTING_KEYS`] or [`MAX_LISTING_BYTES`].
     TooLarge,
 }
 
-impl Api {
+impl MemberApi {
     async fn client_for_large_values(&self) -> Result<Client, ApiError> {
-        let client = Client::from_channel(bounds::bounded(self.channel.clone(), MOST_BYTES + (256 << 10)), None);
+        let client = Client::from_channel(
+            response_limits::limited_channel(self.channel.clone(), MAX_LISTING_BYTES + (256 << 10)),
+            None,
+        );
         client.await.map_err(|error| ApiError::Unreachable {
-            member: self.member.clone(),
+            member: self.member_name.clone(),
             detail: error.to_string(),
         })
     }
@@ -52,21 +55,24 @@ impl Api {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn list(&self, key: &[u8], end: &[u8], timeout: Duration) -> Result<Listing, ApiError> {
+    pub async fn list_keys(&self, key: &[u8], end: &[u8], timeout: Duration) -> Result<KeyListing, ApiError> {
         let mut client = self.client_for_large_values().await?;
-        let (mut keys, mut bytes, mut revision) = (Vec::new(), 0, 0);
-        let (mut from, mut limit) = (key.to_vec(), FIRST_PAGE);
+        let (mut keys, mut bytes, mut mod_revision) = (Vec::new(), 0, 0);
+        let (mut from, mut limit) = (key.to_vec(), FIRST_PAGE_KEYS);
         loop {
             let options = GetOptions::new()
                 .with_range(end)
                 .with_limit(limit)
-                .with_revision(revision);
-            let mut page = match self.call("get", timeout, client.get(from, Some(options))).await {
-                Err(ApiError::TooMuch { .. }) => return Ok(Listing::TooLarge),
+                .with_revision(mod_revision);
+            let mut page = match self
+                .call_with_timeout("get", timeout, client.get(from, Some(options)))
+                .await
+            {
+                Err(ApiError::ResponseTooLarge { .. }) => return Ok(KeyListing::TooLarge),
                 page => page?,
             };
-            if revision == 0 {
-                revision = page.header().map_or(0, etcd_client::ResponseHeader::revision);
+            if mod_revision == 0 {
+                mod_revision = page.header().map_or(0, etcd_client::ResponseHeader::revision);
             }
             let pairs = page.take_kvs();
             bytes += pairs
@@ -74,22 +80,29 @@ impl Api {
                 .map(|pair| pair.key().len() + pair.value().len())
                 .sum::<usize>();
             let left = usize::try_from(page.count()).unwrap_or(0).max(pairs.len());
-            if bytes > MOST_BYTES || keys.len().saturating_add(left) > MOST_KEYS {
-                return Ok(Listing::TooLarge);
+            if bytes > MAX_LISTING_BYTES || keys.len().saturating_add(left) > MAX_LISTING_KEYS {
+                return Ok(KeyListing::TooLarge);
             }
             let next = pairs
                 .last()
                 .filter(|_| page.more())
                 .map(|last| [last.key(), &[0]].concat());
             keys.extend(pairs.into_iter().map(|pair| {
-                let revision = pair.mod_revision();
+                let mod_revision = pair.mod_revision();
                 let (key, value) = pair.into_key_value();
-                Stored { key, value, revision }
+                KeyValue {
+                    key,
+                    value,
+                    mod_revision,
+                }
             }));
             let Some(next) = next else {
-                return Ok(Listing::Complete { keys, revision });
+                return Ok(KeyListing::Complete {
+                    keys,
+                    revision: mod_revision,
+                });
             };
-            (from, limit) = (next, LARGEST_PAGE.min(limit * 4));
+            (from, limit) = (next, MAX_PAGE_KEYS.min(limit * 4));
         }
     }
 
@@ -97,19 +110,19 @@ impl Api {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn entry(&self, key: &str, timeout: Duration) -> Result<Option<Entry>, ApiError> {
-        if let Listing::Complete { mut keys, .. } = self.list(key.as_bytes(), &[], timeout).await? {
-            return Ok(keys.pop().map(|stored| Entry {
+    pub async fn get_key_entry(&self, key: &str, timeout: Duration) -> Result<Option<KeyEntry>, ApiError> {
+        if let KeyListing::Complete { mut keys, .. } = self.list_keys(key.as_bytes(), &[], timeout).await? {
+            return Ok(keys.pop().map(|stored| KeyEntry {
                 value: Some(stored.value),
-                revision: stored.revision,
+                mod_revision: stored.mod_revision,
             }));
         }
         let mut client = self.client_for_large_values().await?;
         let asked = client.get(key, Some(GetOptions::new().with_keys_only()));
-        let answer = self.call("get", timeout, asked).await?;
-        Ok(answer.kvs().first().map(|pair| Entry {
+        let answer = self.call_with_timeout("get", timeout, asked).await?;
+        Ok(answer.kvs().first().map(|pair| KeyEntry {
             value: None,
-            revision: pair.mod_revision(),
+            mod_revision: pair.mod_revision(),
         }))
     }
 
@@ -118,7 +131,7 @@ impl Api {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn change_unless_changed(
+    pub async fn compare_and_swap(
         &self,
         seen: &[(&str, i64)],
         changes: &[(&str, Option<&[u8]>)],
@@ -133,7 +146,7 @@ impl Api {
             .when(seen.iter().map(unchanged).collect::<Vec<_>>())
             .and_then(changes.iter().map(change).collect::<Vec<_>>());
         let mut client = self.client();
-        let answer = self.call("txn", timeout, client.txn(txn)).await?;
+        let answer = self.call_with_timeout("txn", timeout, client.txn(txn)).await?;
         Ok(answer
             .header()
             .filter(|_| answer.succeeded())

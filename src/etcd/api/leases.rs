@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, Error, PutOptions, Txn, TxnOp, TxnOpResponse};
 
-use super::{Api, ApiError};
+use super::{ApiError, MemberApi};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Created {
+pub enum CreateKeyOutcome {
     /// It is there now, with the lease.
-    Now,
-    Exists {
+    Created,
+    AlreadyExists {
         value: String,
         /// Its lease; 0 without one.
-        lease: i64,
+        lease_id: i64,
     },
 }
 
-impl Api {
+impl MemberApi {
     /// Grants a lease that expires unless it is kept alive. Returns its ID.
     ///
     /// # Errors
@@ -26,7 +26,7 @@ impl Api {
         let mut client = self.client();
         let seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
         let asked = client.lease_grant(seconds, None);
-        Ok(self.call("lease grant", timeout, asked).await?.id())
+        Ok(self.call_with_timeout("lease grant", timeout, asked).await?.id())
     }
 
     /// Gives a lease its whole time again. `false`: it has ended.
@@ -42,7 +42,7 @@ impl Api {
                 Err(error) => Err(error),
             }
         };
-        self.call("lease keep-alive", timeout, asked).await
+        self.call_with_timeout("lease keep-alive", timeout, asked).await
     }
 
     /// Ends a lease, and takes its keys away.
@@ -52,23 +52,29 @@ impl Api {
     pub async fn lease_revoke(&self, lease: i64, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
         let asked = client.lease_revoke(lease);
-        self.call("lease revoke", timeout, asked).await.map(drop)
+        self.call_with_timeout("lease revoke", timeout, asked).await.map(drop)
     }
 
     /// Creates a key that ends with a lease, if it is not there.
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn create(&self, key: &str, value: &str, lease: i64, timeout: Duration) -> Result<Created, ApiError> {
+    pub async fn create_leased_key(
+        &self,
+        key: &str,
+        value: &str,
+        lease_id: i64,
+        timeout: Duration,
+    ) -> Result<CreateKeyOutcome, ApiError> {
         let mut client = self.client();
-        let create = TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease)));
+        let create = TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease_id)));
         let txn = Txn::new()
             .when([Compare::create_revision(key, CompareOp::Equal, 0)])
             .and_then([create])
             .or_else([TxnOp::get(key, None)]);
-        let answer = self.call("txn", timeout, client.txn(txn)).await?;
+        let answer = self.call_with_timeout("txn", timeout, client.txn(txn)).await?;
         if answer.succeeded() {
-            return Ok(Created::Now);
+            return Ok(CreateKeyOutcome::Created);
         }
         let there = answer.op_responses().into_iter().find_map(|response| match response {
             TxnOpResponse::Get(found) => found
@@ -77,7 +83,7 @@ impl Api {
                 .map(|kv| (String::from_utf8_lossy(kv.value()).into_owned(), kv.lease())),
             _ => None,
         });
-        let (value, lease) = there.unwrap_or_default();
-        Ok(Created::Exists { value, lease })
+        let (value, lease_id) = there.unwrap_or_default();
+        Ok(CreateKeyOutcome::AlreadyExists { value, lease_id })
     }
 }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType, CompactionOptions, GetOptions};
 
-use super::{Alarm, Api, ApiError};
+use super::{Alarm, ApiError, MemberApi};
 
-pub struct KeysHash {
-    pub value: u32,
+pub struct HashKvResult {
+    pub hash: u32,
     /// The revision of the member's last compaction.
-    pub compaction: i64,
+    pub compact_revision: i64,
     /// The member's revision when it began to hash.
-    pub current: i64,
+    pub current_revision: i64,
 }
 
-impl Api {
+impl MemberApi {
     /// The cluster's revision, read linearizably.
     ///
     /// # Errors
@@ -22,7 +22,7 @@ impl Api {
     pub async fn revision(&self, timeout: Duration) -> Result<i64, ApiError> {
         let mut client = self.client();
         let answer = self
-            .call(
+            .call_with_timeout(
                 "get",
                 timeout,
                 client.get("health", Some(GetOptions::new().with_count_only())),
@@ -35,13 +35,15 @@ impl Api {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn hash(&self, revision: i64, timeout: Duration) -> Result<KeysHash, ApiError> {
+    pub async fn hash_kv(&self, revision: i64, timeout: Duration) -> Result<HashKvResult, ApiError> {
         let mut client = self.client();
-        let answer = self.call("endpoint hashkv", timeout, client.hash_kv(revision)).await?;
-        Ok(KeysHash {
-            value: answer.hash(),
-            compaction: answer.compact_version(),
-            current: answer.header().map_or(0, etcd_client::ResponseHeader::revision),
+        let answer = self
+            .call_with_timeout("endpoint hashkv", timeout, client.hash_kv(revision))
+            .await?;
+        Ok(HashKvResult {
+            hash: answer.hash(),
+            compact_revision: answer.compact_version(),
+            current_revision: answer.header().map_or(0, etcd_client::ResponseHeader::revision),
         })
     }
 
@@ -49,9 +51,9 @@ impl Api {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn commit(&self, timeout: Duration) -> Result<(), ApiError> {
+    pub async fn force_backend_commit(&self, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
-        self.call("hash", timeout, client.hash()).await.map(drop)
+        self.call_with_timeout("hash", timeout, client.hash()).await.map(drop)
     }
 
     /// Drops the history before a revision. With `physical`, etcd answers after it has removed the entries from the database.
@@ -63,7 +65,7 @@ impl Api {
         let options = CompactionOptions::new();
         let options = if physical { options.with_physical() } else { options };
         let asked = client.compact(revision, Some(options));
-        self.call("compact", timeout, asked).await.map(drop)
+        self.call_with_timeout("compact", timeout, asked).await.map(drop)
     }
 
     /// Writes this member's database again, without the space that is free in it. The member answers no requests meanwhile.
@@ -72,14 +74,16 @@ impl Api {
     /// [`ApiError`].
     pub async fn defragment(&self, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
-        self.call("defrag", timeout, client.defragment()).await.map(drop)
+        self.call_with_timeout("defrag", timeout, client.defragment())
+            .await
+            .map(drop)
     }
 
     /// Takes a member's alarm back.
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn disarm(&self, member: u64, alarm: Alarm, timeout: Duration) -> Result<(), ApiError> {
+    pub async fn disarm_alarm(&self, member: u64, alarm: Alarm, timeout: Duration) -> Result<(), ApiError> {
         let kind = match alarm {
             Alarm::NoSpace => AlarmType::Nospace,
             Alarm::Corrupt => AlarmType::Corrupt,
@@ -88,6 +92,6 @@ impl Api {
         options.with_member(member);
         let mut client = self.client();
         let asked = client.alarm(AlarmAction::Deactivate, kind, Some(options));
-        self.call("alarm disarm", timeout, asked).await.map(drop)
+        self.call_with_timeout("alarm disarm", timeout, asked).await.map(drop)
     }
 }

@@ -4,29 +4,31 @@ use std::time::Duration;
 
 use etcd_client::SnapshotStreaming;
 
-use super::{Api, ApiError};
+use super::{ApiError, MemberApi};
 
-const CALL: &str = "snapshot";
+const SNAPSHOT_CALL_NAME: &str = "snapshot";
 
 pub struct SnapshotStream {
-    api: Api,
+    api: MemberApi,
     stream: SnapshotStreaming,
     /// How long each piece may take.
-    patience: Duration,
+    chunk_timeout: Duration,
 }
 
-impl Api {
+impl MemberApi {
     /// Has the member send its database as it is now, and behind it the checksum. `patience` is for each piece, not for all of it.
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn snapshot(&self, patience: Duration) -> Result<SnapshotStream, ApiError> {
+    pub async fn snapshot(&self, chunk_timeout: Duration) -> Result<SnapshotStream, ApiError> {
         let mut client = self.client();
-        let stream = self.call(CALL, patience, client.snapshot()).await?;
+        let stream = self
+            .call_with_timeout(SNAPSHOT_CALL_NAME, chunk_timeout, client.snapshot())
+            .await?;
         Ok(SnapshotStream {
             api: self.clone(),
             stream,
-            patience,
+            chunk_timeout,
         })
     }
 }
@@ -36,8 +38,11 @@ impl SnapshotStream {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, ApiError> {
-        let piece = self.api.call(CALL, self.patience, self.stream.message()).await?;
+    pub async fn next_chunk(&mut self) -> Result<Option<(Vec<u8>, u64)>, ApiError> {
+        let piece = self
+            .api
+            .call_with_timeout(SNAPSHOT_CALL_NAME, self.chunk_timeout, self.stream.message())
+            .await?;
         Ok(piece.map(|piece| (piece.blob().to_vec(), piece.remaining_bytes())))
     }
 }

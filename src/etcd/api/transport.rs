@@ -14,8 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::{ApiError, Elsewhere};
-use crate::etcd::verifier::{IsFor, Names, Verifier};
+use super::{ApiError, PreviousPortLookup};
+use crate::etcd::verifier::{CustomNameVerifier, NameCheck, VerifyForName};
 use crate::host::{Host, Secret, Tunnel, TunnelError};
 
 /// Where a member listens for clients, as seen from its own server.
@@ -26,7 +26,7 @@ pub struct ApiTarget {
     /// Port of the client URL.
     pub port: u16,
     /// Where it may listen while that port is still to become its own.
-    pub elsewhere: Option<Elsewhere>,
+    pub previous_port_lookup: Option<PreviousPortLookup>,
     /// The authority and the client certificate; `None`: no TLS.
     pub tls: Option<TlsMaterial>,
     /// The name that the member's certificate must carry. Messages call the member by it.
@@ -52,7 +52,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// The protocols of the client port (RFC 7301).
 #[derive(Clone, Copy)]
-pub(super) enum Protocol {
+pub(super) enum AlpnProtocol {
     Grpc,
     Http,
 }
@@ -67,18 +67,18 @@ impl LastTlsError {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    fn keep(&self, why: String) {
+    fn record(&self, why: String) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
     }
 }
 
 /// A TLS stream whose errors are remembered.
-struct Watched {
+struct ErrorRecordingStream {
     stream: TlsStream<Tunnel>,
     last_tls_error: LastTlsError,
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for ErrorRecordingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -86,15 +86,15 @@ impl AsyncRead for Watched {
     ) -> Poll<io::Result<()>> {
         let result = Pin::new(&mut self.stream).poll_read(context, buffer);
         if let Poll::Ready(Err(error)) = &result
-            && let Some(why) = tls_reason(error)
+            && let Some(why) = tls_error_message(error)
         {
-            self.last_tls_error.keep(why);
+            self.last_tls_error.record(why);
         }
         result
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for ErrorRecordingStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
@@ -110,40 +110,42 @@ impl AsyncWrite for Watched {
 
 /// Dials one member, as often as needed.
 #[derive(Clone)]
-pub(super) struct Dialler {
+pub(super) struct Dialer {
     host: Host,
     addresses: Vec<String>,
     port: u16,
-    elsewhere: Option<Elsewhere>,
-    member: String,
-    tls: Option<Tls>,
+    previous_port_lookup: Option<PreviousPortLookup>,
+    member_name: String,
+    tls: Option<TlsConfigs>,
     pub(super) last_tls_error: LastTlsError,
 }
 
 #[derive(Clone)]
-struct Tls {
-    name: ServerName<'static>,
-    grpc: Arc<rustls::ClientConfig>,
-    http: Arc<rustls::ClientConfig>,
+struct TlsConfigs {
+    server_name: ServerName<'static>,
+    grpc_config: Arc<rustls::ClientConfig>,
+    http_config: Arc<rustls::ClientConfig>,
 }
 
-impl Dialler {
+impl Dialer {
     pub(super) fn new(host: &Host, target: &ApiTarget) -> Result<Self, ApiError> {
-        let unusable = |why: String| ApiError::Tls {
+        let unusable = |reason: String| ApiError::Tls {
             member: target.server_name.clone(),
-            why,
+            reason,
         };
         let tls = match &target.tls {
             None => None,
             Some(material) => {
-                let name =
+                let server_name =
                     ServerName::try_from(target.server_name.clone()).map_err(|error| unusable(error.to_string()))?;
-                let grpc = configuration(material, b"h2", &target.other_names()).map_err(unusable)?;
-                let http = configuration(material, b"http/1.1", &target.other_names()).map_err(unusable)?;
-                Some(Tls {
-                    name,
-                    grpc: Arc::new(grpc),
-                    http: Arc::new(http),
+                let grpc =
+                    tls_client_config(material, b"h2", &target.alternative_certificate_names()).map_err(unusable)?;
+                let http = tls_client_config(material, b"http/1.1", &target.alternative_certificate_names())
+                    .map_err(unusable)?;
+                Some(TlsConfigs {
+                    server_name,
+                    grpc_config: Arc::new(grpc),
+                    http_config: Arc::new(http),
                 })
             }
         };
@@ -155,25 +157,25 @@ impl Dialler {
                 .map(IpAddr::to_string)
                 .collect(),
             port: target.port,
-            elsewhere: target.elsewhere.clone(),
-            member: target.server_name.clone(),
+            previous_port_lookup: target.previous_port_lookup.clone(),
+            member_name: target.server_name.clone(),
             tls,
             last_tls_error: LastTlsError::default(),
         })
     }
 
-    async fn tunnel(&self) -> Result<Tunnel, TunnelError> {
-        let outcome = self.tunnel_to(self.port).await;
-        if let (Err(TunnelError::Refused { .. }), Some(elsewhere)) = (&outcome, &self.elsewhere)
-            && let Some(port) = elsewhere.port(&self.host, self.port).await
+    async fn open_tunnel(&self) -> Result<Tunnel, TunnelError> {
+        let outcome = self.open_tunnel_to_port(self.port).await;
+        if let (Err(TunnelError::Refused { .. }), Some(elsewhere)) = (&outcome, &self.previous_port_lookup)
+            && let Some(port) = elsewhere.previous_port(&self.host, self.port).await
         {
-            return self.tunnel_to(port).await.or(outcome);
+            return self.open_tunnel_to_port(port).await.or(outcome);
         }
         outcome
     }
 
     /// To the first of its addresses that is listened at.
-    async fn tunnel_to(&self, port: u16) -> Result<Tunnel, TunnelError> {
+    async fn open_tunnel_to_port(&self, port: u16) -> Result<Tunnel, TunnelError> {
         let (first, others) = self
             .addresses
             .split_first()
@@ -188,31 +190,38 @@ impl Dialler {
         outcome
     }
 
-    pub(super) async fn dial(&self, protocol: Protocol) -> Result<Box<dyn Stream>, ApiError> {
-        let tunnel = self.tunnel().await.map_err(|error| ApiError::Unreachable {
-            member: self.member.clone(),
+    pub(super) async fn dial(&self, protocol: AlpnProtocol) -> Result<Box<dyn Stream>, ApiError> {
+        let tunnel = self.open_tunnel().await.map_err(|error| ApiError::Unreachable {
+            member: self.member_name.clone(),
             detail: error.to_string(),
         })?;
-        self.shake_hands(tunnel, protocol).await
+        self.tls_handshake(tunnel, protocol).await
     }
 
-    pub(super) async fn shake_hands(&self, tunnel: Tunnel, protocol: Protocol) -> Result<Box<dyn Stream>, ApiError> {
-        let member = || self.member.clone();
+    pub(super) async fn tls_handshake(
+        &self,
+        tunnel: Tunnel,
+        protocol: AlpnProtocol,
+    ) -> Result<Box<dyn Stream>, ApiError> {
+        let member = || self.member_name.clone();
         let Some(tls) = &self.tls else {
             return Ok(Box::new(tunnel));
         };
         let configuration = match protocol {
-            Protocol::Grpc => &tls.grpc,
-            Protocol::Http => &tls.http,
+            AlpnProtocol::Grpc => &tls.grpc_config,
+            AlpnProtocol::Http => &tls.http_config,
         };
         let connector = TlsConnector::from(Arc::clone(configuration));
-        match connector.connect(tls.name.clone(), tunnel).await {
-            Ok(stream) => Ok(Box::new(Watched {
+        match connector.connect(tls.server_name.clone(), tunnel).await {
+            Ok(stream) => Ok(Box::new(ErrorRecordingStream {
                 stream,
                 last_tls_error: self.last_tls_error.clone(),
             })),
-            Err(error) => Err(match tls_reason(&error) {
-                Some(why) => ApiError::Tls { member: member(), why },
+            Err(error) => Err(match tls_error_message(&error) {
+                Some(reason) => ApiError::Tls {
+                    member: member(),
+                    reason,
+                },
                 // Something that speaks no TLS, or an etcd that is only just starting or stopping.
                 None => ApiError::Unreachable {
                     member: member(),
@@ -224,7 +233,7 @@ impl Dialler {
 }
 
 impl ApiTarget {
-    fn other_names(&self) -> Vec<ServerName<'static>> {
+    fn alternative_certificate_names(&self) -> Vec<ServerName<'static>> {
         if self.other_addresses.is_empty() {
             return Vec::new();
         }
@@ -238,10 +247,14 @@ impl ApiTarget {
 }
 
 /// Takes a certificate for any of several names of one server.
-struct AnyName(Vec<ServerName<'static>>);
+struct AlternativeNames(Vec<ServerName<'static>>);
 
-impl Names for AnyName {
-    fn decide(&self, name: &ServerName<'_>, is_for: &IsFor<'_>) -> Result<ServerCertVerified, rustls::Error> {
+impl NameCheck for AlternativeNames {
+    fn accept_or_reject(
+        &self,
+        name: &ServerName<'_>,
+        is_for: &VerifyForName<'_>,
+    ) -> Result<ServerCertVerified, rustls::Error> {
         let usual = is_for(name);
         if usual.is_err() && self.0.iter().any(|other| is_for(other).is_ok()) {
             return Ok(ServerCertVerified::assertion());
@@ -250,13 +263,13 @@ impl Names for AnyName {
     }
 }
 
-fn configuration(
+fn tls_client_config(
     material: &TlsMaterial,
     protocol: &[u8],
     other_names: &[ServerName<'static>],
 ) -> Result<rustls::ClientConfig, String> {
     let mut roots = rustls::RootCertStore::empty();
-    for certificate in certificates(&material.ca_pem, "authority")? {
+    for certificate in parse_pem_certificates(&material.ca_pem, "authority")? {
         roots
             .add(certificate)
             .map_err(|error| format!("CA certificate: {error}"))?;
@@ -269,23 +282,26 @@ fn configuration(
         .kx_groups
         .sort_by_key(|group| group.name() != rustls::NamedGroup::X25519MLKEM768);
     let provider = Arc::new(provider);
-    let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
+    let webpki_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         .build()
         .map_err(|error| error.to_string())?;
-    let names = AnyName(other_names.to_vec());
-    let verifier = Verifier { usual, names };
+    let name_check = AlternativeNames(other_names.to_vec());
+    let verifier = CustomNameVerifier {
+        webpki_verifier,
+        name_check,
+    };
     let mut configuration = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_auth_cert(certificates(&material.cert_pem, "client")?, key)
+        .with_client_auth_cert(parse_pem_certificates(&material.cert_pem, "client")?, key)
         .map_err(|error| format!("the provider's client certificate and its key: {error}"))?;
     configuration.alpn_protocols = vec![protocol.to_vec()];
     Ok(configuration)
 }
 
-fn certificates(pem: &str, whose: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+fn parse_pem_certificates(pem: &str, whose: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let certificates: Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(crate::input::normalize_whitespace(pem).as_bytes()).collect();
     let certificates = certificates.map_err(|error| format!("{whose} certificate: {error}"))?;
@@ -297,23 +313,23 @@ fn certificates(pem: &str, whose: &str) -> Result<Vec<CertificateDer<'static>>, 
 }
 
 /// The reason for the error, if it comes from rustls. A refusal of our own certificate comes as an alert, and with TLS 1.3 only after the handshake.
-pub(super) fn tls_reason(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+pub(super) fn tls_error_message(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(reason) = error.downcast_ref::<rustls::Error>() {
-            return Some(explained(reason));
+            return Some(describe_tls_error(reason));
         }
         // An I/O error hides what it holds from `source`.
         let held = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         if let Some(reason) = held.and_then(|held| held.downcast_ref::<rustls::Error>()) {
-            return Some(explained(reason));
+            return Some(describe_tls_error(reason));
         }
         next = error.source();
     }
     None
 }
 
-fn explained(reason: &rustls::Error) -> String {
+fn describe_tls_error(reason: &rustls::Error) -> String {
     match reason {
         rustls::Error::AlertReceived(alert) => {
             format!("the member refused the provider's client certificate or connection: {alert:?}")

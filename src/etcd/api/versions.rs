@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use etcd_client::DowngradeOptions;
 
-use super::{Api, ApiError, Pages};
+use super::{ApiError, HttpPageClient, MemberApi};
 use crate::etcd::version::Version;
 
 /// 5 for `3.5.0`. `None` for an empty text, and for what is no version.
 pub(super) fn parse_minor_version(text: &str) -> Option<u64> {
-    Some(Version::parse(text).ok()?.number().1)
+    Some(Version::parse(text).ok()?.major_minor().1)
 }
 
-impl Api {
+impl MemberApi {
     /// The text at `path` of the member's HTTP server, over a connection of its own.
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn page(&self, path: &str, timeout: Duration) -> Result<String, ApiError> {
-        Pages::over(self.dialler.clone(), self.member.clone())
+    pub async fn get_http_page(&self, path: &str, timeout: Duration) -> Result<String, ApiError> {
+        HttpPageClient::from_dialer(self.dialer.clone(), self.member_name.clone())
             .get(path, timeout)
             .await
     }
@@ -27,12 +27,12 @@ impl Api {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn is_past_3_4(&self, timeout: Duration) -> Result<bool, ApiError> {
+    pub async fn is_cluster_newer_than_3_4(&self, timeout: Duration) -> Result<bool, ApiError> {
         let ask = || async {
             Ok(match parse_minor_version(&self.status(timeout).await?.version) {
                 Some(5) => {
                     // With `listen-client-http-urls` the page is at another port.
-                    let page = self.page("/version", timeout).await.unwrap_or_default();
+                    let page = self.get_http_page("/version", timeout).await.unwrap_or_default();
                     let versions: serde_json::Value = serde_json::from_str(&page).unwrap_or_default();
                     versions["etcdcluster"].as_str().and_then(parse_minor_version) >= Some(5)
                 }
@@ -40,12 +40,12 @@ impl Api {
                 minor => minor > Some(5),
             })
         };
-        if self.past_3_4.get().is_some() {
+        if self.known_newer_than_3_4.get().is_some() {
             return Ok(true);
         }
         let is_past: Result<bool, ApiError> = ask().await;
         if matches!(is_past, Ok(true)) {
-            self.past_3_4.get_or_init(|| ());
+            self.known_newer_than_3_4.get_or_init(|| ());
         }
         is_past
     }
@@ -56,7 +56,7 @@ impl Api {
     /// [`ApiError`].
     pub async fn downgrade(&self, request: DowngradeOptions, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client().maintenance_client();
-        self.call("downgrade", timeout, client.downgrade(request))
+        self.call_with_timeout("downgrade", timeout, client.downgrade(request))
             .await
             .map(drop)
     }

@@ -7,7 +7,7 @@ use rcgen::{CertificateParams, Error, Issuer, KeyIdMethod, KeyPair, SigningKey a
 use super::CertificateInfo;
 
 /// The certificate for `key`, in PEM.
-pub(super) fn sign(
+pub(super) fn sign_with_exact_issuer(
     params: &CertificateParams,
     key: &KeyPair,
     ca: &CertificateInfo,
@@ -19,30 +19,30 @@ pub(super) fn sign(
     }
     let draft = params.signed_by(key, &Issuer::from_params(&unnamed, ca_key))?;
     // RFC 5280, 4.1 has the order of the fields.
-    let mut certificate = fields(draft.der())?;
+    let mut certificate = split_der_sequence(draft.der())?;
     let [body, _algorithm, signature] = certificate.as_mut_slice() else {
         return Err(Error::CouldNotParseCertificate);
     };
-    let mut signed = fields(body)?;
+    let mut signed = split_der_sequence(body)?;
     let [_version, _serial, _algorithm, issuer, ..] = signed.as_mut_slice() else {
         return Err(Error::CouldNotParseCertificate);
     };
     issuer.clone_from(&ca.subject_der);
-    *body = sequence(&signed);
+    *body = build_der_sequence(&signed);
     let bits = ca_key.sign(body)?;
     *signature = yasna::construct_der(|writer| writer.write_bitvec_bytes(&bits, bits.len() * 8));
     let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
     Ok(pem::encode_config(
-        &pem::Pem::new("CERTIFICATE", sequence(&certificate)),
+        &pem::Pem::new("CERTIFICATE", build_der_sequence(&certificate)),
         lines,
     ))
 }
 
-fn fields(sequence: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+fn split_der_sequence(sequence: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
     yasna::parse_der(sequence, |all| all.collect_sequence_of(|field| field.read_der()))
         .map_err(|_| Error::CouldNotParseCertificate)
 }
 
-fn sequence(fields: &[Vec<u8>]) -> Vec<u8> {
+fn build_der_sequence(fields: &[Vec<u8>]) -> Vec<u8> {
     yasna::construct_der(|all| all.write_sequence(|all| fields.iter().for_each(|field| all.next().write_der(field))))
 }

@@ -65,9 +65,9 @@ impl CertificateInfo {
 /// # Errors
 /// [`CertificateError::NotACertificate`].
 pub fn parse(pem: &str) -> Result<CertificateInfo, CertificateError> {
-    let (_, block) =
-        x509_parser::pem::parse_x509_pem(normalize_whitespace(pem).as_bytes()).map_err(|e| flawed(pem, &e))?;
-    read(&block)
+    let (_, block) = x509_parser::pem::parse_x509_pem(normalize_whitespace(pem).as_bytes())
+        .map_err(|e| diagnose_parse_error(pem, &e))?;
+    parse_pem_block(&block)
 }
 
 /// Reads all certificates of a PEM text.
@@ -76,10 +76,11 @@ pub fn parse(pem: &str) -> Result<CertificateInfo, CertificateError> {
 /// [`CertificateError::NotACertificate`] if one of them is none, or if there is none.
 pub fn parse_all(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
     let text = normalize_whitespace(pem);
-    let blocks = Pem::iter_from_buffer(text.as_bytes()).map(|block| read(&block.map_err(|e| flawed(pem, &e))?));
+    let blocks = Pem::iter_from_buffer(text.as_bytes())
+        .map(|block| parse_pem_block(&block.map_err(|e| diagnose_parse_error(pem, &e))?));
     let all: Vec<CertificateInfo> = blocks.collect::<Result<_, _>>()?;
     if all.is_empty() {
-        return Err(flawed(pem, &"it has no line -----BEGIN CERTIFICATE-----"));
+        return Err(diagnose_parse_error(pem, &"it has no line -----BEGIN CERTIFICATE-----"));
     }
     Ok(all)
 }
@@ -108,13 +109,13 @@ pub(super) fn is_signed_by_any(pem: &str, authorities: &str) -> bool {
 
 /// Whether all certificates of a PEM text have ended.
 #[must_use]
-pub fn have_ended(pem: &str, now: OffsetDateTime) -> bool {
+pub fn are_all_expired(pem: &str, now: OffsetDateTime) -> bool {
     parse_all(pem).is_ok_and(|all| all.iter().all(|one| one.not_after <= now))
 }
 
 /// The purpose and expiry time of each expired certificate among these.
 #[must_use]
-pub fn ended<'p>(
+pub fn expired_by_purpose<'p>(
     certificates: impl IntoIterator<Item = (&'static str, Option<&'p str>)>,
     now: OffsetDateTime,
 ) -> BTreeMap<&'static str, OffsetDateTime> {
@@ -126,7 +127,7 @@ pub fn ended<'p>(
 
 /// How many certificates a PEM text has. An unreadable block counts as one.
 #[must_use]
-pub fn count(pem: &str) -> usize {
+pub fn count_certificates(pem: &str) -> usize {
     let text = normalize_whitespace(pem);
     let blocks = Pem::iter_from_buffer(text.as_bytes());
     let certificates = blocks.filter(|block| block.as_ref().map_or(true, |block| block.label == "CERTIFICATE"));
@@ -134,21 +135,21 @@ pub fn count(pem: &str) -> usize {
 }
 
 /// A usual mistake says more than the parser's message.
-fn flawed(pem: &str, otherwise: &dyn std::fmt::Display) -> CertificateError {
-    unreadable(diagnose_key_text(pem).map_or_else(|| otherwise.to_string(), |flaw| flaw.to_string()))
+fn diagnose_parse_error(pem: &str, otherwise: &dyn std::fmt::Display) -> CertificateError {
+    not_a_certificate_error(diagnose_key_text(pem).map_or_else(|| otherwise.to_string(), |flaw| flaw.to_string()))
 }
 
-fn unreadable(why: String) -> CertificateError {
+fn not_a_certificate_error(why: String) -> CertificateError {
     CertificateError::NotACertificate(why)
 }
 
-fn read(block: &Pem) -> Result<CertificateInfo, CertificateError> {
+fn parse_pem_block(block: &Pem) -> Result<CertificateInfo, CertificateError> {
     if block.label != "CERTIFICATE" {
-        return Err(unreadable(format!("it is a {:?}", block.label)));
+        return Err(not_a_certificate_error(format!("it is a {:?}", block.label)));
     }
-    let certificate = block.parse_x509().map_err(|e| unreadable(e.to_string()))?;
+    let certificate = block.parse_x509().map_err(|e| not_a_certificate_error(e.to_string()))?;
     let time = |t: x509_parser::time::ASN1Time| {
-        OffsetDateTime::from_unix_timestamp(t.timestamp()).map_err(|e| unreadable(e.to_string()))
+        OffsetDateTime::from_unix_timestamp(t.timestamp()).map_err(|e| not_a_certificate_error(e.to_string()))
     };
     let (dns_names, ip_addresses) = alternative_names(&certificate);
     let usage = certificate.extended_key_usage().ok().flatten().map(|u| u.value);

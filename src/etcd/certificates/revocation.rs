@@ -14,10 +14,10 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 use sha2::{Digest, Sha256};
 use time::macros::datetime;
 
-use super::{CertificateError, generate_error, params, parse};
+use super::{CertificateError, base_certificate_params, generation_error, parse};
 
 /// The first bytes of an Ed25519 key in PKCS #8; the 32 bytes of the key follow (RFC 8410).
-const ED25519: [u8; 16] = [
+const ED25519_PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
@@ -35,7 +35,7 @@ impl Serial {
     ///
     /// # Errors
     /// The reason, if the text is neither.
-    pub fn read(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         if text.contains("-----BEGIN") {
             return parse(text).map(|info| info.serial).map_err(|error| error.to_string());
         }
@@ -54,7 +54,7 @@ impl Serial {
         Ok(Self(digits.to_owned()))
     }
 
-    fn bytes(&self) -> Vec<u8> {
+    fn to_bytes(&self) -> Vec<u8> {
         let even = if self.0.len().is_multiple_of(2) { "" } else { "0" };
         HEXLOWER
             .decode(format!("{even}{}", self.0).as_bytes())
@@ -71,20 +71,20 @@ impl fmt::Display for Serial {
 /// The list in DER form: etcd 3.6 and later read no other.
 ///
 /// # Errors
-/// [`CertificateError::Generate`].
+/// [`CertificateError::GenerationFailed`].
 pub fn revocation_list(token: &str, serials: &BTreeSet<Serial>) -> Result<Vec<u8>, CertificateError> {
-    const NAME: &str = "etcd revoked certificates";
-    let failed = |why: rcgen::Error| generate_error(NAME, &why);
+    const CRL_ISSUER_NAME: &str = "etcd revoked certificates";
+    let failed = |why: rcgen::Error| generation_error(CRL_ISSUER_NAME, &why);
     let began = datetime!(2020-01-01 0:00 UTC);
     let seed = Sha256::digest(format!("terraform-provider-etcd revoked {token}"));
-    let key = PrivatePkcs8KeyDer::from([&ED25519[..], &seed].concat());
+    let key = PrivatePkcs8KeyDer::from([&ED25519_PKCS8_PREFIX[..], &seed].concat());
     let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(failed)?;
-    let mut issuer = params(NAME, began, datetime!(2049-01-01 0:00 UTC));
+    let mut issuer = base_certificate_params(CRL_ISSUER_NAME, began, datetime!(2049-01-01 0:00 UTC));
     issuer.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     issuer.key_usages = vec![KeyUsagePurpose::CrlSign];
     let issuer = Issuer::new(issuer, key);
     let revoked_certs = serials.iter().map(|serial| RevokedCertParams {
-        serial_number: SerialNumber::from(serial.bytes()),
+        serial_number: SerialNumber::from(serial.to_bytes()),
         revocation_time: began,
         reason_code: None,
         invalidity_date: None,
@@ -107,17 +107,17 @@ mod tests {
     #[test]
     fn serial_numbers_are_read_as_tools_show_them() {
         for text in ["0A:0b:1C", "serial=0A0B1C", "a0b1c", " 0a0b1c\n"] {
-            assert_eq!(Serial::read(text).unwrap().to_string(), "a0b1c", "{text}");
+            assert_eq!(Serial::parse(text).unwrap().to_string(), "a0b1c", "{text}");
         }
         assert_eq!(Serial::from_bytes(&[0, 10, 11, 28]).to_string(), "a0b1c");
         for text in ["", "0", "xyz", "a b", &"a".repeat(41), "-----BEGIN CERTIFICATE-----"] {
-            assert!(Serial::read(text).is_err(), "{text}");
+            assert!(Serial::parse(text).is_err(), "{text}");
         }
     }
 
     #[test]
-    fn the_same_numbers_make_the_same_list() {
-        let serials: BTreeSet<Serial> = ["a0b1c", "ff00", "1"].map(|text| Serial::read(text).unwrap()).into();
+    fn the_same_serials_give_the_same_crl() {
+        let serials: BTreeSet<Serial> = ["a0b1c", "ff00", "1"].map(|text| Serial::parse(text).unwrap()).into();
         let list = revocation_list("token", &serials).unwrap();
         assert_eq!(list, revocation_list("token", &serials).unwrap());
         let (_, parsed) = x509_parser::parse_x509_crl(&list).unwrap();

@@ -5,7 +5,7 @@ use time::macros::datetime;
 use super::*;
 use crate::core::topology::NetworkName;
 
-const WINDOW: Duration = Duration::days(30);
+const RENEWAL_WINDOW: Duration = Duration::days(30);
 
 fn cluster() -> ClusterName {
     ClusterName::parse("main").unwrap()
@@ -29,22 +29,26 @@ fn server() -> Server {
     }
 }
 
-fn requests() -> [(LeafRequest, &'static str, &'static str); 5] {
+fn sample_leaf_requests() -> [(LeafRequest, &'static str, &'static str); 5] {
     let (server, domain) = (server(), domain());
     [
         (
-            LeafRequest::peer_server(&server, &domain, Minor::V3_5),
+            LeafRequest::for_incoming_peers(&server, &domain, MinorVersion::V3_5),
             "sslserver",
             "a1.main.etcd.internal",
         ),
         (
-            LeafRequest::peer_server(&server, &domain, Minor::V3_4),
+            LeafRequest::for_incoming_peers(&server, &domain, MinorVersion::V3_4),
             "sslclient",
             "a1.main.etcd.internal",
         ),
-        (LeafRequest::peer_client(&server.name), "sslclient", ""),
-        (LeafRequest::client_server(&server, &domain), "sslserver", "localhost"),
-        (LeafRequest::operator(ROOT), "sslclient", ""),
+        (LeafRequest::for_outgoing_peers(&server.name), "sslclient", ""),
+        (
+            LeafRequest::for_serving_clients(&server, &domain),
+            "sslserver",
+            "localhost",
+        ),
+        (LeafRequest::for_client(ETCD_ROOT_USER), "sslclient", ""),
     ]
 }
 
@@ -57,7 +61,7 @@ fn openssl_verifies_what_is_issued() {
     let path = |name: &str| dir.path().join(name);
     std::fs::write(path("ca"), ca.cert_pem()).unwrap();
     std::fs::write(path("other"), other.cert_pem()).unwrap();
-    for (request, purpose, host) in requests() {
+    for (request, purpose, host) in sample_leaf_requests() {
         let leaf = ca.issue(&request, now).unwrap();
         std::fs::write(path("leaf"), &leaf.cert_pem).unwrap();
         std::fs::write(path("key"), leaf.key_pem.expose()).unwrap();
@@ -101,11 +105,11 @@ fn an_issued_certificate_matches_its_request() {
     assert_eq!(ca.info.subject, "CN=etcd main client CA");
     assert!(ca.info.is_ca);
     assert_eq!(ca.info.not_after, datetime!(2036-02-27 12:00 UTC));
-    for (request, ..) in requests() {
+    for (request, ..) in sample_leaf_requests() {
         let leaf = ca.issue(&request, now).unwrap();
         let info = parse(&leaf.cert_pem).unwrap();
         assert_eq!(
-            needs_renewal(&info, &request, &ca.info, now, WINDOW),
+            needs_renewal(&info, &request, &ca.info, now, RENEWAL_WINDOW),
             None,
             "{request:?}"
         );
@@ -113,7 +117,7 @@ fn an_issued_certificate_matches_its_request() {
         assert_eq!(info.not_after, datetime!(2027-03-01 12:00 UTC));
         assert_eq!(info.fingerprint.len(), 64);
     }
-    let peer = LeafRequest::peer_client(&server().name);
+    let peer = LeafRequest::for_outgoing_peers(&server().name);
     let info = parse(&ca.issue(&peer, now).unwrap().cert_pem).unwrap();
     assert!(
         info.dns_names.is_empty() && info.ip_addresses.is_empty(),
@@ -122,33 +126,33 @@ fn an_issued_certificate_matches_its_request() {
 }
 
 #[test]
-fn renewal_has_its_reasons() {
+fn each_renewal_reason_is_detected() {
     let now = datetime!(2026-03-01 12:00 UTC);
     let ca = Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap();
-    let request = LeafRequest::peer_server(&server(), &domain(), Minor::V3_6);
+    let request = LeafRequest::for_incoming_peers(&server(), &domain(), MinorVersion::V3_6);
     let info = parse(&ca.issue(&request, now).unwrap().cert_pem).unwrap();
-    let at = |days: i64| needs_renewal(&info, &request, &ca.info, now + Duration::days(days), WINDOW);
+    let at = |days: i64| needs_renewal(&info, &request, &ca.info, now + Duration::days(days), RENEWAL_WINDOW);
     assert_eq!(at(300), None);
     assert!(matches!(at(340), Some(RenewalReason::Expiring { .. })));
     assert!(matches!(at(365), Some(RenewalReason::Expired { .. })));
     let other = Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap();
     assert!(matches!(
-        needs_renewal(&info, &request, &other.info, now, WINDOW),
-        Some(RenewalReason::OtherCa { .. })
+        needs_renewal(&info, &request, &other.info, now, RENEWAL_WINDOW),
+        Some(RenewalReason::SignedByOtherCa { .. })
     ));
-    let older = LeafRequest::peer_server(&server(), &domain(), Minor::V3_4);
+    let older = LeafRequest::for_incoming_peers(&server(), &domain(), MinorVersion::V3_4);
     assert_eq!(
-        needs_renewal(&info, &older, &ca.info, now, WINDOW),
-        Some(RenewalReason::OtherContent)
+        needs_renewal(&info, &older, &ca.info, now, RENEWAL_WINDOW),
+        Some(RenewalReason::NamesOrUsagesDiffer)
     );
     // A short life isn't renewed at once, and one that ends with its authority isn't renewed early.
     let short = request.clone().with_lifetime(Duration::days(10));
     let info = parse(&ca.issue(&short, now).unwrap().cert_pem).unwrap();
-    assert_eq!(needs_renewal(&info, &short, &ca.info, now, WINDOW), None);
+    assert_eq!(needs_renewal(&info, &short, &ca.info, now, RENEWAL_WINDOW), None);
     let late = now + Duration::days(3640);
     let info = parse(&ca.issue(&request, late).unwrap().cert_pem).unwrap();
     assert_eq!(info.not_after, ca.info.not_after);
-    assert_eq!(needs_renewal(&info, &request, &ca.info, late, WINDOW), None);
+    assert_eq!(needs_renewal(&info, &request, &ca.info, late, RENEWAL_WINDOW), None);
     assert!(matches!(
         ca.issue(&request, late + Duration::days(20)),
         Err(CertificateError::ExpiredCa { .. })
@@ -164,14 +168,14 @@ fn a_ca_loads_only_with_its_own_key() {
     assert_eq!(Ca::from_pem(ca.cert_pem(), ca.key_pem()), Ok(ca.clone()));
     assert!(matches!(
         Ca::from_pem(ca.cert_pem(), other.key_pem()),
-        Err(CertificateError::OtherKey { .. })
+        Err(CertificateError::KeyMismatch { .. })
     ));
     let nonsense = PrivateKeyPem::new("nonsense".into());
     assert!(matches!(
         Ca::from_pem(ca.cert_pem(), &nonsense),
         Err(CertificateError::UnreadableKey { .. })
     ));
-    let leaf = ca.issue(&LeafRequest::operator("x"), now).unwrap();
+    let leaf = ca.issue(&LeafRequest::for_client("x"), now).unwrap();
     assert!(matches!(
         Ca::from_pem(&leaf.cert_pem, &leaf.key_pem),
         Err(CertificateError::NotACa { .. })
@@ -189,15 +193,15 @@ fn a_borrowed_certificate_must_be_signed_by_the_ca() {
     let ca = Ca::generate(&cluster(), CaPurpose::Clients, now).unwrap();
     // Of the same name.
     let other = Ca::generate(&cluster(), CaPurpose::Clients, now).unwrap();
-    let leaf = ca.issue(&LeafRequest::operator("x"), now).unwrap();
-    let forged = other.issue(&LeafRequest::operator("x"), now).unwrap();
+    let leaf = ca.issue(&LeafRequest::for_client("x"), now).unwrap();
+    let forged = other.issue(&LeafRequest::for_client("x"), now).unwrap();
     let good = |certificate: &str, key: &PrivateKeyPem| {
         let bundle = format!(
             "{}{}",
             Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap().cert_pem(),
             ca.cert_pem()
         );
-        Ca::has_signed(&bundle, certificate, key.expose())
+        Ca::has_signed_and_key_matches(&bundle, certificate, key.expose())
     };
     assert!(good(&leaf.cert_pem, &leaf.key_pem));
     assert!(!good(&forged.cert_pem, &forged.key_pem), "signed by another one");
@@ -234,7 +238,7 @@ fn a_ca_from_openssl_is_accepted() {
         let cert = std::fs::read_to_string(dir.path().join("ca")).unwrap();
         let key = PrivateKeyPem::new(std::fs::read_to_string(dir.path().join("key")).unwrap());
         let ca = Ca::from_pem(&cert, &key).unwrap();
-        let request = LeafRequest::operator("x").with_lifetime(Duration::days(10));
+        let request = LeafRequest::for_client("x").with_lifetime(Duration::days(10));
         let leaf = ca.issue(&request, now).unwrap();
         std::fs::write(dir.path().join("leaf"), &leaf.cert_pem).unwrap();
         let verify = Command::new("openssl")
@@ -246,15 +250,15 @@ fn a_ca_from_openssl_is_accepted() {
             .unwrap();
         assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stderr));
         let info = parse(&leaf.cert_pem).unwrap();
-        assert_eq!(needs_renewal(&info, &request, &ca.info, now, WINDOW), None);
+        assert_eq!(needs_renewal(&info, &request, &ca.info, now, RENEWAL_WINDOW), None);
     }
 }
 
 #[test]
-fn keys_are_not_shown() {
+fn debug_output_hides_private_keys() {
     let now = datetime!(2026-03-01 12:00 UTC);
     let ca = Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap();
-    let leaf = ca.issue(&LeafRequest::operator("x"), now).unwrap();
+    let leaf = ca.issue(&LeafRequest::for_client("x"), now).unwrap();
     assert!(!format!("{ca:?} {leaf:?}").contains("PRIVATE KEY"));
 }
 
@@ -281,7 +285,7 @@ fn a_ca_may_have_any_name() {
     ] {
         let ca = generate_ca_with_openssl(folder.path(), key, subject, "keyUsage=keyCertSign");
         let (request, now) = (
-            LeafRequest::client_server(&server(), &domain()),
+            LeafRequest::for_serving_clients(&server(), &domain()),
             OffsetDateTime::now_utc(),
         );
         std::fs::write(folder.path().join("leaf"), ca.issue(&request, now).unwrap().cert_pem).unwrap();
@@ -290,33 +294,39 @@ fn a_ca_may_have_any_name() {
             .current_dir(folder.path())
             .args(["verify", "-CAfile", "ca", "leaf"]);
         assert!(verify.status().unwrap().success(), "{subject}");
-        assert_eq!(trial::unfit(ca.cert_pem(), &[request], now), None);
+        assert_eq!(ca_suitability::find_ca_problem(ca.cert_pem(), &[request], now), None);
     }
 }
 
 #[test]
-fn a_ca_whose_certificates_would_be_rejected_is_unfit() {
-    use trial::Unfit;
+fn a_ca_whose_certificates_would_be_rejected_is_unsuitable() {
+    use ca_suitability::UnsuitableCaError;
     let folder = tempfile::tempdir().unwrap();
     let unfit = |extension: &str, days_ago: i64| {
         let ca = generate_ca_with_openssl(folder.path(), "ed25519", "/CN=CA", extension);
-        let request = LeafRequest::peer_server(&server(), &domain(), Minor::V3_6);
-        trial::unfit(
+        let request = LeafRequest::for_incoming_peers(&server(), &domain(), MinorVersion::V3_6);
+        ca_suitability::find_ca_problem(
             ca.cert_pem(),
             &[request],
             OffsetDateTime::now_utc() - Duration::days(days_ago),
         )
     };
-    assert_eq!(unfit("keyUsage=cRLSign", 0), Some(Unfit::KeyUsage));
-    assert_eq!(unfit("extendedKeyUsage=serverAuth", 0), Some(Unfit::ExtendedKeyUsage));
+    assert_eq!(unfit("keyUsage=cRLSign", 0), Some(UnsuitableCaError::LacksKeyCertSign));
+    assert_eq!(
+        unfit("extendedKeyUsage=serverAuth", 0),
+        Some(UnsuitableCaError::LacksServerOrClientAuth)
+    );
     assert_eq!(
         unfit("1.2.3.4=critical,ASN1:NULL", 0),
-        Some(Unfit::CriticalExtension("1.2.3.4".into()))
+        Some(UnsuitableCaError::UnknownCriticalExtension("1.2.3.4".into()))
     );
     assert_eq!(unfit("nameConstraints=permitted;DNS:etcd.internal", 0), None);
     assert!(matches!(
         unfit("nameConstraints=permitted;DNS:example.com", 0),
-        Some(Unfit::NameConstraints(_))
+        Some(UnsuitableCaError::NameConstraintsViolated(_))
     ));
-    assert!(matches!(unfit("keyUsage=keyCertSign", 1), Some(Unfit::NotYetValid(_))));
+    assert!(matches!(
+        unfit("keyUsage=keyCertSign", 1),
+        Some(UnsuitableCaError::NotYetValid(_))
+    ));
 }

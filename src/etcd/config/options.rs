@@ -1,24 +1,24 @@
 //! The options that users may add to a member's configuration file, and those that they may not.
 //!
 //! etcd reads its file leniently: a misspelt or removed key is ignored without a warning. So every key is looked up in the
-//! [table](super::table) of what each minor version reads, and every value is brought into the type that it has there.
+//! [table](super::option_table) of what each minor version reads, and every value is brought into the type that it has there.
 
 use serde_json::Value;
 
-use super::super::version::{Minor, Version};
-use super::table::{EtcdOption, Owned, find};
-use super::typed::typed;
+use super::super::version::{MinorVersion, Version};
+use super::option_table::{EtcdOption, OptionReservation, find_option};
+use super::typed_values::to_typed_value;
 
 /// An option that can't be used so.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OptionError {
     /// The provider sets it itself.
-    #[error("the option {key} can't be set in `config`: {}{}", .owned.why, .owned.attribute.map(|a| format!("; use {a}")).unwrap_or_default())]
-    Owned {
+    #[error("the option {key} can't be set in `config`: {}{}", .reservation.reason, .reservation.attribute.map(|a| format!("; use {a}")).unwrap_or_default())]
+    ManagedByProvider {
         /// etcd's name of the option.
         key: String,
         /// Why, and what to use instead.
-        owned: Owned,
+        reservation: OptionReservation,
     },
     /// etcd of this version doesn't read it from its file.
     #[error(
@@ -33,7 +33,7 @@ pub enum OptionError {
     },
     /// The value isn't of the option's type.
     #[error("the option {key} is {value:?}, but must be {expected}")]
-    Value {
+    InvalidValue {
         /// etcd's name of the option.
         key: String,
         /// The value as the user wrote it.
@@ -45,8 +45,8 @@ pub enum OptionError {
 
 /// Says whether an option is one that the provider sets itself, and what to use instead.
 #[must_use]
-pub fn owned_option(key: &str) -> Option<Owned> {
-    find(key)?.owned
+pub fn option_reservation(key: &str) -> Option<OptionReservation> {
+    find_option(key)?.reservation
 }
 
 /// Checks one of the user's options against what etcd of this version reads from its file, and brings its value into
@@ -56,37 +56,43 @@ pub fn owned_option(key: &str) -> Option<Owned> {
 /// [`OptionError`]. An option that isn't known is let through, as text, number or boolean as it looks, only if the
 /// version itself is newer than what is known.
 pub fn check_option(key: &str, value: &str, version: &Version) -> Result<Value, OptionError> {
-    let (minor, known) = (version.minor(), find(key));
+    let (minor, known) = (version.minor(), find_option(key));
     match known {
-        Some(EtcdOption { owned: Some(owned), .. }) => Err(OptionError::Owned {
+        Some(EtcdOption {
+            reservation: Some(owned),
+            ..
+        }) => Err(OptionError::ManagedByProvider {
             key: key.to_owned(),
-            owned: *owned,
+            reservation: *owned,
         }),
-        Some(option) if option.is_for_users(minor) || option.is_backported_to(version) => typed(option.kind, value)
-            .map_err(|expected| OptionError::Value {
+        Some(option) if option.is_user_settable_in(minor) || option.is_backported_to(version) => {
+            to_typed_value(option.kind, value).map_err(|expected| OptionError::InvalidValue {
                 key: key.to_owned(),
                 value: value.to_owned(),
                 expected,
-            }),
-        None if version.is_newer_than_known() => Ok(guessed(value)),
+            })
+        }
+        None if version.is_newer_than_known() => Ok(value_with_guessed_type(value)),
         _ => Err(OptionError::Unknown {
             key: key.to_owned(),
             version: version.clone(),
-            hint: hint(key, value, known, minor),
+            hint: hint_for_unknown_option(key, value, known, minor),
         }),
     }
 }
 
-fn hint(key: &str, value: &str, known: Option<&EtcdOption>, minor: Minor) -> String {
-    if let Some(gate) = known.and_then(|option| option.gate)
-        && minor >= Minor::V3_6
+fn hint_for_unknown_option(key: &str, value: &str, known: Option<&EtcdOption>, minor: MinorVersion) -> String {
+    if let Some(gate) = known.and_then(|option| option.feature_gate)
+        && minor >= MinorVersion::V3_6
     {
         return format!("; use feature-gates = \"{gate}={value}\"");
     }
-    let exists = |name: &str| find(name).is_some_and(|option| option.is_for_users(minor));
+    let exists = |name: &str| find_option(name).is_some_and(|option| option.is_user_settable_in(minor));
     let renamed = match key {
         "log-output" => "log-outputs".to_owned(),
-        "experimental-snapshot-catch-up-entries" | "experimental-snapshot-catchup-entries" if minor >= Minor::V3_6 => {
+        "experimental-snapshot-catch-up-entries" | "experimental-snapshot-catchup-entries"
+            if minor >= MinorVersion::V3_6 =>
+        {
             "snapshot-catchup-entries".to_owned()
         }
         _ => {
@@ -106,18 +112,19 @@ fn hint(key: &str, value: &str, known: Option<&EtcdOption>, minor: Minor) -> Str
     }
     match known {
         Some(EtcdOption {
-            backported: Some(patch),
+            backported_in_3_4_patch: Some(patch),
             ..
         }) => format!("; use 3.4.{patch} or later"),
-        Some(option) if option.since > minor => format!("; the option was added in {}", option.since),
+        Some(option) if option.added_in > minor => format!("; the option was added in {}", option.added_in),
         Some(EtcdOption {
-            removed: Some(removed), ..
+            removed_in: Some(removed),
+            ..
         }) => format!("; the option was removed in {removed}"),
         _ => String::new(),
     }
 }
 
-fn guessed(value: &str) -> Value {
+fn value_with_guessed_type(value: &str) -> Value {
     match (value.parse::<bool>(), value.parse::<i64>()) {
         (Ok(flag), _) => flag.into(),
         (_, Ok(number)) => number.into(),
@@ -137,12 +144,14 @@ mod tests {
         }
     }
 
-    fn v(text: &str) -> Version {
+    fn parse_version(text: &str) -> Version {
         Version::parse(text).unwrap()
     }
 
     fn option_error_message(key: &str, value: &str, version: &str) -> String {
-        check_option(key, value, &v(version)).unwrap_err().to_string()
+        check_option(key, value, &parse_version(version))
+            .unwrap_err()
+            .to_string()
     }
 
     #[test]
@@ -158,9 +167,9 @@ mod tests {
             "peer-transport-security",
             "discovery-srv",
         ] {
-            assert!(owned_option(key).is_some(), "{key}");
+            assert!(option_reservation(key).is_some(), "{key}");
         }
-        assert_eq!(owned_option("snapshot-count"), None);
+        assert_eq!(option_reservation("snapshot-count"), None);
     }
 
     #[test]
@@ -193,8 +202,8 @@ mod tests {
     }
 
     #[test]
-    fn values_get_the_type_that_the_file_wants() {
-        let typed = |key, value| check_option(key, value, &v("3.6.14")).unwrap();
+    fn values_are_converted_to_the_type_of_the_option() {
+        let typed = |key, value| check_option(key, value, &parse_version("3.6.14")).unwrap();
         assert_eq!(typed("pre-vote", "false"), Value::from(false));
         assert_eq!(
             typed("quota-backend-bytes", "8589934592"),
@@ -209,6 +218,9 @@ mod tests {
         assert!(option_error_message("grpc-keepalive-min-time", "5", "3.6.14").contains("a duration with a unit"));
         assert!(option_error_message("pre-vote", "yes", "3.6.14").contains("true or false"));
         assert!(option_error_message("snapshot-count", "-1", "3.6.14").contains("whole number"));
-        assert_eq!(check_option("brand-new", "3", &v("3.9.0")), Ok(Value::from(3)));
+        assert_eq!(
+            check_option("brand-new", "3", &parse_version("3.9.0")),
+            Ok(Value::from(3))
+        );
     }
 }

@@ -6,22 +6,22 @@ use serde_json::Value;
 
 use super::super::version::Version;
 use super::super::yaml;
-use super::table::{OptionKind, find};
-use super::{FEATURE_GATES, IMPLIED_MODE, defaults};
+use super::option_table::{OptionKind, find_option};
+use super::{FEATURE_GATES_OPTION, IMPLIED_COMPACTION_MODE_LINE, provider_defaults};
 
 /// The options in `text` that are neither the provider's own nor its defaults, as a user would write them.
 #[must_use]
 pub fn extra_options(text: &str, version: &Version) -> BTreeMap<String, String> {
-    let file = yaml::options(text.trim_end_matches(IMPLIED_MODE)).unwrap_or_default();
-    let ours: BTreeMap<&str, Value> = defaults(version.minor()).into_iter().collect();
+    let file = yaml::parse_options(text.trim_end_matches(IMPLIED_COMPACTION_MODE_LINE)).unwrap_or_default();
+    let ours: BTreeMap<&str, Value> = provider_defaults(version.minor()).into_iter().collect();
     let options = file.iter().filter_map(|(key, value)| {
-        let option = find(key)?;
-        if option.owned.is_some() || ours.get(key.as_str()) == Some(value) {
+        let option = find_option(key)?;
+        if option.reservation.is_some() || ours.get(key.as_str()) == Some(value) {
             return None;
         }
-        let mut text = written(option.kind, value)?;
-        if let (FEATURE_GATES, Some(ours)) = (key.as_str(), ours.get(key.as_str()).and_then(Value::as_str)) {
-            text = without(&text, ours);
+        let mut text = format_as_flag_value(option.kind, value)?;
+        if let (FEATURE_GATES_OPTION, Some(ours)) = (key.as_str(), ours.get(key.as_str()).and_then(Value::as_str)) {
+            text = without_default_gates(&text, ours);
         }
         Some((key.clone(), text))
     });
@@ -30,14 +30,14 @@ pub fn extra_options(text: &str, version: &Version) -> BTreeMap<String, String> 
 
 /// An option of a file as a flag would have it.
 #[must_use]
-pub fn written_option(key: &str, value: &Value) -> String {
-    let kind = find(key).map_or(OptionKind::Text, |option| option.kind);
-    written(kind, value).unwrap_or_default()
+pub fn option_as_flag_value(key: &str, value: &Value) -> String {
+    let kind = find_option(key).map_or(OptionKind::Text, |option| option.kind);
+    format_as_flag_value(kind, value).unwrap_or_default()
 }
 
-fn written(kind: OptionKind, value: &Value) -> Option<String> {
+fn format_as_flag_value(kind: OptionKind, value: &Value) -> Option<String> {
     match (kind, value) {
-        (OptionKind::Duration, Value::Number(number)) => Some(duration(number.as_u64()?)),
+        (OptionKind::Duration, Value::Number(number)) => Some(format_go_duration(number.as_u64()?)),
         (_, Value::Array(entries)) => {
             let entries: Option<Vec<&str>> = entries.iter().map(Value::as_str).collect();
             Some(entries?.join(","))
@@ -49,7 +49,7 @@ fn written(kind: OptionKind, value: &Value) -> Option<String> {
 }
 
 /// In the largest unit of which it is a multiple.
-fn duration(nanoseconds: u64) -> String {
+fn format_go_duration(nanoseconds: u64) -> String {
     let units = [
         (3_600_000_000_000, "h"),
         (60_000_000_000, "m"),
@@ -67,7 +67,7 @@ fn duration(nanoseconds: u64) -> String {
 }
 
 /// The gates that are not ours.
-fn without(gates: &str, ours: &str) -> String {
+fn without_default_gates(gates: &str, ours: &str) -> String {
     let ours: Vec<&str> = ours.split(',').collect();
     gates
         .split(',')

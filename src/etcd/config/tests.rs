@@ -1,6 +1,6 @@
 use super::*;
 
-pub(crate) fn member() -> MemberConfig {
+pub(crate) fn sample_member_config() -> MemberConfig {
     let pki = PathBuf::from("/etc/etcd/main/pki");
     MemberConfig {
         name: "a1".into(),
@@ -24,57 +24,59 @@ pub(crate) fn member() -> MemberConfig {
             key_file: pki.join("server.key"),
             trusted_ca_file: pki.join("client-ca.crt"),
         }),
-        revoked_file: None,
+        crl_file: None,
         heartbeat_interval_ms: 100,
         election_timeout_ms: 1000,
-        extra: BTreeMap::new(),
+        extra_options: BTreeMap::new(),
     }
 }
 
-fn rendered(version: &str, extra: &[(&str, &str)]) -> String {
-    let mut config = member();
-    config.extra = extra.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+fn render_with_options(version: &str, extra: &[(&str, &str)]) -> String {
+    let mut config = sample_member_config();
+    config.extra_options = extra.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
     render(&config, &Version::parse(version).unwrap()).unwrap()
 }
 
 #[test]
 fn each_minor_version_has_its_own_file() {
     for version in ["3.4.23", "3.5.33", "3.6.14", "3.7.1"] {
-        insta::assert_snapshot!(format!("etcd-{}", &version[..3]), rendered(version, &[]));
+        insta::assert_snapshot!(format!("etcd-{}", &version[..3]), render_with_options(version, &[]));
     }
 }
 
 /// A file that changes restarts the member of a user: not a byte of these may change unless that is wanted.
 #[test]
-fn every_option_is_written_as_it_was() {
+fn every_option_renders_as_in_the_snapshots() {
     for version in ["3.4.23", "3.5.33", "3.6.14", "3.7.1"] {
         let minor = Version::parse(version).unwrap().minor();
-        let mut config = member();
+        let mut config = sample_member_config();
         config.name = "näme \"'\\\t\u{1f600}\u{7f}\u{2028}".into();
-        config.revoked_file = Some("/etc/etcd/main/pki/revoked.crl".into());
-        let read = table::OPTIONS.iter().filter(|option| option.is_for_users(minor));
+        config.crl_file = Some("/etc/etcd/main/pki/revoked.crl".into());
+        let read = option_table::OPTIONS
+            .iter()
+            .filter(|option| option.is_user_settable_in(minor));
         let given = read.map(|option| {
             let value = match option.kind {
-                table::OptionKind::Bool => "false",
-                table::OptionKind::Integer => "18446744073709551615",
-                table::OptionKind::Text => "it's a: \"text\" # no",
-                table::OptionKind::Duration => "1h30m0.5s",
-                table::OptionKind::List => "one, \"two\",,- three",
-                table::OptionKind::Section => unreachable!("users set no section"),
+                option_table::OptionKind::Bool => "false",
+                option_table::OptionKind::Integer => "18446744073709551615",
+                option_table::OptionKind::Text => "it's a: \"text\" # no",
+                option_table::OptionKind::Duration => "1h30m0.5s",
+                option_table::OptionKind::List => "one, \"two\",,- three",
+                option_table::OptionKind::Section => unreachable!("users set no section"),
             };
             (option.key.to_owned(), value.to_owned())
         });
-        config.extra = given.collect();
+        config.extra_options = given.collect();
         let file = render(&config, &Version::parse(version).unwrap()).unwrap();
         insta::assert_snapshot!(format!("every-option-{}", &version[..3]), file);
     }
     let newer = [("a", "-5"), ("b", "true"), ("c", "0x10"), ("d", "1.5"), ("e", "")];
-    insta::assert_snapshot!("every-option-of-a-newer-one", rendered("3.9.0", &newer));
+    insta::assert_snapshot!("every-option-of-a-newer-one", render_with_options("3.9.0", &newer));
 }
 
 #[test]
 fn the_users_options_win_and_gates_are_merged() {
-    let file = rendered(
+    let file = render_with_options(
         "3.6.14",
         &[
             (
@@ -92,21 +94,21 @@ fn the_users_options_win_and_gates_are_merged() {
         ),
         "{file}"
     );
-    let file = rendered("3.4.23", &[("pre-vote", "false"), ("auto-compaction-retention", "1")]);
+    let file = render_with_options("3.4.23", &[("pre-vote", "false"), ("auto-compaction-retention", "1")]);
     assert!(file.contains("pre-vote: false\n"), "{file}");
     assert!(file.contains("auto-compaction-retention: \"1\"\n"), "{file}");
 }
 
 #[test]
 fn options_that_etcd_refuses_are_refused_here() {
-    let mut config = member();
+    let mut config = sample_member_config();
     config.listen_peer_urls = vec![
         "https://a1.main.etcd.internal:2380".into(),
         "https://[fd00::1]:2380".into(),
     ];
     config.listen_client_urls = vec!["http://localhost:2379".into(), "10.0.0.1:2379".into()];
     config.election_timeout_ms = 400;
-    config.extra = [("snapshot_count".to_owned(), "5".to_owned())].into();
+    config.extra_options = [("snapshot_count".to_owned(), "5".to_owned())].into();
     let errors = render(&config, &Version::parse("3.6.14").unwrap()).unwrap_err();
     let said: Vec<String> = errors.iter().map(ToString::to_string).collect();
     insta::assert_snapshot!(said.join("\n"));
@@ -115,12 +117,12 @@ fn options_that_etcd_refuses_are_refused_here() {
 #[test]
 fn texts_stay_texts_for_a_reader_of_yaml_1_1() {
     for name in ["no", "on", "2001-01-01", "0b1", "a\"b\\c: #"] {
-        let mut config = member();
+        let mut config = sample_member_config();
         config.name = name.to_owned();
         let file = render(&config, &Version::parse("3.4.23").unwrap()).unwrap();
         let quoted = serde_json::to_string(name).unwrap();
         assert!(file.contains(&format!("\nname: {quoted}\n")), "{file}");
-        let read = crate::etcd::yaml::options(&file).unwrap();
+        let read = crate::etcd::yaml::parse_options(&file).unwrap();
         assert_eq!(read["name"], Value::from(name));
         assert_eq!(read["log-outputs"], Value::Array(vec!["stderr".into()]));
         assert_eq!(read["peer-transport-security"]["client-cert-auth"], Value::from(true));
@@ -143,10 +145,10 @@ fn the_users_options_are_read_back() {
                 "InitialCorruptCheck=false,StopGRPCServiceOnDefrag=true",
             ));
         }
-        let file = rendered(version, &given);
+        let file = render_with_options(version, &given);
         let read = extra_options(&file, &Version::parse(version).unwrap());
         let given = given.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
         assert_eq!(read, given.collect(), "{file}");
-        assert!(extra_options(&rendered(version, &[]), &Version::parse(version).unwrap()).is_empty());
+        assert!(extra_options(&render_with_options(version, &[]), &Version::parse(version).unwrap()).is_empty());
     }
 }

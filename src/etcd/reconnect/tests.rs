@@ -2,27 +2,28 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use super::*;
-use crate::etcd::unit::may_do_at_most;
+use crate::etcd::unit::assert_exposure_at_most;
 
-fn service() -> Reconnect {
-    let watched = Watched::to_ports(&[2380, 2390].into(), [2380, 2379], "etcd-main".to_owned(), 7000);
-    Reconnect {
+fn sample_service() -> DesiredReconnect {
+    let watched = WatchedConnections::to_ports(&[2380, 2390].into(), [2380, 2379], "etcd-main".to_owned(), 7000);
+    DesiredReconnect {
         name: "main".to_owned(),
         watched: Some(watched),
     }
 }
 
-fn texts() -> [String; 2] {
-    let service = service();
-    service.texts(service.watched.as_ref().unwrap())
+fn sample_script_and_unit() -> [String; 2] {
+    let service = sample_service();
+    service.render_script_and_unit(service.watched.as_ref().unwrap())
 }
 
 /// Whether each shell's awk takes this connection for silent. `queues`, `timer` and `details` are parts of the output of `ss`.
 fn is_silent(queues: &str, timer: &str, details: &str) -> bool {
     let sockets =
         format!("{queues} 10.0.0.11:40000 203.0.113.21:2380 {timer}\n\t bbr rto:204 {details} pacing_rate 1bps\n");
-    let program =
-        format!("{IS_SILENT}awk -v limit=7000 \"$silence\"'is_silent_stream() || is_unanswered() {{ print far }}'");
+    let program = format!(
+        "{IS_SILENT_AWK_FUNCTIONS}awk -v limit=7000 \"$silence\"'is_silent_stream() || is_unanswered() {{ print far }}'"
+    );
     let verdicts: BTreeSet<bool> = crate::host::test_shells()
         .map(|shell| {
             let mut command = Command::new(shell[0]);
@@ -38,20 +39,24 @@ fn is_silent(queues: &str, timer: &str, details: &str) -> bool {
     verdicts.contains(&true)
 }
 
-const KEEPALIVE: &str = "timer:(keepalive,21sec,0)";
-const QUIET: &str = "lastsnd:9000 lastrcv:9000 lastack:9000";
+const KEEPALIVE_TIMER: &str = "timer:(keepalive,21sec,0)";
+const IDLE_FOR_9_SECONDS: &str = "lastsnd:9000 lastrcv:9000 lastack:9000";
 
 #[test]
-fn a_stream_that_hears_nothing_is_silent() {
-    assert!(is_silent("0 0", KEEPALIVE, &format!("bytes_acked:2100 {QUIET}")));
+fn a_stream_that_receives_nothing_is_silent() {
+    assert!(is_silent(
+        "0 0",
+        KEEPALIVE_TIMER,
+        &format!("bytes_acked:2100 {IDLE_FOR_9_SECONDS}")
+    ));
     let heard = "bytes_acked:2100 lastsnd:90000 lastrcv:1600 lastack:1600";
-    assert!(!is_silent("0 0", KEEPALIVE, heard));
-    assert!(!is_silent("0 0", KEEPALIVE, "bytes_acked:2100 lastsnd:90000"));
+    assert!(!is_silent("0 0", KEEPALIVE_TIMER, heard));
+    assert!(!is_silent("0 0", KEEPALIVE_TIMER, "bytes_acked:2100 lastsnd:90000"));
 }
 
 #[test]
 fn a_connection_is_silent_after_two_unacknowledged_retransmissions() {
-    let transfer = format!("bytes_acked:9000000 {QUIET}");
+    let transfer = format!("bytes_acked:9000000 {IDLE_FOR_9_SECONDS}");
     assert!(is_silent("0 80000", "timer:(on,3.2sec,2)", &transfer));
     assert!(is_silent("0 80000", "timer:(on,1min2sec,10)", &transfer));
     assert!(!is_silent("0 80000", "timer:(on,3.2sec,1)", &transfer));
@@ -61,36 +66,36 @@ fn a_connection_is_silent_after_two_unacknowledged_retransmissions() {
 
 #[test]
 fn a_transfer_to_a_stalled_disk_is_not_silent() {
-    let transfer = format!("backoff:6 bytes_acked:9000000 {QUIET}");
+    let transfer = format!("backoff:6 bytes_acked:9000000 {IDLE_FOR_9_SECONDS}");
     assert!(!is_silent("0 80000", "timer:(persist,12sec,0)", &transfer));
     assert!(
-        !is_silent("0 0", KEEPALIVE, &transfer),
+        !is_silent("0 0", KEEPALIVE_TIMER, &transfer),
         "all is sent, and the receiver syncs"
     );
-    let unread = format!("bytes_acked:2100 {QUIET}");
+    let unread = format!("bytes_acked:2100 {IDLE_FOR_9_SECONDS}");
     assert!(
-        !is_silent("80000 0", KEEPALIVE, &unread),
+        !is_silent("80000 0", KEEPALIVE_TIMER, &unread),
         "this member is the one that stalls"
     );
 }
 
 #[test]
-fn a_service_that_cannot_work_has_a_fault_and_no_drift() {
-    let sum = HEXLOWER.encode(&Sha256::digest(texts().concat()));
+fn a_service_that_cannot_work_has_a_failure_and_no_drift() {
+    let sum = HEXLOWER.encode(&Sha256::digest(sample_script_and_unit().concat()));
     let judged = |state: &str, more: &str| {
         let answers =
             format!("reconnect-sum={sum}  -\nreconnect.ActiveState={state}\nreconnect.UnitFileState=enabled\n{more}");
-        let observed = ObservedReconnect::read(&Output::from_reported_lines(&answers));
-        (service().drift(&observed), service().fault(&observed))
+        let observed = ObservedReconnect::from_output(&Output::from_reported_lines(&answers));
+        (sample_service().drift(&observed), sample_service().failure(&observed))
     };
-    let failed = (None, Some(ReconnectFault::Failed));
+    let failed = (None, Some(ReconnectFailure::ServiceFailed));
     assert_eq!(judged("active", ""), (None, None));
     assert_eq!(judged("activating", "reconnect.NRestarts=1\n"), (None, None));
     assert_eq!(judged("activating", "reconnect.NRestarts=9\n"), failed);
     assert_eq!(judged("failed", ""), failed);
     assert_eq!(
         judged("active", "lacks-ss=yes\n"),
-        (None, Some(ReconnectFault::LacksSs))
+        (None, Some(ReconnectFailure::SsNotInstalled))
     );
     assert_eq!(
         judged("inactive", "lacks-ss=yes\n"),
@@ -99,12 +104,12 @@ fn a_service_that_cannot_work_has_a_fault_and_no_drift() {
 }
 
 #[test]
-fn systemd_finds_little_that_the_service_may_do() {
-    let [_, unit] = texts();
-    may_do_at_most(2.0, &unit);
+fn systemd_rates_the_service_as_well_sandboxed() {
+    let [_, unit] = sample_script_and_unit();
+    assert_exposure_at_most(2.0, &unit);
 }
 
 #[test]
 fn the_script_and_the_unit_are_as_reviewed() {
-    insta::assert_snapshot!(texts().concat() + "(end)");
+    insta::assert_snapshot!(sample_script_and_unit().concat() + "(end)");
 }

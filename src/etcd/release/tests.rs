@@ -14,18 +14,18 @@ use super::*;
 use crate::host::DISK_SYNC_FUNCTIONS;
 use crate::host::DOWNLOAD_FUNCTION;
 
-fn v(text: &str) -> Version {
+fn parse_version(text: &str) -> Version {
     Version::parse(text).unwrap()
 }
 
 #[test]
-fn official_releases_have_their_places() {
-    let version = v("3.6.14");
+fn official_releases_have_the_expected_urls() {
+    let version = parse_version("3.6.14");
     assert_eq!(
         official_url(&version, Arch::Arm64),
         "https://github.com/etcd-io/etcd/releases/download/v3.6.14/etcd-v3.6.14-linux-arm64.tar.gz"
     );
-    assert_eq!(programs(&v("3.4.23")), ["etcd", "etcdctl"]);
+    assert_eq!(required_binaries(&parse_version("3.4.23")), ["etcd", "etcdctl"]);
     let url = official_url(&version, Arch::Amd64);
     let official = |sha256| {
         let url = url.clone();
@@ -37,7 +37,7 @@ fn official_releases_have_their_places() {
     };
     assert_eq!(official(None)[0], "/usr/local/lib/etcd/3.6.14");
     assert_eq!(official(None)[2..], ["", "etcd", "etcdctl", "etcdutl"]);
-    let sum = carried_sum(&v("3.6.14"), Arch::Amd64).unwrap();
+    let sum = built_in_checksum(&parse_version("3.6.14"), Arch::Amd64).unwrap();
     assert_eq!(official(Some(sum.clone()))[2], sum.as_str());
     assert_eq!(Arch::from_uname("aarch64"), Some(Arch::Arm64));
     assert_eq!(Arch::from_uname("riscv64"), None);
@@ -46,26 +46,26 @@ fn official_releases_have_their_places() {
 #[test]
 fn built_in_checksums_list_known_releases() {
     let mut before: Option<(Version, String)> = None;
-    for line in CARRIED.lines().filter(|line| !line.starts_with('#')) {
+    for line in BUILT_IN_CHECKSUMS.lines().filter(|line| !line.starts_with('#')) {
         let [version, arch, sum, lists] = line.split(' ').collect::<Vec<_>>()[..] else {
             panic!("{line}");
         };
         assert_eq!(Sha256Sum::parse(sum).unwrap().as_str(), sum, "{line}");
         assert!((1..=9).contains(&lists.parse::<u8>().unwrap()), "{line}");
-        let this = (v(version), arch.to_owned());
+        let this = (parse_version(version), arch.to_owned());
         if let Some(before) = before {
             assert!(before < this, "{line}: in order, and once each");
         }
         let arch = [Arch::Amd64, Arch::Arm64]
             .into_iter()
             .find(|known| known.to_string() == arch);
-        assert_eq!(carried_sum(&this.0, arch.unwrap()).unwrap().as_str(), sum);
+        assert_eq!(built_in_checksum(&this.0, arch.unwrap()).unwrap().as_str(), sum);
         before = Some(this);
     }
-    assert!(before.is_some_and(|(newest, _)| newest >= v("3.7.1")));
-    assert_eq!(carried_sum(&v("3.7.1"), Arch::S390x), None);
-    assert_eq!(carried_sum(&v("3.6.14-rc.0"), Arch::Amd64), None);
-    assert_eq!(carried_sum(&v("3.99.0"), Arch::Amd64), None);
+    assert!(before.is_some_and(|(newest, _)| newest >= parse_version("3.7.1")));
+    assert_eq!(built_in_checksum(&parse_version("3.7.1"), Arch::S390x), None);
+    assert_eq!(built_in_checksum(&parse_version("3.6.14-rc.0"), Arch::Amd64), None);
+    assert_eq!(built_in_checksum(&parse_version("3.99.0"), Arch::Amd64), None);
 }
 
 /// A response of the test's file server.
@@ -73,27 +73,27 @@ enum FakeResponse {
     Body(Vec<u8>),
     Redirect(String),
     /// It does not end before so much was sent.
-    Long(usize),
+    OversizedBody(usize),
 }
 
 /// A file server on loopback that counts what it was asked for.
-struct Files {
+struct FakeFileServer {
     address: SocketAddr,
     /// Its certificate, where it has TLS.
     certificate: Option<String>,
-    files: Arc<Mutex<BTreeMap<String, FakeResponse>>>,
-    requests: Arc<AtomicUsize>,
+    responses_by_path: Arc<Mutex<BTreeMap<String, FakeResponse>>>,
+    request_count: Arc<AtomicUsize>,
 }
 
 trait ReadWrite: Read + Write {}
 impl<T: Read + Write> ReadWrite for T {}
 
-impl Files {
+impl FakeFileServer {
     fn start() -> Self {
         Self::serve(None, None)
     }
 
-    fn with_tls() -> Self {
+    fn start_with_tls() -> Self {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = rustls_pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -109,9 +109,9 @@ impl Files {
     fn serve(tls: Option<Arc<rustls::ServerConfig>>, certificate: Option<String>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let files: Arc<Mutex<BTreeMap<String, FakeResponse>>> = Arc::default();
-        let requests: Arc<AtomicUsize> = Arc::default();
-        let (served, counted) = (files.clone(), requests.clone());
+        let responses_by_path: Arc<Mutex<BTreeMap<String, FakeResponse>>> = Arc::default();
+        let request_count: Arc<AtomicUsize> = Arc::default();
+        let (served, counted) = (responses_by_path.clone(), request_count.clone());
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let mut stream: Box<dyn ReadWrite> = match &tls {
@@ -138,8 +138,8 @@ impl Files {
         Self {
             address,
             certificate,
-            files,
-            requests,
+            responses_by_path,
+            request_count,
         }
     }
 
@@ -147,13 +147,13 @@ impl Files {
         let (status, header, body) = match answer {
             Some(FakeResponse::Body(body)) => ("200 OK", format!("Content-Length: {}", body.len()), &body[..]),
             Some(FakeResponse::Redirect(to)) => ("302 Found", format!("Content-Length: 0\r\nLocation: {to}"), &[][..]),
-            Some(FakeResponse::Long(_)) => ("200 OK", "X-Length: none".to_owned(), &[][..]),
+            Some(FakeResponse::OversizedBody(_)) => ("200 OK", "X-Length: none".to_owned(), &[][..]),
             None => ("404 Not Found", "Content-Length: 0".to_owned(), &[][..]),
         };
         let head = format!("HTTP/1.1 {status}\r\n{header}\r\nConnection: close\r\n\r\n");
         stream.write_all(head.as_bytes())?;
         stream.write_all(body)?;
-        if let Some(FakeResponse::Long(length)) = answer {
+        if let Some(FakeResponse::OversizedBody(length)) = answer {
             for _ in 0..length >> 20 {
                 stream.write_all(&[b'x'; 1 << 20])?;
             }
@@ -162,10 +162,10 @@ impl Files {
     }
 
     fn set_response(&self, path: &str, answer: FakeResponse) {
-        self.files.lock().unwrap().insert(path.to_owned(), answer);
+        self.responses_by_path.lock().unwrap().insert(path.to_owned(), answer);
     }
 
-    fn put(&self, path: &str, body: &[u8]) {
+    fn set_file(&self, path: &str, body: &[u8]) {
         self.set_response(path, FakeResponse::Body(body.to_vec()));
     }
 
@@ -175,7 +175,7 @@ impl Files {
     }
 
     /// A folder with what curl and wget trust this server by.
-    fn trust(&self) -> tempfile::TempDir {
+    fn create_trust_dir(&self) -> tempfile::TempDir {
         let folder = tempfile::tempdir().unwrap();
         let ca = folder.path().join("ca.crt");
         fs::write(&ca, self.certificate.as_deref().unwrap_or_default()).unwrap();
@@ -189,7 +189,7 @@ impl Files {
 }
 
 /// An archive with these files, each of which says its own name when it is run.
-fn archive(names: &[&str]) -> Vec<u8> {
+fn build_fake_archive(names: &[&str]) -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
     for name in names {
         let path = dir.path().join(name);
@@ -206,15 +206,15 @@ fn archive(names: &[&str]) -> Vec<u8> {
     tar.stdout
 }
 
-fn sum(bytes: &[u8]) -> String {
+fn sha256_hex(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(&Sha256::digest(bytes))
 }
 
-fn fetch(path: Option<&Path>, folder: &Path, url: &str, sum: &str, programs: &[&str]) -> Output {
-    fetch_trusting(None, path, folder, url, sum, programs)
+fn run_fetch_etcd(path: Option<&Path>, folder: &Path, url: &str, sum: &str, programs: &[&str]) -> Output {
+    run_fetch_etcd_with_ca(None, path, folder, url, sum, programs)
 }
 
-fn fetch_trusting(
+fn run_fetch_etcd_with_ca(
     trust: Option<&Path>,
     path: Option<&Path>,
     folder: &Path,
@@ -247,86 +247,122 @@ fn fetch_trusting(
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let script = format!("{DISK_SYNC_FUNCTIONS}{DOWNLOAD_FUNCTION}{FETCH}\nfetch_etcd \"$@\"\n");
+    let script = format!("{DISK_SYNC_FUNCTIONS}{DOWNLOAD_FUNCTION}{FETCH_ETCD_FUNCTION}\nfetch_etcd \"$@\"\n");
     child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
     child.wait_with_output().unwrap()
 }
 
-fn outcome(output: &Output) -> &str {
+fn stdout_of_success(output: &Output) -> &str {
     assert!(output.status.success(), "{output:?}");
     std::str::from_utf8(&output.stdout).unwrap().trim()
 }
 
-fn refusal(output: &Output, status: u8) -> String {
+fn stderr_of_failure(output: &Output, status: u8) -> String {
     assert_eq!(output.status.code(), Some(status.into()), "{output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-const THREE: &[&str] = &["etcd", "etcdctl", "etcdutl"];
+const ALL_BINARIES: &[&str] = &["etcd", "etcdctl", "etcdutl"];
 
 #[test]
 fn a_server_fetches_checks_and_unpacks() {
-    let files = Files::with_tls();
-    let trust = files.trust();
+    let files = FakeFileServer::start_with_tls();
+    let trust = files.create_trust_dir();
     let fetch = |path, folder: &Path, url: &str, sum: &str, programs: &[&str]| {
-        fetch_trusting(Some(trust.path()), path, folder, url, sum, programs)
+        run_fetch_etcd_with_ca(Some(trust.path()), path, folder, url, sum, programs)
     };
-    let good = archive(&[
+    let good = build_fake_archive(&[
         "etcd-v3/etcd",
         "etcd-v3/etcdctl",
         "etcd-v3/etcdutl",
         "etcd-v3/README.md",
     ]);
-    files.put("/v/etcd.tar.gz", &good);
-    files.put(
+    files.set_file("/v/etcd.tar.gz", &good);
+    files.set_file(
         "/v/SHA256SUMS",
-        format!("{}  other.tar.gz\n{}  etcd.tar.gz\n", "0".repeat(64), sum(&good)).as_bytes(),
+        format!("{}  other.tar.gz\n{}  etcd.tar.gz\n", "0".repeat(64), sha256_hex(&good)).as_bytes(),
     );
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().join("lib/etcd/3.6.14");
     let url = files.url("/v/etcd.tar.gz");
 
-    assert_eq!(outcome(&fetch(None, &folder, &url, "", THREE)), "changed");
+    assert_eq!(
+        stdout_of_success(&fetch(None, &folder, &url, "", ALL_BINARIES)),
+        "changed"
+    );
     let etcd = folder.join("etcd");
     assert_eq!(fs::metadata(&etcd).unwrap().permissions().mode() & 0o777, 0o755);
     assert_eq!(Command::new(&etcd).output().unwrap().stdout, b"etcd-v3/etcd\n");
-    let asked = files.requests.load(Ordering::SeqCst);
-    assert_eq!(outcome(&fetch(None, &folder, &url, "", THREE)), "unchanged");
-    assert_eq!(outcome(&fetch(None, &folder, &url, &sum(&good), THREE)), "unchanged");
-    assert_eq!(files.requests.load(Ordering::SeqCst), asked, "nothing is fetched twice");
+    let asked = files.request_count.load(Ordering::SeqCst);
+    assert_eq!(
+        stdout_of_success(&fetch(None, &folder, &url, "", ALL_BINARIES)),
+        "unchanged"
+    );
+    assert_eq!(
+        stdout_of_success(&fetch(None, &folder, &url, &sha256_hex(&good), ALL_BINARIES)),
+        "unchanged"
+    );
+    assert_eq!(
+        files.request_count.load(Ordering::SeqCst),
+        asked,
+        "nothing is fetched twice"
+    );
     fs::remove_file(&etcd).unwrap();
-    assert_eq!(outcome(&fetch(None, &folder, &url, "", THREE)), "changed");
+    assert_eq!(
+        stdout_of_success(&fetch(None, &folder, &url, "", ALL_BINARIES)),
+        "changed"
+    );
 
     // Another archive, laid flat, takes its place.
-    let flat = archive(THREE);
-    files.put("/flat.tar.gz", &flat);
+    let flat = build_fake_archive(ALL_BINARIES);
+    files.set_file("/flat.tar.gz", &flat);
     assert_eq!(
-        outcome(&fetch(None, &folder, &files.url("/flat.tar.gz"), &sum(&flat), THREE)),
+        stdout_of_success(&fetch(
+            None,
+            &folder,
+            &files.url("/flat.tar.gz"),
+            &sha256_hex(&flat),
+            ALL_BINARIES
+        )),
         "changed"
     );
     assert_eq!(Command::new(&etcd).output().unwrap().stdout, b"etcd\n");
 
     // A failure is reported, and the existing files stay.
-    let said = refusal(&fetch(None, &folder, &url, &"0".repeat(64), THREE), 65);
+    let said = stderr_of_failure(&fetch(None, &folder, &url, &"0".repeat(64), ALL_BINARIES), 65);
     assert!(
-        said.contains(&sum(&good)) && said.contains("nothing was unpacked"),
+        said.contains(&sha256_hex(&good)) && said.contains("nothing was unpacked"),
         "{said}"
     );
     assert!(
-        refusal(&fetch(None, &folder, &files.url("/none"), &sum(&good), THREE), 69).contains("/none can't be fetched")
+        stderr_of_failure(
+            &fetch(None, &folder, &files.url("/none"), &sha256_hex(&good), ALL_BINARIES),
+            69
+        )
+        .contains("/none can't be fetched")
     );
-    let two = archive(&["etcd", "etcdctl"]);
-    files.put("/two", &two);
+    let two = build_fake_archive(&["etcd", "etcdctl"]);
+    files.set_file("/two", &two);
     assert!(
-        refusal(&fetch(None, &folder, &files.url("/two"), &sum(&two), THREE), 66).contains("does not contain etcdutl")
+        stderr_of_failure(
+            &fetch(None, &folder, &files.url("/two"), &sha256_hex(&two), ALL_BINARIES),
+            66
+        )
+        .contains("does not contain etcdutl")
     );
-    files.put("/junk", b"junk");
+    files.set_file("/junk", b"junk");
     assert!(
-        refusal(&fetch(None, &folder, &files.url("/junk"), &sum(b"junk"), THREE), 66).contains("can't be unpacked")
+        stderr_of_failure(
+            &fetch(None, &folder, &files.url("/junk"), &sha256_hex(b"junk"), ALL_BINARIES),
+            66
+        )
+        .contains("can't be unpacked")
     );
-    files.put("/v/SHA256SUMS", b"");
+    files.set_file("/v/SHA256SUMS", b"");
     let elsewhere = dir.path().join("lib/etcd/new");
-    assert!(refusal(&fetch(None, &elsewhere, &url, "", THREE), 65).contains("doesn't list etcd.tar.gz"));
+    assert!(
+        stderr_of_failure(&fetch(None, &elsewhere, &url, "", ALL_BINARIES), 65).contains("doesn't list etcd.tar.gz")
+    );
     assert_eq!(Command::new(&etcd).output().unwrap().stdout, b"etcd\n");
     let left: Vec<_> = fs::read_dir(dir.path().join("lib/etcd")).unwrap().collect();
     assert_eq!(left.len(), 1, "{left:?}");
@@ -334,29 +370,41 @@ fn a_server_fetches_checks_and_unpacks() {
 
 #[test]
 fn wget_works_too_and_having_no_downloader_is_reported() {
-    let files = Files::start();
-    let good = archive(THREE);
-    files.put("/etcd.tar.gz", &good);
+    let files = FakeFileServer::start();
+    let good = build_fake_archive(ALL_BINARIES);
+    files.set_file("/etcd.tar.gz", &good);
     let dir = tempfile::tempdir().unwrap();
     let bin = dir.path().join("bin");
-    tools_without_fetchers(&bin);
+    link_tools_except_downloaders(&bin);
     let folder = dir.path().join("3.6.14");
     let url = files.url("/etcd.tar.gz");
-    assert!(refusal(&fetch(Some(&bin), &folder, &url, &sum(&good), THREE), 72).contains("neither curl nor wget"));
+    assert!(
+        stderr_of_failure(
+            &run_fetch_etcd(Some(&bin), &folder, &url, &sha256_hex(&good), ALL_BINARIES),
+            72
+        )
+        .contains("neither curl nor wget")
+    );
     if Path::new("/usr/bin/wget").exists() {
         symlink("/usr/bin/wget", bin.join("wget")).unwrap();
         assert_eq!(
-            outcome(&fetch(Some(&bin), &folder, &url, &sum(&good), THREE)),
+            stdout_of_success(&run_fetch_etcd(
+                Some(&bin),
+                &folder,
+                &url,
+                &sha256_hex(&good),
+                ALL_BINARIES
+            )),
             "changed"
         );
     }
 }
 
 /// One folder for `PATH` for each download program, without the other ones.
-fn fetchers(dir: &Path) -> Vec<PathBuf> {
+fn path_dir_per_downloader(dir: &Path) -> Vec<PathBuf> {
     let of = |name: &str| {
         let (program, bin) = (Path::new("/usr/bin").join(name), dir.join(name));
-        tools_without_fetchers(&bin);
+        link_tools_except_downloaders(&bin);
         symlink(&program, bin.join(name)).unwrap();
         etcd_lab::needs::has(name, program.exists()).then_some(bin)
     };
@@ -365,13 +413,13 @@ fn fetchers(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn a_download_over_tls_never_continues_without_it() {
-    let (plain, secure) = (Files::start(), Files::with_tls());
-    let trust = secure.trust();
-    let good = archive(THREE);
-    let sums = format!("{}  etcd.tar.gz\n", sum(&good));
+    let (plain, secure) = (FakeFileServer::start(), FakeFileServer::start_with_tls());
+    let trust = secure.create_trust_dir();
+    let good = build_fake_archive(ALL_BINARIES);
+    let sums = format!("{}  etcd.tar.gz\n", sha256_hex(&good));
     for files in [&plain, &secure] {
-        files.put("/v/etcd.tar.gz", &good);
-        files.put("/v/SHA256SUMS", sums.as_bytes());
+        files.set_file("/v/etcd.tar.gz", &good);
+        files.set_file("/v/SHA256SUMS", sums.as_bytes());
     }
     secure.set_response("/down/etcd.tar.gz", FakeResponse::Redirect(plain.url("/v/etcd.tar.gz")));
     secure.set_response(
@@ -383,59 +431,76 @@ fn a_download_over_tls_never_continues_without_it() {
         "/moved/etcd.tar.gz",
         FakeResponse::Redirect(secure.url("/v/etcd.tar.gz")),
     );
-    secure.put("/moved/SHA256SUMS", sums.as_bytes());
+    secure.set_file("/moved/SHA256SUMS", sums.as_bytes());
     plain.set_response("/up/etcd.tar.gz", FakeResponse::Redirect(secure.url("/v/etcd.tar.gz")));
     let dir = tempfile::tempdir().unwrap();
-    for bin in fetchers(dir.path()) {
+    for bin in path_dir_per_downloader(dir.path()) {
         let folder = bin.join("3.6.14");
-        let fetch = |url: &str, sum: &str| fetch_trusting(Some(trust.path()), Some(&bin), &folder, url, sum, THREE);
-        let asked = plain.requests.load(Ordering::SeqCst);
-        let said = refusal(&fetch(&secure.url("/down/etcd.tar.gz"), &sum(&good)), 69);
+        let fetch = |url: &str, sum: &str| {
+            run_fetch_etcd_with_ca(Some(trust.path()), Some(&bin), &folder, url, sum, ALL_BINARIES)
+        };
+        let asked = plain.request_count.load(Ordering::SeqCst);
+        let said = stderr_of_failure(&fetch(&secure.url("/down/etcd.tar.gz"), &sha256_hex(&good)), 69);
         assert!(said.contains("/down/etcd.tar.gz can't be fetched"), "{said}");
-        let said = refusal(&fetch(&secure.url("/sums/etcd.tar.gz"), ""), 69);
+        let said = stderr_of_failure(&fetch(&secure.url("/sums/etcd.tar.gz"), ""), 69);
         assert!(said.contains("/sums/SHA256SUMS can't be fetched"), "{said}");
         if bin.ends_with("curl") {
-            assert_eq!(plain.requests.load(Ordering::SeqCst), asked, "it was asked without TLS");
+            assert_eq!(
+                plain.request_count.load(Ordering::SeqCst),
+                asked,
+                "it was asked without TLS"
+            );
         }
         // Without TLS only a sum that is known before says what it is.
-        let said = refusal(&fetch(&plain.url("/v/etcd.tar.gz"), ""), 65);
+        let said = stderr_of_failure(&fetch(&plain.url("/v/etcd.tar.gz"), ""), 65);
         assert!(said.contains("set binary.sha256"), "{said}");
         let with_password = secure
             .url("/none/etcd.tar.gz?key=hunter2")
             .replace("://", "://me:hunter2@");
-        let said = refusal(&fetch(&with_password, &sum(&good)), 69);
+        let said = stderr_of_failure(&fetch(&with_password, &sha256_hex(&good)), 69);
         assert!(
             said.contains("/none/etcd.tar.gz can't be fetched") && !said.contains("hunter2"),
             "{said}"
         );
         assert!(!folder.exists());
-        assert!(refusal(&fetch("ftp://127.0.0.1/etcd.tar.gz", &sum(&good)), 69).contains("does not begin with"));
-        assert_eq!(outcome(&fetch(&plain.url("/up/etcd.tar.gz"), &sum(&good))), "changed");
-        assert_eq!(outcome(&fetch(&secure.url("/moved/etcd.tar.gz"), "")), "changed");
+        assert!(
+            stderr_of_failure(&fetch("ftp://127.0.0.1/etcd.tar.gz", &sha256_hex(&good)), 69)
+                .contains("does not begin with")
+        );
+        assert_eq!(
+            stdout_of_success(&fetch(&plain.url("/up/etcd.tar.gz"), &sha256_hex(&good))),
+            "changed"
+        );
+        assert_eq!(
+            stdout_of_success(&fetch(&secure.url("/moved/etcd.tar.gz"), "")),
+            "changed"
+        );
     }
 }
 
 #[test]
-fn no_more_is_read_than_a_release_has() {
-    let files = Files::with_tls();
-    let trust = files.trust();
-    files.set_response("/long/etcd.tar.gz", FakeResponse::Long(300 << 20));
-    files.put("/v/etcd.tar.gz", &archive(THREE));
-    files.set_response("/v/SHA256SUMS", FakeResponse::Long(4 << 20));
+fn downloads_are_limited_in_size() {
+    let files = FakeFileServer::start_with_tls();
+    let trust = files.create_trust_dir();
+    files.set_response("/long/etcd.tar.gz", FakeResponse::OversizedBody(300 << 20));
+    files.set_file("/v/etcd.tar.gz", &build_fake_archive(ALL_BINARIES));
+    files.set_response("/v/SHA256SUMS", FakeResponse::OversizedBody(4 << 20));
     let dir = tempfile::tempdir().unwrap();
-    for bin in fetchers(dir.path()) {
+    for bin in path_dir_per_downloader(dir.path()) {
         let folder = bin.join("3.6.14");
-        let fetch = |url: &str, sum: &str| fetch_trusting(Some(trust.path()), Some(&bin), &folder, url, sum, THREE);
-        let said = refusal(&fetch(&files.url("/long/etcd.tar.gz"), &"0".repeat(64)), 69);
+        let fetch = |url: &str, sum: &str| {
+            run_fetch_etcd_with_ca(Some(trust.path()), Some(&bin), &folder, url, sum, ALL_BINARIES)
+        };
+        let said = stderr_of_failure(&fetch(&files.url("/long/etcd.tar.gz"), &"0".repeat(64)), 69);
         assert!(said.contains("is larger than 256 MiB"), "{said}");
-        let said = refusal(&fetch(&files.url("/v/etcd.tar.gz"), ""), 69);
+        let said = stderr_of_failure(&fetch(&files.url("/v/etcd.tar.gz"), ""), 69);
         assert!(said.contains("SHA256SUMS is larger than 1 MiB"), "{said}");
         assert!(!folder.exists());
     }
 }
 
 /// Links the tools that the script needs, except the download programs.
-fn tools_without_fetchers(bin: &Path) {
+fn link_tools_except_downloaders(bin: &Path) {
     fs::create_dir(bin).unwrap();
     let tools = [
         "sh",
@@ -475,13 +540,13 @@ fn an_archive_is_unpacked_without_its_owners_and_an_error_has_its_cause() {
     }
     let dir = tempfile::tempdir().unwrap();
     let (bin, folder) = (dir.path().join("bin"), dir.path().join("3.6.14"));
-    tools_without_fetchers(&bin);
+    link_tools_except_downloaders(&bin);
     symlink("/usr/bin/curl", bin.join("curl")).unwrap();
     fs::remove_file(bin.join("tar")).unwrap();
     let in_container = "#!/bin/sh\nPATH=/usr/bin:/bin\nexec setpriv --bounding-set=-chown tar \"$@\"\n";
     fs::write(bin.join("tar"), in_container).unwrap();
     fs::set_permissions(bin.join("tar"), fs::Permissions::from_mode(0o755)).unwrap();
-    let files = Files::start();
+    let files = FakeFileServer::start();
     let fetched = |make: &str| {
         let archive = Command::new("sh")
             .args(["-c", make])
@@ -489,13 +554,19 @@ fn an_archive_is_unpacked_without_its_owners_and_an_error_has_its_cause() {
             .output()
             .unwrap()
             .stdout;
-        files.put("/a", &archive);
-        fetch(Some(&bin), &folder, &files.url("/a"), &sum(&archive), &["etcd"])
+        files.set_file("/a", &archive);
+        run_fetch_etcd(Some(&bin), &folder, &files.url("/a"), &sha256_hex(&archive), &["etcd"])
     };
     assert_eq!(
-        outcome(&fetched("echo x >etcd; tar --owner=600260513 -cz etcd")),
+        stdout_of_success(&fetched("echo x >etcd; tar --owner=600260513 -cz etcd")),
         "changed"
     );
-    assert!(refusal(&fetched("seq 9999 | gzip"), 66).contains("does not look like a tar archive"));
-    assert!(refusal(&fetch(None, &folder, &files.url("/none"), &sum(b""), THREE), 69).contains("`upload`"));
+    assert!(stderr_of_failure(&fetched("seq 9999 | gzip"), 66).contains("does not look like a tar archive"));
+    assert!(
+        stderr_of_failure(
+            &run_fetch_etcd(None, &folder, &files.url("/none"), &sha256_hex(b""), ALL_BINARIES),
+            69
+        )
+        .contains("`upload`")
+    );
 }

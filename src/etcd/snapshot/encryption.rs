@@ -9,38 +9,38 @@ use age::{DecryptError, Decryptor, Encryptor, IdentityFile, Recipient};
 use crate::host::Secret;
 use crate::input::{self, KeyTextError};
 
-const MAGIC: &[u8] = b"age-encryption.org/";
+const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 /// In bytes: room for forty post-quantum recipients. The library would read a header of any length into memory.
-const LONGEST_HEADER: u64 = 64 * 1024;
+const MAX_HEADER_BYTES: u64 = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DecryptionError {
     #[error(
         "the snapshot is encrypted. Give the provider the decryption key, in `age_identity` or in ETCD_AGE_IDENTITY"
     )]
-    NoKey,
+    NoIdentityConfigured,
     #[error(
         "`age_identity` is not an age private key. It needs lines that begin with AGE-SECRET-KEY-, as age-keygen writes them"
     )]
-    InvalidKey,
+    InvalidIdentity,
     #[error("`age_identity` (or ETCD_AGE_IDENTITY) can't be read: {0}")]
-    Flawed(KeyTextError),
+    DamagedIdentityText(KeyTextError),
     #[error(
         "the snapshot is encrypted for different keys than the keys in `age_identity` (or ETCD_AGE_IDENTITY). Add the age private key of a recipient for \
          which the snapshot was encrypted"
     )]
-    OtherKey,
+    NoMatchingIdentity,
     #[error("the snapshot is damaged or truncated, so it can't be decrypted. Use an earlier snapshot")]
-    Damaged,
+    DamagedFile,
     #[error(transparent)]
-    File(#[from] io::Error),
+    Io(#[from] io::Error),
 }
 
 #[expect(
     deprecated,
     reason = "age before 1.3, which distributions ship, does not support post-quantum keys"
 )]
-fn recipient(text: &str) -> Option<Box<dyn Recipient>> {
+fn parse_recipient(text: &str) -> Option<Box<dyn Recipient>> {
     match text.parse::<age::pq::Recipient>() {
         Ok(key) => Some(Box::new(key)),
         Err(_) => Some(Box::new(text.parse::<age::x25519::Recipient>().ok()?)),
@@ -50,19 +50,19 @@ fn recipient(text: &str) -> Option<Box<dyn Recipient>> {
 /// Whether a text is a public key of age. It has only letters and digits then.
 #[must_use]
 pub fn is_recipient(text: &str) -> bool {
-    text.starts_with("age1") && recipient(text).is_some()
+    text.starts_with("age1") && parse_recipient(text).is_some()
 }
 
-fn head(path: &Path) -> io::Result<Vec<u8>> {
+fn read_header_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
-    File::open(path)?.take(LONGEST_HEADER).read_to_end(&mut head)?;
+    File::open(path)?.take(MAX_HEADER_BYTES).read_to_end(&mut head)?;
     Ok(head)
 }
 
 /// Whether the file begins as those of age do.
 #[must_use]
 pub fn is_encrypted(path: &Path) -> bool {
-    path.is_file() && head(path).is_ok_and(|head| head.starts_with(MAGIC))
+    path.is_file() && read_header_bytes(path).is_ok_and(|head| head.starts_with(AGE_MAGIC))
 }
 
 /// Encrypts a file, so that each of the recipients can read it.
@@ -72,7 +72,7 @@ pub fn is_encrypted(path: &Path) -> bool {
 pub fn encrypt(from: &Path, into: impl Write, recipients: &[String]) -> io::Result<()> {
     let recipients = recipients
         .iter()
-        .map(|text| recipient(text).ok_or(io::ErrorKind::InvalidInput.into()));
+        .map(|text| parse_recipient(text).ok_or(io::ErrorKind::InvalidInput.into()));
     let recipients = recipients.collect::<io::Result<Vec<_>>>()?;
     let encryptor = Encryptor::with_recipients(recipients.iter().map(|one| &**one)).map_err(io::Error::other)?;
     let mut writer = encryptor.wrap_output(into)?;
@@ -85,24 +85,24 @@ pub fn encrypt(from: &Path, into: impl Write, recipients: &[String]) -> io::Resu
 /// # Errors
 /// [`DecryptionError`]. `into` may have a part of the contents then.
 pub fn decrypt(from: &Path, mut into: impl Write, identity: Option<&Secret>) -> Result<(), DecryptionError> {
-    let identity = identity.ok_or(DecryptionError::NoKey)?.expose();
+    let identity = identity.ok_or(DecryptionError::NoIdentityConfigured)?.expose();
     if let Some(flaw) = input::diagnose_key_text(identity) {
-        return Err(DecryptionError::Flawed(flaw));
+        return Err(DecryptionError::DamagedIdentityText(flaw));
     }
     let keys = IdentityFile::from_buffer(io::Cursor::new(input::normalize_whitespace(identity)));
     let keys = keys.ok().and_then(|file| file.into_identities().ok());
-    let keys = keys.ok_or(DecryptionError::InvalidKey)?;
-    Decryptor::new_buffered(head(from)?.as_slice()).map_err(|_| DecryptionError::Damaged)?;
+    let keys = keys.ok_or(DecryptionError::InvalidIdentity)?;
+    Decryptor::new_buffered(read_header_bytes(from)?.as_slice()).map_err(|_| DecryptionError::DamagedFile)?;
     let decryptor = Decryptor::new_buffered(BufReader::new(File::open(from)?));
     let reader = decryptor.and_then(|decryptor| decryptor.decrypt(keys.iter().map(|key| &**key as _)));
     let mut reader = reader.map_err(|error| match error {
-        DecryptError::NoMatchingKeys => DecryptionError::OtherKey,
-        _ => DecryptionError::Damaged,
+        DecryptError::NoMatchingKeys => DecryptionError::NoMatchingIdentity,
+        _ => DecryptionError::DamagedFile,
     })?;
     io::copy(&mut reader, &mut into)
         .map(drop)
         .map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => DecryptionError::Damaged,
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => DecryptionError::DamagedFile,
             _ => error.into(),
         })
 }
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_recipient_reads_it_and_only_if_it_is_whole() {
+    fn only_a_recipient_can_decrypt_and_only_an_intact_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let plain = vec![7; 70_000];
         std::fs::write(&file, &plain).unwrap();
@@ -130,10 +130,13 @@ mod tests {
         };
         assert_eq!(open(&sealed, &key).unwrap(), plain);
         assert!(is_encrypted(file.path()));
-        assert!(matches!(open(&sealed, &other), Err(DecryptionError::OtherKey)));
+        assert!(matches!(
+            open(&sealed, &other),
+            Err(DecryptionError::NoMatchingIdentity)
+        ));
         for length in [30, 1000, sealed.len() - 1] {
             assert!(
-                matches!(open(&sealed[..length], &key), Err(DecryptionError::Damaged)),
+                matches!(open(&sealed[..length], &key), Err(DecryptionError::DamagedFile)),
                 "{length}"
             );
         }

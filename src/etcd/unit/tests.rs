@@ -7,25 +7,25 @@ use super::*;
 use crate::core::topology::ClusterName;
 
 /// A server's files below a temporary folder, with a stand-in for etcd that tells which file it was started with.
-struct Machine {
+struct FakeServer {
     root: tempfile::TempDir,
     layout: Layout,
 }
 
-impl Machine {
+impl FakeServer {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         let layout = Layout::new(&ClusterName::parse("main").unwrap(), None)
             .unwrap()
-            .below(root.path());
+            .under_root(root.path());
         for folder in [layout.etc_dir(), layout.run_dir(), layout.data_dir()] {
             fs::create_dir_all(folder).unwrap();
         }
         fs::write(layout.config_file(), "existing\n").unwrap();
         fs::write(layout.bootstrap_config_file(), "new\n").unwrap();
-        fs::write(layout.joining_file(), "joining\n").unwrap();
+        fs::write(layout.join_config_file(), "joining\n").unwrap();
         // The member's user is one that there is, and may go where its data is.
-        let text = guard(&layout).replace("\nuser=etcd-main\n", "\nuser=nobody\n");
+        let text = render_guard(&layout).replace("\nuser=etcd-main\n", "\nuser=nobody\n");
         let hosts = format!(
             "\nhosts_file={}\nrest=0.1\nlocks={}\n",
             root.path().join("hosts").display(),
@@ -40,16 +40,16 @@ impl Machine {
             std::os::unix::fs::chown(layout.data_dir(), Some(65534), Some(65534)).unwrap();
         }
         let machine = Self { root, layout };
-        fs::write(machine.binary(), "#!/bin/sh\ncat \"${1#--config-file=}\"\n").unwrap();
-        fs::set_permissions(machine.binary(), fs::Permissions::from_mode(0o755)).unwrap();
+        fs::write(machine.fake_etcd_path(), "#!/bin/sh\ncat \"${1#--config-file=}\"\n").unwrap();
+        fs::set_permissions(machine.fake_etcd_path(), fs::Permissions::from_mode(0o755)).unwrap();
         machine
     }
 
-    fn binary(&self) -> PathBuf {
+    fn fake_etcd_path(&self) -> PathBuf {
         self.root.path().join("etcd")
     }
 
-    fn guard(&self, args: &[&str]) -> Output {
+    fn run_guard(&self, args: &[&str]) -> Output {
         Command::new("sh")
             .arg(AsRef::<Path>::as_ref(&self.layout.guard_file()))
             .args(args)
@@ -58,31 +58,31 @@ impl Machine {
     }
 
     /// Starts the unit once. Returns etcd's arguments, or the refusal.
-    fn start(&self) -> Result<String, String> {
-        let prepared = self.guard(&["prepare"]);
+    fn start_member(&self) -> Result<String, String> {
+        let prepared = self.run_guard(&["prepare"]);
         assert!(prepared.status.success(), "{prepared:?}");
-        let ran = self.guard(&["run", self.binary().to_str().unwrap()]);
-        if ran.status.code() == Some(REFUSED_STATUS.into()) {
+        let ran = self.run_guard(&["run", self.fake_etcd_path().to_str().unwrap()]);
+        if ran.status.code() == Some(REFUSED_EXIT_STATUS.into()) {
             return Err(String::from_utf8(ran.stderr).unwrap());
         }
         assert!(ran.status.success(), "{ran:?}");
         Ok(String::from_utf8(ran.stdout).unwrap().trim().to_owned())
     }
 
-    fn write_log(&self) {
+    fn create_wal_file(&self) {
         let wal = AsRef::<Path>::as_ref(self.layout.data_dir()).join("member/wal");
         fs::create_dir_all(&wal).unwrap();
         fs::write(wal.join("0000000000000000-0000000000000000.wal"), "x").unwrap();
     }
 
-    fn permit(&self, path: &ServerPath) {
+    fn write_permit(&self, path: &ServerPath) {
         fs::write(path, "main-1\n").unwrap();
     }
 
     fn has_permit(&self) -> bool {
         [
             self.layout.etc_dir().join("founding-permit"),
-            self.layout.joining_permit(),
+            self.layout.join_permit_file(),
         ]
         .iter()
         .any(|p| AsRef::<Path>::as_ref(p).exists())
@@ -90,37 +90,37 @@ impl Machine {
 }
 
 #[test]
-fn a_start_for_a_snapshot_happens_once() {
-    let machine = Machine::new();
-    machine.write_log();
-    fs::write(machine.layout.snapshot_file(), "snapshot\n").unwrap();
-    assert_eq!(machine.start().as_deref(), Ok("snapshot"));
-    assert_eq!(machine.start().as_deref(), Ok("existing"));
+fn a_start_for_a_raft_snapshot_happens_once() {
+    let machine = FakeServer::new();
+    machine.create_wal_file();
+    fs::write(machine.layout.raft_snapshot_config_file(), "snapshot\n").unwrap();
+    assert_eq!(machine.start_member().as_deref(), Ok("snapshot"));
+    assert_eq!(machine.start_member().as_deref(), Ok("existing"));
 }
 
 #[test]
-fn an_empty_configuration_or_program_is_not_started() {
-    let machine = Machine::new();
-    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
+fn an_empty_configuration_or_binary_is_not_started() {
+    let machine = FakeServer::new();
+    machine.write_permit(&machine.layout.etc_dir().join("founding-permit"));
     fs::write(machine.layout.bootstrap_config_file(), "").unwrap();
-    assert!(machine.start().unwrap_err().contains("terraform apply"));
+    assert!(machine.start_member().unwrap_err().contains("terraform apply"));
     assert!(machine.has_permit(), "it may still found");
 
-    machine.write_log();
-    fs::write(machine.layout.snapshot_file(), "").unwrap();
-    assert_eq!(machine.start().as_deref(), Ok("existing"));
-    for file in [PathBuf::from(&machine.layout.config_file()), machine.binary()] {
+    machine.create_wal_file();
+    fs::write(machine.layout.raft_snapshot_config_file(), "").unwrap();
+    assert_eq!(machine.start_member().as_deref(), Ok("existing"));
+    for file in [PathBuf::from(&machine.layout.config_file()), machine.fake_etcd_path()] {
         let whole = fs::read(&file).unwrap();
         fs::write(&file, "").unwrap();
-        assert!(machine.start().unwrap_err().contains("terraform apply"));
+        assert!(machine.start_member().unwrap_err().contains("terraform apply"));
         fs::write(&file, whole).unwrap();
     }
 }
 
 #[test]
-fn a_key_gets_the_certificate_that_a_power_cut_kept_from_it() {
-    let machine = Machine::new();
-    machine.write_log();
+fn a_certificate_update_cut_by_a_power_failure_is_completed() {
+    let machine = FakeServer::new();
+    machine.create_wal_file();
     let pki = PathBuf::from(&machine.layout.pki_dir());
     fs::create_dir_all(&pki).unwrap();
     let files = [
@@ -143,7 +143,7 @@ fn a_key_gets_the_certificate_that_a_power_cut_kept_from_it() {
         let written = std::time::UNIX_EPOCH + std::time::Duration::from_secs(issue * 100);
         fs::File::open(pki.join(name)).unwrap().set_modified(written).unwrap();
     }
-    machine.start().unwrap();
+    machine.start_member().unwrap();
     for leaf in ["peer", "server", "operator"] {
         let read = |ending| fs::read_to_string(pki.join(format!("{leaf}.{ending}"))).unwrap();
         assert_eq!(read("crt"), read("key"), "{leaf}");
@@ -152,8 +152,8 @@ fn a_key_gets_the_certificate_that_a_power_cut_kept_from_it() {
 
 #[test]
 fn a_hosts_file_that_a_power_cut_caught_half_written_is_completed() {
-    let machine = Machine::new();
-    machine.write_log();
+    let machine = FakeServer::new();
+    machine.create_wal_file();
     let (hosts, whole) = (
         machine.root.path().join("hosts"),
         machine.root.path().join("hosts.etcd-new"),
@@ -170,7 +170,7 @@ fn a_hosts_file_that_a_power_cut_caught_half_written_is_completed() {
     ] {
         fs::write(&hosts, left).unwrap();
         fs::write(&whole, &text).unwrap();
-        machine.start().unwrap();
+        machine.start_member().unwrap();
         assert_eq!(&fs::read_to_string(&hosts).unwrap(), right);
         assert!(!whole.exists());
     }
@@ -178,83 +178,83 @@ fn a_hosts_file_that_a_power_cut_caught_half_written_is_completed() {
 
 #[test]
 fn a_member_bootstraps_only_once() {
-    let machine = Machine::new();
-    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
-    assert_eq!(machine.start().as_deref(), Ok("new"));
+    let machine = FakeServer::new();
+    machine.write_permit(&machine.layout.etc_dir().join("founding-permit"));
+    assert_eq!(machine.start_member().as_deref(), Ok("new"));
     assert!(!machine.has_permit());
     // Killed before it had a log: no second founding.
-    let refusal = machine.start().unwrap_err();
+    let refusal = machine.start_member().unwrap_err();
     assert!(
         refusal.contains("holds no data of a member") && refusal.contains("terraform apply"),
         "{refusal}"
     );
-    machine.write_log();
-    assert_eq!(machine.start().as_deref(), Ok("existing"));
-    assert_eq!(machine.start().as_deref(), Ok("existing"));
+    machine.create_wal_file();
+    assert_eq!(machine.start_member().as_deref(), Ok("existing"));
+    assert_eq!(machine.start_member().as_deref(), Ok("existing"));
 }
 
 #[test]
-fn a_lost_data_directory_is_not_started() {
-    let machine = Machine::new();
-    machine.write_log();
-    assert_eq!(machine.start().as_deref(), Ok("existing"));
+fn a_member_that_lost_its_data_is_not_started() {
+    let machine = FakeServer::new();
+    machine.create_wal_file();
+    assert_eq!(machine.start_member().as_deref(), Ok("existing"));
     fs::remove_dir_all(machine.layout.data_dir()).unwrap();
-    assert!(machine.start().is_err());
+    assert!(machine.start_member().is_err());
     // A database alone is no member: etcd would come back under its old identity with an empty log.
     let snap = AsRef::<Path>::as_ref(machine.layout.data_dir()).join("member/snap");
     fs::create_dir_all(&snap).unwrap();
     fs::write(snap.join("db"), "x").unwrap();
     fs::create_dir_all(snap.join("../wal")).unwrap();
-    assert!(machine.start().unwrap_err().contains("holds no write-ahead log"));
+    assert!(machine.start_member().unwrap_err().contains("holds no write-ahead log"));
 }
 
 #[test]
 fn a_joining_permit_lets_one_start_join() {
-    let machine = Machine::new();
-    machine.permit(&machine.layout.joining_permit());
-    assert_eq!(machine.start().as_deref(), Ok("joining"));
+    let machine = FakeServer::new();
+    machine.write_permit(&machine.layout.join_permit_file());
+    assert_eq!(machine.start_member().as_deref(), Ok("joining"));
     assert!(!machine.has_permit());
-    assert!(machine.start().is_err());
+    assert!(machine.start_member().is_err());
 }
 
 #[test]
 fn a_member_that_may_join_does_not_bootstrap() {
-    let machine = Machine::new();
-    machine.permit(&machine.layout.joining_permit());
-    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
-    assert_eq!(machine.start().as_deref(), Ok("joining"));
+    let machine = FakeServer::new();
+    machine.write_permit(&machine.layout.join_permit_file());
+    machine.write_permit(&machine.layout.etc_dir().join("founding-permit"));
+    assert_eq!(machine.start_member().as_deref(), Ok("joining"));
     assert!(!machine.has_permit());
 }
 
 #[test]
-fn a_log_makes_permits_void() {
-    let machine = Machine::new();
-    machine.write_log();
-    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
-    assert_eq!(machine.start().as_deref(), Ok("existing"));
+fn an_existing_wal_voids_permits() {
+    let machine = FakeServer::new();
+    machine.create_wal_file();
+    machine.write_permit(&machine.layout.etc_dir().join("founding-permit"));
+    assert_eq!(machine.start_member().as_deref(), Ok("existing"));
     assert!(!machine.has_permit());
 }
 
 #[test]
 fn a_member_does_not_bootstrap_before_its_snapshot_is_restored() {
-    let machine = Machine::new();
-    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
-    machine.permit(&machine.layout.etc_dir().join("restore"));
-    assert!(machine.start().is_err());
+    let machine = FakeServer::new();
+    machine.write_permit(&machine.layout.etc_dir().join("founding-permit"));
+    machine.write_permit(&machine.layout.etc_dir().join("restore"));
+    assert!(machine.start_member().is_err());
     assert!(machine.has_permit(), "it may still be restored");
-    machine.write_log();
-    assert_eq!(machine.start().as_deref(), Ok("existing"));
+    machine.create_wal_file();
+    assert_eq!(machine.start_member().as_deref(), Ok("existing"));
     assert!(!machine.has_permit() && !AsRef::<Path>::as_ref(&machine.layout.etc_dir().join("restore")).exists());
 }
 
 #[test]
-fn leftovers_of_an_interrupted_start_are_set_aside() {
-    let machine = Machine::new();
+fn leftovers_of_an_interrupted_start_are_moved_aside() {
+    let machine = FakeServer::new();
     let data = AsRef::<Path>::as_ref(machine.layout.data_dir());
     fs::create_dir_all(data.join("member/snap")).unwrap();
     fs::write(data.join("member/snap/db"), "x").unwrap();
-    machine.permit(&machine.layout.etc_dir().join("founding-permit"));
-    assert_eq!(machine.start().as_deref(), Ok("new"));
+    machine.write_permit(&machine.layout.etc_dir().join("founding-permit"));
+    assert_eq!(machine.start_member().as_deref(), Ok("new"));
     let left: Vec<String> = fs::read_dir(data)
         .unwrap()
         .map(|e| e.unwrap().file_name().into_string().unwrap())
@@ -265,10 +265,10 @@ fn leftovers_of_an_interrupted_start_are_set_aside() {
 
 #[test]
 fn a_permit_that_cannot_be_removed_allows_no_bootstrap() {
-    let machine = Machine::new();
+    let machine = FakeServer::new();
     // A folder can't be removed by rm -f, not even by root.
     fs::create_dir(machine.layout.etc_dir().join("founding-permit")).unwrap();
-    assert_eq!(machine.guard(&["prepare"]).status.code(), Some(1));
+    assert_eq!(machine.run_guard(&["prepare"]).status.code(), Some(1));
     assert!(
         !AsRef::<Path>::as_ref(machine.layout.run_dir())
             .join("config.yaml")
@@ -278,16 +278,16 @@ fn a_permit_that_cannot_be_removed_allows_no_bootstrap() {
 
 #[test]
 fn the_hosts_file_has_the_peer_names_before_each_start() {
-    let machine = Machine::new();
+    let machine = FakeServer::new();
     let (hosts, copy) = (
         machine.root.path().join("hosts"),
         machine.layout.etc_dir().as_str().to_owned() + "/hosts",
     );
     let read = || fs::read_to_string(&hosts).unwrap();
-    machine.write_log();
+    machine.create_wal_file();
     // A member of an earlier version has no copy: nothing is changed.
     fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
-    machine.start().unwrap();
+    machine.start_member().unwrap();
     assert_eq!(read(), "127.0.0.1 localhost\n");
 
     let cluster = ClusterName::parse("main").unwrap();
@@ -302,32 +302,32 @@ fn the_hosts_file_has_the_peer_names_before_each_start() {
         format!("{other}127.0.0.1 localhost\n"),
     ] {
         fs::write(&hosts, &before).unwrap();
-        machine.start().unwrap();
+        machine.start_member().unwrap();
         assert_eq!(read(), format!("{before}{block}"));
     }
     // The guard replaces wrong lines in the block, and does not rewrite a correct file.
     fs::write(&hosts, block.replace("10.0.0.1", "10.9.9.9") + &other).unwrap();
-    machine.start().unwrap();
+    machine.start_member().unwrap();
     assert_eq!(read(), format!("{block}{other}"));
     let written = || fs::metadata(&hosts).unwrap().modified().unwrap();
     let before = written();
-    machine.start().unwrap();
+    machine.start_member().unwrap();
     assert_eq!(written(), before);
 
     // If the guard can't edit the file, it warns and still starts etcd.
     fs::write(&hosts, block.repeat(2)).unwrap();
-    let said = String::from_utf8(machine.guard(&["prepare"]).stderr).unwrap();
+    let said = String::from_utf8(machine.run_guard(&["prepare"]).stderr).unwrap();
     assert!(
         said.contains("someone edited them") && said.contains("are not in"),
         "{said}"
     );
-    assert_eq!(machine.start().unwrap(), "existing");
+    assert_eq!(machine.start_member().unwrap(), "existing");
 
     // Run for a change it looks until nothing changes any more, and says nothing then.
     fs::write(&hosts, "").unwrap();
-    let guarded = machine.guard(&["keep-names"]);
+    let guarded = machine.run_guard(&["keep-names"]);
     assert!(guarded.status.success() && read() == block, "{guarded:?}");
-    assert!(machine.guard(&["keep-names"]).stderr.is_empty());
+    assert!(machine.run_guard(&["keep-names"]).stderr.is_empty());
 }
 
 #[test]
@@ -348,7 +348,7 @@ fn the_unit_reads() {
 }
 
 #[test]
-fn systemd_finds_little_that_a_service_may_do() {
+fn systemd_rates_the_services_as_well_sandboxed() {
     let main = ClusterName::parse("main").unwrap();
     let layout = Layout::new(&main, None).unwrap();
     let spec = UnitSpec {
@@ -363,7 +363,7 @@ fn systemd_finds_little_that_a_service_may_do() {
         (names, 3.1),
         (hosts_file::look_up::render_service_unit(&main), 3.7),
     ] {
-        may_do_at_most(most, &unit);
+        assert_exposure_at_most(most, &unit);
     }
 }
 
@@ -386,21 +386,21 @@ fn the_other_units_keep_their_bytes() {
 }
 
 /// Wants systemd to think that a service may do no more than `most`, from 0 to 10. Its `systemd-analyze` tells that of a file from version 250 on.
-pub(crate) fn may_do_at_most(most: f64, unit: &str) {
+pub(crate) fn assert_exposure_at_most(most: f64, unit: &str) {
     let version = std::process::Command::new("systemd-analyze").arg("--version").output();
     let version = version.ok().and_then(|said| String::from_utf8(said.stdout).ok());
     let number = version.and_then(|said| said.split(' ').nth(1)?.parse::<u32>().ok());
     if !etcd_lab::needs::has("systemd-analyze 250", number.is_some_and(|number| number >= 250)) {
         return;
     }
-    let found = exposure(unit);
+    let found = systemd_exposure_score(unit);
     assert!(
         found.is_some_and(|found| found <= most),
         "{found:?}, at most {most}: {unit}"
     );
 }
 
-fn exposure(unit: &str) -> Option<f64> {
+fn systemd_exposure_score(unit: &str) -> Option<f64> {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("unit.service");
     std::fs::write(&file, unit).expect("it is written");

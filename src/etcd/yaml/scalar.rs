@@ -4,13 +4,13 @@ use saphyr_parser::{ScalarStyle, Tag};
 use serde_json::{Number, Value};
 
 /// The value of a scalar; else the tag that is not one of the core schema's.
-pub(super) fn value(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, String> {
+pub(super) fn resolve_scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, String> {
     match tag {
-        None if style == ScalarStyle::Plain => Ok(plain(text)),
+        None if style == ScalarStyle::Plain => Ok(resolve_plain_scalar(text)),
         None => Ok(text.into()),
         Some(tag) if tag.is_yaml_core_schema() => match tag.suffix.as_str() {
             "str" => Ok(text.into()),
-            "null" | "bool" | "int" | "float" => Ok(plain(text)),
+            "null" | "bool" | "int" | "float" => Ok(resolve_plain_scalar(text)),
             _ => Err(tag.to_string()),
         },
         // `!` alone says that it is a text.
@@ -19,16 +19,16 @@ pub(super) fn value(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result
     }
 }
 
-fn plain(text: &str) -> Value {
+fn resolve_plain_scalar(text: &str) -> Value {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => Value::Null,
         "true" | "True" | "TRUE" => true.into(),
         "false" | "False" | "FALSE" => false.into(),
-        _ => number(text).map_or_else(|| text.into(), Value::Number),
+        _ => parse_number(text).map_or_else(|| text.into(), Value::Number),
     }
 }
 
-fn number(text: &str) -> Option<Number> {
+fn parse_number(text: &str) -> Option<Number> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (digits, radix) = [("0x", 16), ("0o", 8), ("0b", 2)]
         .into_iter()

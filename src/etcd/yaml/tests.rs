@@ -3,8 +3,8 @@ use proptest::prelude::*;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-fn refused(text: &str) -> String {
-    options(text).unwrap_err().to_string()
+fn parse_error_message(text: &str) -> String {
+    parse_options(text).unwrap_err().to_string()
 }
 
 #[test]
@@ -16,7 +16,7 @@ fn values_have_the_types_of_the_core_schema() {
         "log-outputs": ["stderr", "/var/log/etcd"],
         "peer-transport-security": {"cert-file": "/x", "same": ["a"], "again": ["a"]},
     });
-    assert_eq!(Value::Object(options(text).unwrap()), wanted);
+    assert_eq!(Value::Object(parse_options(text).unwrap()), wanted);
     for (text, wanted) in [
         ("0x1F", json!(31)),
         ("-0o17", json!(-15)),
@@ -48,14 +48,14 @@ fn values_have_the_types_of_the_core_schema() {
         ("!!map {a: 1}", json!({"a": 1})),
         ("|-\n  a\n  b", json!("a\nb")),
     ] {
-        assert_eq!(options(&format!("x: {text}")).unwrap()["x"], wanted, "{text}");
+        assert_eq!(parse_options(&format!("x: {text}")).unwrap()["x"], wanted, "{text}");
     }
 }
 
 #[test]
 fn a_file_without_options_has_none() {
     for text in ["", "# nothing\n", "---\n", "~", "{}", "\u{feff}"] {
-        assert_eq!(options(text).unwrap(), Options::new(), "{text:?}");
+        assert_eq!(parse_options(text).unwrap(), Options::new(), "{text:?}");
     }
 }
 
@@ -79,34 +79,34 @@ fn only_a_file_of_options_is_accepted() {
         ("a: *b", ""),
         ("a: &a [*a]", "aliases"),
     ] {
-        let said = refused(text);
+        let said = parse_error_message(text);
         assert!(said.contains(why), "{text:?}: {said}");
     }
-    assert_eq!(options("'<<': 1").unwrap()["<<"], 1);
+    assert_eq!(parse_options("'<<': 1").unwrap()["<<"], 1);
 }
 
 #[test]
-fn a_file_that_repeats_itself_is_refused() {
+fn a_file_whose_aliases_expand_too_much_is_refused() {
     let many = format!("a: &a [{}]\nb: [{}]\n", "0,".repeat(4000), "*a,".repeat(4000));
-    assert!(refused(&many).contains("aliases"));
+    assert!(parse_error_message(&many).contains("aliases"));
     let long = format!("a: &a {}\nb: [{}]\n", "x".repeat(10_000), "*a,".repeat(1000));
-    assert!(refused(&long).contains("aliases"));
+    assert!(parse_error_message(&long).contains("aliases"));
     let laughs: String = ('b'..='z')
         .map(|name| {
             let before = char::from(name as u8 - 1);
             format!("{name}: &{name} [{}]\n", format!("*{before},").repeat(9))
         })
         .collect();
-    assert!(refused(&format!("a: &a [lol]\n{laughs}")).contains("aliases"));
-    assert!(refused(&"a: b\n".repeat(100_000)).contains("bytes"));
-    assert!(refused(&format!("a: {}", "[".repeat(40))).contains("nest deeper"));
-    assert!(refused(&format!("a: {}", "[".repeat(100_000))).contains("recursion limit"));
-    assert!(refused(&format!("a:\n{}", "- ".repeat(100_000))).contains("nest deeper"));
+    assert!(parse_error_message(&format!("a: &a [lol]\n{laughs}")).contains("aliases"));
+    assert!(parse_error_message(&"a: b\n".repeat(100_000)).contains("bytes"));
+    assert!(parse_error_message(&format!("a: {}", "[".repeat(40))).contains("nest deeper"));
+    assert!(parse_error_message(&format!("a: {}", "[".repeat(100_000))).contains("recursion limit"));
+    assert!(parse_error_message(&format!("a:\n{}", "- ".repeat(100_000))).contains("nest deeper"));
 }
 
 /// As long as a file may be, in every form that could cost more than its length: the bound holds ten times over on a busy machine.
 #[test]
-fn no_file_takes_long() {
+fn no_file_takes_long_to_parse() {
     let pieces = [
         "[", "{", "- ", "? ", "a: ", "[a,", "{a: ", "\"", "'", "&a ", "*a ", "!a ", "a\n", " \n", "\t", "-\n", "?\n",
         ":\n", "[],", "\\", "# \n", "---\n", "a ", "é", "\u{feff}", "a:\n ", "'' ", "\"\\\n", "[? ", "|\n", "!!str ",
@@ -114,15 +114,15 @@ fn no_file_takes_long() {
     ];
     for begin in ["", "x: &a b\ny: ["] {
         for piece in pieces {
-            let file = format!("{begin}{}", piece.repeat((LONGEST - begin.len()) / piece.len()));
+            let file = format!("{begin}{}", piece.repeat((MAX_FILE_BYTES - begin.len()) / piece.len()));
             let started = Instant::now();
-            let _ = options(&file);
+            let _ = parse_options(&file);
             assert!(started.elapsed() < Duration::from_secs(10), "{begin:?} {piece:?}");
         }
     }
 }
 
-fn tokens() -> impl Strategy<Value = String> {
+fn any_yaml_like_text() -> impl Strategy<Value = String> {
     let token = prop::sample::select(vec![
         "a",
         "b: ",
@@ -169,8 +169,8 @@ fn tokens() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn nothing_makes_it_panic(text in prop_oneof![tokens(), any::<String>()]) {
-        let _ = options(&text);
+    fn parsing_any_text_does_not_panic(text in prop_oneof![any_yaml_like_text(), any::<String>()]) {
+        let _ = parse_options(&text);
     }
 
     /// YAML is a superset of JSON.
@@ -178,6 +178,6 @@ proptest! {
     fn json_is_read_as_json(names in prop::collection::btree_map("[ -~é]{0,8}", "\\PC{0,8}", 0..8)) {
         let wanted: Options = names.into_iter().map(|(name, text)| (name, text.into())).collect();
         let text = serde_json::to_string(&wanted).unwrap();
-        prop_assert_eq!(options(&text).unwrap(), wanted);
+        prop_assert_eq!(parse_options(&text).unwrap(), wanted);
     }
 }

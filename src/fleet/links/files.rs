@@ -10,44 +10,47 @@ use crate::host::sandbox::Sandbox;
 use crate::host::unit::{self, NETWORK_ONLINE_TARGET, RestartPolicy, StartedWhen, unit_path};
 
 /// The folder with the keys and the settings of links.
-pub(super) const FOLDER: &str = "/etc/etcd-links";
+pub(super) const LINKS_DIR: &str = "/etc/etcd-links";
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Keys {
+pub(super) struct ReportedLinkKeys {
     /// The one in use, and the next one while it is replaced.
-    pub key: Vec<String>,
-    pub host_key: Vec<String>,
+    pub client_keys: Vec<String>,
+    pub host_keys: Vec<String>,
     /// By the names of servers: whose keys it lets in, and which host keys it believes.
-    pub known: BTreeMap<(TrustFile, String), Vec<String>>,
-    pub lacks: Option<String>,
+    pub trusted_keys: BTreeMap<(TrustFile, String), Vec<String>>,
+    pub missing_command: Option<String>,
     /// Another process that listens at the port for links.
     pub port_holder: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TrustFile {
-    LetIn,
-    Believed,
+    AuthorizedKeys,
+    KnownHosts,
 }
 
 /// A public key, if it is one of the kind that links have.
-pub(super) fn public_key(text: &str) -> Option<String> {
+pub(super) fn parse_ed25519_public_key(text: &str) -> Option<String> {
     let base64 = text.trim().strip_prefix("ssh-ed25519 ")?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
     (base64.len() == 68 && base64.bytes().all(plain)).then(|| format!("ssh-ed25519 {base64}"))
 }
 
 /// The keys of a file, each by the name of its server: the last word of a line in `authorized_keys`, and the first one in `known_hosts`.
-pub(super) fn keys_in(text: &str, kind: TrustFile) -> BTreeMap<(TrustFile, String), Vec<String>> {
+pub(super) fn parse_keys_by_server(text: &str, kind: TrustFile) -> BTreeMap<(TrustFile, String), Vec<String>> {
     let keys = text.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (name, key) = match (kind, words.as_slice()) {
-            (TrustFile::LetIn, [.., of, key, name]) | (TrustFile::Believed, [name, of, key]) => {
+            (TrustFile::AuthorizedKeys, [.., of, key, name]) | (TrustFile::KnownHosts, [name, of, key]) => {
                 (*name, format!("{of} {key}"))
             }
             _ => return None,
         };
-        Some(((kind, ServerName::parse(name).ok()?.to_string()), public_key(&key)?))
+        Some((
+            (kind, ServerName::parse(name).ok()?.to_string()),
+            parse_ed25519_public_key(&key)?,
+        ))
     });
     let mut all: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for (of, key) in keys {
@@ -57,25 +60,25 @@ pub(super) fn keys_in(text: &str, kind: TrustFile) -> BTreeMap<(TrustFile, Strin
 }
 
 /// A service of systemd's that keeps or takes links.
-pub(super) struct Unit {
+pub(super) struct LinkUnit {
     pub name: String,
     description: String,
-    arguments: String,
+    script_arguments: String,
 }
 
-impl Unit {
-    pub(super) fn file(&self, cluster: &str) -> FileSpec {
-        FileSpec::owned_by_root(unit_path(&self.name), 0o644, self.text(cluster))
+impl LinkUnit {
+    pub(super) fn unit_file(&self, cluster: &str) -> FileSpec {
+        FileSpec::owned_by_root(unit_path(&self.name), 0o644, self.render(cluster))
     }
 
-    fn text(&self, cluster: &str) -> String {
+    fn render(&self, cluster: &str) -> String {
         unit::Unit::service(&self.description, StartedWhen::Forked)
             .with_short_header()
             .after(&[NETWORK_ONLINE_TARGET])
             .wants(&[NETWORK_ONLINE_TARGET])
             .without_start_limit()
             .user("etcd-link")
-            .exec_start(format!("/bin/sh {FOLDER}/{cluster}/run {}", self.arguments))
+            .exec_start(format!("/bin/sh {LINKS_DIR}/{cluster}/run {}", self.script_arguments))
             .reload_by_signal()
             .restart(RestartPolicy::Always, "1")
             .sandbox(&Sandbox::default())
@@ -85,7 +88,7 @@ impl Unit {
 }
 
 /// The services of one server.
-pub(super) fn units(cluster: &str, links: &ServerLinks, server: &Server) -> Vec<Unit> {
+pub(super) fn link_units(cluster: &str, links: &ServerLinks, server: &Server) -> Vec<LinkUnit> {
     let route = |relay: &ServerName,
                  RelayConnection {
                      relay_endpoint,
@@ -105,35 +108,35 @@ pub(super) fn units(cluster: &str, links: &ServerLinks, server: &Server) -> Vec<
         .unwrap_or_default();
     let mut units = Vec::new();
     if !links.accepted_from.is_empty() {
-        units.push(Unit {
+        units.push(LinkUnit {
             name: format!("etcd-links@{cluster}.service"),
             description: format!("Takes links of the etcd cluster {cluster}"),
-            arguments: "serve".to_owned(),
+            script_arguments: "serve".to_owned(),
         });
     }
     for (relay, relay_route) in &links.opened_to_relays {
-        units.push(Unit {
-            name: keeps_unit(cluster, relay.as_str()),
+        units.push(LinkUnit {
+            name: relay_link_unit_name(cluster, relay.as_str()),
             description: format!("Link of the etcd cluster {cluster} to {relay}"),
-            arguments: format!("keep{}{ssh}", route(relay, relay_route)),
+            script_arguments: format!("keep{}{ssh}", route(relay, relay_route)),
         });
     }
     for (peer, routes) in &links.peers_via_relays {
         let routes: String = routes.iter().map(|(relay, one)| route(relay, one)).collect();
-        units.push(Unit {
-            name: reaches_unit(cluster, peer.as_str()),
+        units.push(LinkUnit {
+            name: peer_route_unit_name(cluster, peer.as_str()),
             description: format!("Way of the etcd cluster {cluster} to {peer}"),
-            arguments: format!("reach{routes}"),
+            script_arguments: format!("reach{routes}"),
         });
     }
     units
 }
 
-pub(super) fn keeps_unit(cluster: &str, relay: &str) -> String {
+pub(super) fn relay_link_unit_name(cluster: &str, relay: &str) -> String {
     format!("etcd-link-{relay}@{cluster}.service")
 }
 
-pub(super) fn reaches_unit(cluster: &str, peer: &str) -> String {
+pub(super) fn peer_route_unit_name(cluster: &str, peer: &str) -> String {
     format!("etcd-reach-{peer}@{cluster}.service")
 }
 
@@ -150,7 +153,7 @@ pub(super) fn sshd_config(cluster: &str, port: u16, links: &ServerLinks) -> Stri
         false => open.into_iter().collect::<Vec<_>>().join(" "),
     };
     format!(
-        "# Managed by Terraform.\nPort {port}\nHostKey {FOLDER}/{cluster}/host_key\nAuthorizedKeysFile {FOLDER}/{cluster}/authorized_keys\n\
+        "# Managed by Terraform.\nPort {port}\nHostKey {LINKS_DIR}/{cluster}/host_key\nAuthorizedKeysFile {LINKS_DIR}/{cluster}/authorized_keys\n\
          AllowUsers etcd-link\nAuthenticationMethods publickey\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nUsePAM no\n\
          PermitTTY no\nPermitUserRC no\nForceCommand /bin/false\nX11Forwarding no\nAllowAgentForwarding no\nAllowStreamLocalForwarding no\n\
          AllowTcpForwarding yes\nGatewayPorts no\nPermitOpen {open}\nClientAliveInterval 1\nClientAliveCountMax 5\nLoginGraceTime 20\n\
@@ -181,16 +184,16 @@ pub(super) fn authorized_keys(links: &ServerLinks, key: impl Fn(&str) -> Vec<Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::etcd::unit::may_do_at_most;
+    use crate::etcd::unit::assert_exposure_at_most;
 
     #[test]
-    fn systemd_finds_little_that_a_link_may_do() {
-        let unit = Unit {
+    fn systemd_rates_a_link_service_as_well_sandboxed() {
+        let unit = LinkUnit {
             name: "etcd-links@main.service".to_owned(),
             description: "Takes links of the etcd cluster main".to_owned(),
-            arguments: "serve".to_owned(),
+            script_arguments: "serve".to_owned(),
         };
-        may_do_at_most(1.9, &unit.text("main"));
-        insta::assert_snapshot!("unit", unit.text("main") + "(end)");
+        assert_exposure_at_most(1.9, &unit.render("main"));
+        insta::assert_snapshot!("unit", unit.render("main") + "(end)");
     }
 }

@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use crate::etcd::api::{Member, Status};
 
 /// Whether this member's answer counts. A learner can't confirm a list, and nor can a member without a leader.
-pub fn has_voice(status: &Status) -> bool {
+pub fn is_voter_with_leader(status: &Status) -> bool {
     status.has_leader() && !status.is_learner
 }
 
 /// The answer of a voter through which a quorum has confirmed a read.
 #[derive(Debug)]
 pub struct VoterResponse {
-    pub leader: u64,
+    pub leader_id: u64,
     pub members: Vec<Member>,
     /// It has another member's data, and so no voice.
-    pub copy: bool,
+    pub has_copied_data: bool,
 }
 
 impl VoterResponse {
     /// Whether both have the same leader and list. The list has no order.
-    fn agrees(&self, other: &Self) -> bool {
+    fn agrees_with(&self, other: &Self) -> bool {
         let sorted = |answer: &Self| {
             let mut members = answer.members.clone();
             for one in &mut members {
@@ -30,15 +30,15 @@ impl VoterResponse {
             members.sort_unstable_by_key(|one| one.id);
             members
         };
-        self.leader == other.leader && sorted(self) == sorted(other)
+        self.leader_id == other.leader_id && sorted(self) == sorted(other)
     }
 }
 
 /// The first voter with whom more than half of those that were `asked` agree. Copies don't count, on either side.
-pub fn agreed(answers: &BTreeMap<usize, VoterResponse>, asked: usize) -> Option<usize> {
-    let own = || answers.iter().filter(|(_, answer)| !answer.copy);
+pub fn find_majority_response(answers: &BTreeMap<usize, VoterResponse>, asked: usize) -> Option<usize> {
+    let own = || answers.iter().filter(|(_, answer)| !answer.has_copied_data);
     let counted = asked.saturating_sub(answers.len() - own().count());
-    let agree = |answer: &VoterResponse| own().filter(|(_, other)| answer.agrees(other)).count();
+    let agree = |answer: &VoterResponse| own().filter(|(_, other)| answer.agrees_with(other)).count();
     own().find(|(_, answer)| agree(answer) * 2 > counted).map(|(at, _)| *at)
 }
 
@@ -46,7 +46,7 @@ pub fn agreed(answers: &BTreeMap<usize, VoterResponse>, asked: usize) -> Option<
 mod tests {
     use super::*;
 
-    fn voter_response(leader: u64, ids: &[u64]) -> VoterResponse {
+    fn voter_response(leader_id: u64, ids: &[u64]) -> VoterResponse {
         let member = |id: &u64| Member {
             id: *id,
             name: String::new(),
@@ -55,39 +55,62 @@ mod tests {
             is_learner: false,
         };
         VoterResponse {
-            leader,
+            leader_id,
             members: ids.iter().map(member).collect(),
-            copy: false,
+            has_copied_data: false,
         }
     }
 
     #[test]
-    fn one_member_does_not_speak_for_the_others() {
+    fn one_member_alone_is_no_majority() {
         let (honest, alone) = (|| voter_response(2, &[1, 2, 3]), || voter_response(2, &[2]));
         let said =
             |all: Vec<VoterResponse>| -> BTreeMap<usize, VoterResponse> { all.into_iter().enumerate().collect() };
-        assert_eq!(agreed(&said(vec![honest()]), 3), None, "one of three");
-        assert_eq!(agreed(&said(vec![honest(), honest()]), 3), Some(0));
+        assert_eq!(find_majority_response(&said(vec![honest()]), 3), None, "one of three");
+        assert_eq!(find_majority_response(&said(vec![honest(), honest()]), 3), Some(0));
         for lie in [alone(), voter_response(2, &[1, 2, 9]), voter_response(1, &[1, 2, 3])] {
-            assert_eq!(agreed(&said(vec![lie, honest(), honest()]), 3), Some(1));
+            assert_eq!(find_majority_response(&said(vec![lie, honest(), honest()]), 3), Some(1));
         }
         let mut elsewhere = honest();
         elsewhere.members[0].peer_urls = vec!["https://x:2380".to_owned()];
-        assert_eq!(agreed(&said(vec![elsewhere, honest(), honest()]), 3), Some(1));
-        assert_eq!(agreed(&said(vec![alone()]), 1), Some(0), "a cluster of one");
+        assert_eq!(
+            find_majority_response(&said(vec![elsewhere, honest(), honest()]), 3),
+            Some(1)
+        );
+        assert_eq!(
+            find_majority_response(&said(vec![alone()]), 1),
+            Some(0),
+            "a cluster of one"
+        );
         let mut unstarted = honest();
         unstarted.members[2].client_urls = vec!["https://x:2379".to_owned()];
-        assert_eq!(agreed(&said(vec![unstarted, honest(), honest()]), 3), Some(1));
-        assert_eq!(agreed(&said(vec![honest(), alone()]), 2), None, "no two agree");
-        assert_eq!(agreed(&BTreeMap::new(), 0), None);
+        assert_eq!(
+            find_majority_response(&said(vec![unstarted, honest(), honest()]), 3),
+            Some(1)
+        );
+        assert_eq!(
+            find_majority_response(&said(vec![honest(), alone()]), 2),
+            None,
+            "no two agree"
+        );
+        assert_eq!(find_majority_response(&BTreeMap::new(), 0), None);
     }
 
     #[test]
-    fn a_copy_has_no_voice() {
+    fn a_member_with_copied_data_does_not_count() {
         let own = || voter_response(2, &[1, 2, 3]);
-        let copy = || VoterResponse { copy: true, ..own() };
-        assert_eq!(agreed(&BTreeMap::from([(0, copy()), (1, own())]), 2), Some(1));
-        assert_eq!(agreed(&BTreeMap::from([(0, copy()), (1, own())]), 3), None);
-        assert_eq!(agreed(&BTreeMap::from([(0, copy())]), 1), None);
+        let copy = || VoterResponse {
+            has_copied_data: true,
+            ..own()
+        };
+        assert_eq!(
+            find_majority_response(&BTreeMap::from([(0, copy()), (1, own())]), 2),
+            Some(1)
+        );
+        assert_eq!(
+            find_majority_response(&BTreeMap::from([(0, copy()), (1, own())]), 3),
+            None
+        );
+        assert_eq!(find_majority_response(&BTreeMap::from([(0, copy())]), 1), None);
     }
 }

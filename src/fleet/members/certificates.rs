@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::fleet::scripts::WHOLE_KEY;
+use crate::fleet::scripts::KEY_IS_COMPLETE_FUNCTION;
 use crate::host::{Fragment, Output};
 
 /// The shell function `tell_certificates PKI NAME...`.
-pub const SCRIPT: Fragment = Fragment::functions(include_str!("certificates.sh"), &[WHOLE_KEY]);
+pub const REPORT_CERTIFICATES_FUNCTION: Fragment =
+    Fragment::functions(include_str!("certificates.sh"), &[KEY_IS_COMPLETE_FUNCTION]);
 
-const NAMES: [&str; 6] = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
+const CERTIFICATE_FILE_STEMS: [&str; 6] = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
 
 /// One certificate in PEM, by its file name without ending.
-pub fn pem<'a>(output: &'a Output, name: &str) -> Option<&'a str> {
+pub fn reported_pem<'a>(output: &'a Output, name: &str) -> Option<&'a str> {
     output.multiline_value(&format!("certificate.{name}"))
 }
 
@@ -21,7 +22,7 @@ pub fn is_damaged_key(output: &Output, path: &str) -> bool {
 }
 
 /// All that the script asked for and found, by the same names.
-pub fn read(output: &Output) -> BTreeMap<String, String> {
-    let found = |name: &str| Some((name.to_owned(), pem(output, name)?.to_owned()));
-    NAMES.into_iter().filter_map(found).collect()
+pub fn all_reported_pems(output: &Output) -> BTreeMap<String, String> {
+    let found = |name: &str| Some((name.to_owned(), reported_pem(output, name)?.to_owned()));
+    CERTIFICATE_FILE_STEMS.into_iter().filter_map(found).collect()
 }

@@ -14,42 +14,44 @@ use crate::ambient::clock;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::leadership::LeaderPreference;
 use crate::core::topology::{AddressTranslation, Topology, ViewError};
-use crate::etcd::api::{Api, ApiError, ApiTarget, Elsewhere, Member, Pages, Status, TlsMaterial};
+use crate::etcd::api::{
+    ApiError, ApiTarget, HttpPageClient, Member, MemberApi, PreviousPortLookup, Status, TlsMaterial,
+};
 use crate::etcd::certificates::{Ca, parse};
 use crate::etcd::metrics::Metrics;
-use crate::fleet::servers::clock::FarOff;
+use crate::fleet::servers::clock::SevereClockSkew;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::{Host, Output, Secret};
 
 /// How long a member may take from listening to serving before it is dialled again.
-const EARLY: Duration = Duration::from_secs(30);
+const EARLY_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// From one dial to the next where nothing listens yet.
-const REDIAL: Duration = Duration::from_millis(50);
+const REDIAL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdClientError {
     #[error(transparent)]
-    Connections(#[from] ConnectionError),
+    SshConnection(#[from] ConnectionError),
     /// It did not answer, or refused.
     #[error(transparent)]
     Api(#[from] ApiError),
     /// TLS failed, and the clock of its server explains that.
     #[error("{0}")]
-    Clock(FarOff),
+    ClockSkew(SevereClockSkew),
     /// There is no such server.
     #[error(transparent)]
-    View(#[from] ViewError),
+    UnknownServer(#[from] ViewError),
 }
 
 /// A certificate that root borrows from a server. Normally it is `operator.crt`, whose user may do everything. If that has expired or is missing, it
 /// is the member's own, which works only without access control.
 #[derive(Clone, Debug)]
-pub struct Lent {
+pub struct BorrowedCertificate {
     pub certificate: String,
     pub key: Secret,
 }
 
-impl Lent {
+impl BorrowedCertificate {
     /// Parses the output of a script with `lend.sh`.
     pub fn from_output(output: &Output) -> Option<Self> {
         let lent = |whose: &str| {
@@ -77,25 +79,25 @@ impl Lent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MemberIdentity {
     /// By the stable name that the provider gave it.
-    Name,
+    StableName,
     /// By that name once it is adopted. Until then it has the addresses and the certificate of its previous setup.
-    Adopted,
+    StableNameOnceAdopted,
     /// By an address, for good.
     Address,
 }
 
 /// The time for a question that takes several steps.
 #[derive(Clone, Copy)]
-enum Patience {
-    EachStep(Duration),
-    Until(Instant),
+enum QueryTimeLimit {
+    PerStep(Duration),
+    Deadline(Instant),
 }
 
-impl Patience {
-    fn left(self) -> Duration {
+impl QueryTimeLimit {
+    fn remaining(self) -> Duration {
         match self {
-            Self::EachStep(time) => time,
-            Self::Until(deadline) => deadline.saturating_duration_since(Instant::now()),
+            Self::PerStep(time) => time,
+            Self::Deadline(deadline) => deadline.saturating_duration_since(Instant::now()),
         }
     }
 }
@@ -106,20 +108,20 @@ pub struct EtcdClient<'a> {
     pub(super) cluster: &'a ClusterModel,
     topology: &'a Topology,
     tls: Option<TlsMaterial>,
-    open: Mutex<BTreeMap<String, Arc<OpenApis>>>,
+    connections_by_server: Mutex<BTreeMap<String, Arc<MemberConnections>>>,
     identity: MemberIdentity,
     /// The names of the servers by the peer URLs of their members.
-    peer_urls: BTreeMap<String, String>,
+    servers_by_peer_url: BTreeMap<String, String>,
     /// The ID with which the member on each server has last answered.
-    known: Mutex<BTreeMap<String, u64>>,
-    in_doubt: AtomicBool,
+    last_member_ids: Mutex<BTreeMap<String, u64>>,
+    member_list_in_doubt: AtomicBool,
 }
 
 /// The open connections to one member. A caller waits for a connection that another one is making.
-struct OpenApis {
-    elsewhere: Elsewhere,
-    api: tokio::sync::Mutex<Option<Api>>,
-    pages: tokio::sync::OnceCell<Pages>,
+struct MemberConnections {
+    previous_port_lookup: PreviousPortLookup,
+    api: tokio::sync::Mutex<Option<MemberApi>>,
+    pages: tokio::sync::OnceCell<HttpPageClient>,
 }
 
 impl<'a> EtcdClient<'a> {
@@ -136,13 +138,13 @@ impl<'a> EtcdClient<'a> {
             topology,
             tls,
             identity: match cluster.adopted_from {
-                Some(_) => MemberIdentity::Adopted,
-                None => MemberIdentity::Name,
+                Some(_) => MemberIdentity::StableNameOnceAdopted,
+                None => MemberIdentity::StableName,
             },
-            peer_urls: peer_urls(topology),
-            open: Mutex::default(),
-            known: Mutex::default(),
-            in_doubt: AtomicBool::new(false),
+            servers_by_peer_url: servers_by_peer_url(topology),
+            connections_by_server: Mutex::default(),
+            last_member_ids: Mutex::default(),
+            member_list_in_doubt: AtomicBool::new(false),
         }
     }
 
@@ -155,37 +157,39 @@ impl<'a> EtcdClient<'a> {
     }
 
     /// Notes whether a quorum answers, and most members still don't give the same member list.
-    pub fn note_doubt(&self, in_doubt: bool) {
-        self.in_doubt.store(in_doubt, Ordering::Relaxed);
+    pub fn set_member_list_in_doubt(&self, in_doubt: bool) {
+        self.member_list_in_doubt.store(in_doubt, Ordering::Relaxed);
     }
 
     /// Whether that was so the last time. It is not the same as a lost quorum: nothing may start without a look at the list.
-    pub fn is_in_doubt(&self) -> bool {
-        self.in_doubt.load(Ordering::Relaxed)
+    pub fn is_member_list_in_doubt(&self) -> bool {
+        self.member_list_in_doubt.load(Ordering::Relaxed)
     }
 
     /// For members whose peer URLs have the addresses of a translation, as in k3s.
     #[must_use]
-    pub fn by_address(mut self, translation: &AddressTranslation) -> Self {
+    pub fn with_address_translation(mut self, translation: &AddressTranslation) -> Self {
         self.identity = MemberIdentity::Address;
-        self.peer_urls = translation.servers_by_peer_url();
+        self.servers_by_peer_url = translation.servers_by_peer_url();
         self
     }
 
     /// With the certificate that lies on a server for this. `None` if the cluster has TLS, and the server no certificate of its authority for
     /// clients.
-    pub fn borrow(
+    pub fn with_borrowed_certificate(
         connections: &'a Connections,
         cluster: &'a ClusterModel,
         topology: &'a Topology,
-        lent: Option<Lent>,
+        lent: Option<BorrowedCertificate>,
     ) -> Option<Self> {
         let tls = match &cluster.certificate_authorities {
             None => None,
             Some(authorities) => {
-                let trusted = authorities.client.trusted();
-                let good = |lent: &Lent| Ca::has_signed(trusted, &lent.certificate, lent.key.expose());
-                let Lent { certificate, key } = lent.filter(good)?;
+                let trusted = authorities.client.trusted_pem();
+                let good = |lent: &BorrowedCertificate| {
+                    Ca::has_signed_and_key_matches(trusted, &lent.certificate, lent.key.expose())
+                };
+                let BorrowedCertificate { certificate, key } = lent.filter(good)?;
                 Some(TlsMaterial {
                     ca_pem: trusted.to_owned(),
                     cert_pem: certificate,
@@ -200,8 +204,8 @@ impl<'a> EtcdClient<'a> {
     ///
     /// # Errors
     /// If it does not answer within the time.
-    pub async fn to(&self, name: &str, within: Duration) -> Result<Api, EtcdClientError> {
-        self.open_apis(name).elsewhere.enable();
+    pub async fn member_api(&self, name: &str, within: Duration) -> Result<MemberApi, EtcdClientError> {
+        self.member_connections(name).previous_port_lookup.enable();
         self.connect(name, within).boxed().await
     }
 
@@ -209,20 +213,26 @@ impl<'a> EtcdClient<'a> {
     ///
     /// # Errors
     /// If it does not answer within the time.
-    pub async fn query_status(&self, name: &str, within: Duration) -> Result<(Api, Status), EtcdClientError> {
-        self.query_status_with_limit(name, Patience::EachStep(within)).await
+    pub async fn query_status(&self, name: &str, within: Duration) -> Result<(MemberApi, Status), EtcdClientError> {
+        self.query_status_with_limit(name, QueryTimeLimit::PerStep(within))
+            .await
     }
 
     /// As [`Self::query_status`], with one deadline for both steps.
     ///
     /// # Errors
     /// If it does not answer by then.
-    pub async fn query_status_until(&self, name: &str, deadline: Instant) -> Result<(Api, Status), EtcdClientError> {
-        self.query_status_with_limit(name, Patience::Until(deadline)).await
+    pub async fn query_status_until(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<(MemberApi, Status), EtcdClientError> {
+        self.query_status_with_limit(name, QueryTimeLimit::Deadline(deadline))
+            .await
     }
 
     /// Asks the members on these servers at once, and leaves out those that don't answer.
-    pub async fn query_statuses(&self, servers: &[String], within: Duration) -> Vec<(String, Api, Status)> {
+    pub async fn query_statuses(&self, servers: &[String], within: Duration) -> Vec<(String, MemberApi, Status)> {
         let asked = servers.iter().map(|name| async move {
             let (api, status) = self.query_status(name, within).await.ok()?;
             Some((name.clone(), api, status))
@@ -230,11 +240,15 @@ impl<'a> EtcdClient<'a> {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    async fn query_status_with_limit(&self, name: &str, patience: Patience) -> Result<(Api, Status), EtcdClientError> {
+    async fn query_status_with_limit(
+        &self,
+        name: &str,
+        patience: QueryTimeLimit,
+    ) -> Result<(MemberApi, Status), EtcdClientError> {
         let asked = async {
-            let api = self.to(name, patience.left()).await?;
-            let status = api.status(patience.left()).await?;
-            self.known
+            let api = self.member_api(name, patience.remaining()).await?;
+            let status = api.status(patience.remaining()).await?;
+            self.last_member_ids
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .insert(name.to_owned(), status.member_id);
@@ -242,45 +256,50 @@ impl<'a> EtcdClient<'a> {
         };
         match asked.await {
             Err(error @ EtcdClientError::Api(ApiError::Tls { .. })) => {
-                let far_off = timeout(patience.left(), self.far_off(name).boxed()).await;
-                Err(far_off.ok().flatten().map_or(error, EtcdClientError::Clock))
+                let far_off = timeout(patience.remaining(), self.detect_clock_skew(name).boxed()).await;
+                Err(far_off.ok().flatten().map_or(error, EtcdClientError::ClockSkew))
             }
             answer => answer,
         }
     }
 
-    async fn far_off(&self, name: &str) -> Option<FarOff> {
-        let host = self.host(name, EARLY).await.ok()?;
+    async fn detect_clock_skew(&self, name: &str) -> Option<SevereClockSkew> {
+        let host = self.connect_to_server(name, EARLY_CONNECT_TIMEOUT).await.ok()?;
         if host.clock_offset().is_none() {
             host.measure_clock_offset().await.ok()?;
         }
-        FarOff::on(&host, name).await
+        SevereClockSkew::detect(&host, name).await
     }
 
-    async fn connect(&self, name: &str, within: Duration) -> Result<Api, EtcdClientError> {
+    async fn connect(&self, name: &str, within: Duration) -> Result<MemberApi, EtcdClientError> {
         let late = |_| ApiError::Timeout {
             member: name.to_owned(),
             call: "connect".to_owned(),
             waited: within,
         };
         let began = Instant::now();
-        let open_apis = self.open_apis(name);
+        let open_apis = self.member_connections(name);
         let mut cached = timeout(within, open_apis.api.lock()).await.map_err(late)?;
         if let Some(api) = &*cached {
             return Ok(api.clone());
         }
         let within = within.saturating_sub(began.elapsed());
-        let (host, target) = self.way(name, within, open_apis.elsewhere.clone()).await?;
-        let api = Api::connect(&host, &target, within).await?;
+        let (host, target) = self
+            .host_and_api_target(name, within, open_apis.previous_port_lookup.clone())
+            .await?;
+        let api = MemberApi::connect(&host, &target, within).await?;
         *cached = Some(api.clone());
         Ok(api)
     }
 
-    fn open_apis(&self, name: &str) -> Arc<OpenApis> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+    fn member_connections(&self, name: &str) -> Arc<MemberConnections> {
+        let mut open = self
+            .connections_by_server
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let fresh = || {
-            Arc::new(OpenApis {
-                elsewhere: Elsewhere::for_cluster(&self.cluster.name),
+            Arc::new(MemberConnections {
+                previous_port_lookup: PreviousPortLookup::for_cluster(&self.cluster.name),
                 api: tokio::sync::Mutex::default(),
                 pages: tokio::sync::OnceCell::default(),
             })
@@ -294,17 +313,20 @@ impl<'a> EtcdClient<'a> {
         loop {
             let connected = async {
                 if api {
-                    self.connect(name, EARLY).await?;
+                    self.connect(name, EARLY_CONNECT_TIMEOUT).await?;
                 } else {
-                    let open_apis = self.open_apis(name);
-                    self.pages(&open_apis, name, EARLY).await?.connect(EARLY).await?;
+                    let open_apis = self.member_connections(name);
+                    self.http_page_client(&open_apis, name, EARLY_CONNECT_TIMEOUT)
+                        .await?
+                        .connect(EARLY_CONNECT_TIMEOUT)
+                        .await?;
                 }
                 Ok::<_, EtcdClientError>(())
             };
             if connected.boxed().await.is_ok() {
                 return;
             }
-            sleep(REDIAL).await;
+            sleep(REDIAL_INTERVAL).await;
         }
     }
 
@@ -312,44 +334,46 @@ impl<'a> EtcdClient<'a> {
     ///
     /// # Errors
     /// If it is not reached within the time.
-    pub async fn host(&self, name: &str, within: Duration) -> Result<Host, EtcdClientError> {
+    pub async fn connect_to_server(&self, name: &str, within: Duration) -> Result<Host, EtcdClientError> {
         Ok(self
             .connections
             .connect(self.cluster.server(name)?, within, false)
             .await?)
     }
 
-    pub(super) async fn way(
+    pub(super) async fn host_and_api_target(
         &self,
         name: &str,
         within: Duration,
-        elsewhere: Elsewhere,
+        elsewhere: PreviousPortLookup,
     ) -> Result<(Host, ApiTarget), EtcdClientError> {
         let (server, place) = self.topology.find_server(name)?;
-        let host = self.host(name, within).await?;
+        let host = self.connect_to_server(name, within).await?;
         let target = ApiTarget {
             address: place.loopback_address(),
             port: place.client_port,
-            elsewhere: Some(elsewhere),
+            previous_port_lookup: Some(elsewhere),
             tls: self.tls.clone(),
             server_name: self.topology.domain().stable_name(server),
             other_addresses: match self.identity {
-                MemberIdentity::Name => Vec::new(),
-                MemberIdentity::Adopted | MemberIdentity::Address => vec![place.private_address],
+                MemberIdentity::StableName => Vec::new(),
+                MemberIdentity::StableNameOnceAdopted | MemberIdentity::Address => vec![place.private_address],
             },
         };
         Ok((host, target))
     }
 
-    async fn pages<'c>(
+    async fn http_page_client<'c>(
         &self,
-        open_apis: &'c OpenApis,
+        open_apis: &'c MemberConnections,
         name: &str,
         within: Duration,
-    ) -> Result<&'c Pages, EtcdClientError> {
+    ) -> Result<&'c HttpPageClient, EtcdClientError> {
         let making = async {
-            let (host, target) = self.way(name, within, open_apis.elsewhere.clone()).await?;
-            Ok(Pages::new(&host, &target)?)
+            let (host, target) = self
+                .host_and_api_target(name, within, open_apis.previous_port_lookup.clone())
+                .await?;
+            Ok(HttpPageClient::new(&host, &target)?)
         };
         open_apis.pages.get_or_try_init(|| making).await
     }
@@ -360,9 +384,9 @@ impl<'a> EtcdClient<'a> {
     /// If it does not answer within the time.
     pub async fn metrics(&self, name: &str, within: Duration) -> Result<Metrics, EtcdClientError> {
         let began = Instant::now();
-        let open_apis = self.open_apis(name);
-        open_apis.elsewhere.enable();
-        let pages = self.pages(&open_apis, name, within).await?;
+        let open_apis = self.member_connections(name);
+        open_apis.previous_port_lookup.enable();
+        let pages = self.http_page_client(&open_apis, name, within).await?;
         let left = within.saturating_sub(began.elapsed());
         Ok(Metrics::parse(&pages.get("/metrics", left).await?))
     }
@@ -378,8 +402,8 @@ impl<'a> EtcdClient<'a> {
     /// The names of the servers by the IDs of their members. A member that was made or started by other means may be listed at a peer URL that names
     /// no server. It is known by where it answers, or else by its name.
     pub fn servers_by_member_id(&self, members: &[Member]) -> BTreeMap<u64, String> {
-        let mut names = named(&self.peer_urls, members);
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = match_members_by_peer_url(&self.servers_by_peer_url, members);
+        let known = self.last_member_ids.lock().unwrap_or_else(PoisonError::into_inner);
         let by_answer = known.iter().filter(|(_, id)| members.iter().any(|one| one.id == **id));
         let by_name = members
             .iter()
@@ -395,30 +419,30 @@ impl<'a> EtcdClient<'a> {
 
     /// Whether the members of this cluster dial each other by the provider's names alone.
     pub(super) fn dials_by_name(&self) -> bool {
-        self.identity == MemberIdentity::Name
+        self.identity == MemberIdentity::StableName
     }
 }
 
 /// The names of the servers by the IDs of their members.
 pub fn servers_by_member_id(topology: &Topology, members: &[Member]) -> BTreeMap<u64, String> {
-    named(&peer_urls(topology), members)
+    match_members_by_peer_url(&servers_by_peer_url(topology), members)
 }
 
-fn peer_urls(topology: &Topology) -> BTreeMap<String, String> {
+fn servers_by_peer_url(topology: &Topology) -> BTreeMap<String, String> {
     let servers = topology.servers().keys();
     let urls = servers.filter_map(|server| Some((topology.peer_url(server).ok()?, server.to_string())));
     urls.collect()
 }
 
-fn named(urls: &BTreeMap<String, String>, members: &[Member]) -> BTreeMap<u64, String> {
+fn match_members_by_peer_url(urls: &BTreeMap<String, String>, members: &[Member]) -> BTreeMap<u64, String> {
     let names = members.iter().filter_map(|member| {
         let exact = member.peer_urls.iter().find_map(|url| urls.get(url));
         // A member whose port changes has its previous one in the list for a while. Its name is its own all the same.
         let by_name = || {
-            let mut hosts = member.peer_urls.iter().filter_map(|url| name_in(url));
+            let mut hosts = member.peer_urls.iter().filter_map(|url| dns_name_of_url(url));
             hosts.find_map(|host| {
                 urls.iter()
-                    .find(|(url, _)| name_in(url) == Some(host))
+                    .find(|(url, _)| dns_name_of_url(url) == Some(host))
                     .map(|(_, server)| server)
             })
         };
@@ -428,7 +452,7 @@ fn named(urls: &BTreeMap<String, String>, members: &[Member]) -> BTreeMap<u64, S
 }
 
 /// The host of a URL, if that is a name.
-fn name_in(url: &str) -> Option<&str> {
+fn dns_name_of_url(url: &str) -> Option<&str> {
     let host = url.split_once("://")?.1.rsplit_once(':')?.0;
     (host.parse::<IpAddr>().is_err() && !host.starts_with('[')).then_some(host)
 }
@@ -441,26 +465,26 @@ mod tests {
 
     use super::*;
     use crate::core::topology::ClusterName;
-    use crate::etcd::certificates::{Ca, CaPurpose, LeafRequest, ROOT};
+    use crate::etcd::certificates::{Ca, CaPurpose, ETCD_ROOT_USER, LeafRequest};
 
     #[test]
-    fn the_members_own_is_lent_when_roots_has_ended() {
+    fn the_members_certificate_is_borrowed_when_roots_has_expired() {
         let cluster = ClusterName::parse("main").unwrap();
         let lent_after = |days: i64| {
             let began = clock::now() - Duration::days(days);
             let ca = Ca::generate(&cluster, CaPurpose::Clients, began).unwrap();
-            let root = LeafRequest::operator(ROOT).with_lifetime(Duration::days(120));
-            let answers = [("operator", root), ("server", LeafRequest::operator("a1"))].map(|(whose, request)| {
+            let root = LeafRequest::for_client(ETCD_ROOT_USER).with_lifetime(Duration::days(120));
+            let answers = [("operator", root), ("server", LeafRequest::for_client("a1"))].map(|(whose, request)| {
                 let pem = ca.issue(&request, began).unwrap().cert_pem;
                 let pem = STANDARD.encode(pem);
                 format!("mark-lent-{whose}-certificate:={pem}\nmark-lent-{whose}-key:=a2V5\n")
             });
             let output = Output::new(&answers.concat(), String::new(), 0, "mark-");
-            parse(&Lent::from_output(&output).unwrap().certificate)
+            parse(&BorrowedCertificate::from_output(&output).unwrap().certificate)
                 .unwrap()
                 .common_name
         };
-        assert_eq!(lent_after(119), ROOT);
+        assert_eq!(lent_after(119), ETCD_ROOT_USER);
         assert_eq!(lent_after(121), "a1");
     }
 }

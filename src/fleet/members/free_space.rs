@@ -1,12 +1,12 @@
 //! The free space beside a member's database.
 
-use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::host::{Fragment, Host, Script};
 
-const MEASURE_FREE_SPACE_SCRIPT: Fragment = Fragment::commands(include_str!("room.sh"), &[CONFIG_VALUE]);
+const MEASURE_FREE_SPACE_SCRIPT: Fragment = Fragment::commands(include_str!("room.sh"), &[READ_CONFIG_FUNCTIONS]);
 
 /// In bytes. `None` if the server does not tell it.
-pub async fn free(host: &Host, cluster: &str) -> Option<u64> {
+pub async fn free_bytes(host: &Host, cluster: &str) -> Option<u64> {
     let script = Script::new("measuring the free space")
         .set("cluster", cluster)
         .include(MEASURE_FREE_SPACE_SCRIPT);

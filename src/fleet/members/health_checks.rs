@@ -7,24 +7,24 @@ use std::time::Duration;
 use futures::future::join_all;
 use time::OffsetDateTime;
 
-use super::closed;
-use super::comparison;
-use super::down::{MemberStates, lines, who_is_down};
+use super::closed_ports;
+use super::data_comparison;
 use super::etcd_client::EtcdClient;
+use super::member_states::{MemberStates, format_as_lines, observe_member_states};
 use super::observe_service;
-use super::survey::{Survey, survey_as};
-use super::warnings::Finding;
-use super::write_probe::{Failure, Probing, probe};
+use super::survey::{Survey, survey_for_member};
+use super::warnings::MemberWarning;
+use super::write_probe::{BackgroundWriteProbe, WriteProbeError, probe_write};
 use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::k3s::DATA;
-use crate::config::warnings::Warning;
+use crate::config::model::k3s::DEFAULT_DATA_DIR;
+use crate::config::warnings::SharedWarning;
 use crate::core::membership::consistency::progress_suggests_divergence;
 use crate::core::membership::damage::DataDamage;
 use crate::core::membership::health::WriteStall;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::Address;
-use crate::etcd::api::{Api, Member, Status};
+use crate::etcd::api::{Member, MemberApi, Status};
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -36,21 +36,21 @@ pub struct ClusterHealthChecks<'a> {
     /// The cluster, as the etcd client sees it.
     pub cluster: &'a ClusterModel,
     /// Its name, as its user wrote it.
-    pub name: &'a str,
+    pub configured_name: &'a str,
     pub etcd_client: &'a EtcdClient<'a>,
     /// The service that runs the member on each server.
-    pub unit: String,
+    pub unit_name: String,
     pub distribution: Distribution,
 }
 
 impl ClusterHealthChecks<'_> {
     pub async fn observe_member_states(&self) -> MemberStates {
-        who_is_down(Some(self.etcd_client), self.connections, self.cluster, &self.unit).await
+        observe_member_states(Some(self.etcd_client), self.connections, self.cluster, &self.unit_name).await
     }
 
     /// Surveys the cluster for a member that does not run, and may have been the leader a moment ago.
     pub async fn survey_after_election(&self, server: &str, id: Option<u64>) -> Option<Survey> {
-        let survey = || survey_as(self.etcd_client, server, id, self.etcd_client.topology());
+        let survey = || survey_for_member(self.etcd_client, server, id, self.etcd_client.topology());
         match survey().await {
             None if self.observe_member_states().await.has_quorum() == Some(true) => survey().await,
             found => found,
@@ -58,38 +58,40 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// A warning if the cluster has no quorum.
-    pub async fn quorum(&self) -> Option<Diagnostic> {
-        self.lack(&self.observe_member_states().await).await
+    pub async fn check_quorum(&self) -> Option<Diagnostic> {
+        self.no_quorum_warning(&self.observe_member_states().await).await
     }
 
     /// A warning if the cluster is known to have no quorum. Once for a cluster and run.
-    pub async fn lack(&self, standing: &MemberStates) -> Option<Diagnostic> {
-        if standing.has_quorum() != Some(false) || !self.claim_message("quorum") {
+    pub async fn no_quorum_warning(&self, standing: &MemberStates) -> Option<Diagnostic> {
+        if standing.has_quorum() != Some(false) || !self.is_first_report("quorum") {
             return None;
         }
         self.connections
             .session(self.cluster.token())
             .observations
             .record_no_quorum();
-        let (voters, well) = standing.voters();
+        let (voters, healthy_voters) = standing.voter_counts();
         let runs = |server: &str| {
             standing
-                .down
+                .down_members
                 .iter()
                 .all(|one| one.server != server || one.state.is_running())
         };
-        let closed = closed::find(self.etcd_client, |from, to| runs(from) && runs(to)).await;
-        let down = lines(&standing.down) + &closed::paragraphs(&closed) + &self.dialled_names();
-        let (distribution, name) = (self.distribution, self.name);
+        let closed = closed_ports::find_closed_ports(self.etcd_client, |from, to| runs(from) && runs(to)).await;
+        let down_members_text = format_as_lines(&standing.down_members)
+            + &closed_ports::describe_with_advice(&closed)
+            + &self.dns_name_advice();
+        let (distribution, cluster_name) = (self.distribution, self.configured_name);
         Some(
-            Warning::NoQuorum {
+            SharedWarning::NoQuorum {
                 distribution,
-                name,
+                cluster_name,
                 voters,
-                well,
-                unreached: standing.unreached_voters(),
-                down,
-                way_out: standing.way_to_quorum(distribution, name, None),
+                healthy_voters,
+                unreachable_voters: standing.unreachable_voter_count(),
+                down_members_text,
+                advice: standing.advice_to_regain_quorum(distribution, cluster_name, None),
             }
             .into(),
         )
@@ -98,12 +100,13 @@ impl ClusterHealthChecks<'_> {
     /// Of a member to which no peer has a connection: a warning if its peer port is closed to them.
     pub async fn closed_peer_port_warning(&self, server: &str, members: &[Member]) -> Option<Diagnostic> {
         let listed: BTreeSet<String> = self.etcd_client.servers_by_member_id(members).into_values().collect();
-        let closed = closed::find(self.etcd_client, |from, to| to == server && listed.contains(from)).await;
-        (!closed.is_empty()).then(|| Finding::PeerPortClosed { server, closed }.into())
+        let closed_ports =
+            closed_ports::find_closed_ports(self.etcd_client, |from, to| to == server && listed.contains(from)).await;
+        (!closed_ports.is_empty()).then(|| MemberWarning::PeerPortClosed { server, closed_ports }.into())
     }
 
     /// A paragraph for each server that the others reach by a DNS name.
-    fn dialled_names(&self) -> String {
+    fn dns_name_advice(&self) -> String {
         let named = self.cluster.servers.values().filter_map(|server| match server.public_address.as_ref()?.parse() {
             Ok(Address::Name(name)) => Some(format!(
                 "\n\nThe other servers reach {} by the name {name}. If that name resolves to a wrong address, they cannot connect to that member. Check on \
@@ -116,18 +119,18 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// Of a member that answers: whether it knows no leader, or an alarm.
-    pub async fn warnings_for_status(&self, server: &str, api: &Api, status: &Status) -> Diagnostics {
+    pub async fn warnings_for_status(&self, server: &str, api: &MemberApi, status: &Status) -> Diagnostics {
         if !status.has_leader() {
             let standing = self.observe_member_states().await;
             // The second look leaves out a member that was only met during an election.
-            if standing.has_quorum() != Some(false) && standing.down.iter().any(|one| one.server == server) {
-                return Diagnostic::from(Warning::MemberCutOff { server }).into();
+            if standing.has_quorum() != Some(false) && standing.down_members.iter().any(|one| one.server == server) {
+                return Diagnostic::from(SharedWarning::MemberHasNoLeader { server }).into();
             }
-            return self.lack(&standing).await.into_iter().collect();
+            return self.no_quorum_warning(&standing).await.into_iter().collect();
         }
         let mut found: Diagnostics = self.diverging_data_warning(server, status).await.into_iter().collect();
         if !status.errors.is_empty() {
-            found.extend(self.alarms(api).await);
+            found.extend(self.alarms_warning(api).await);
         }
         found
     }
@@ -135,30 +138,40 @@ impl ClusterHealthChecks<'_> {
     /// A warning if reads pass and writes do not. `status` and `members` are the answers of the member that `probing` goes through.
     pub async fn stalled_writes_warning(
         &self,
-        probing: Option<Probing>,
+        probing: Option<BackgroundWriteProbe>,
         status: &Status,
         members: &[Member],
     ) -> Option<Diagnostic> {
-        let mut failure = probing.filter(|_| status.has_leader())?.failure().await?;
-        let leader_server = self.etcd_client.servers_by_member_id(members).remove(&status.leader);
-        if !matches!(failure, Failure::Stalled) && !status.is_leader() {
+        let mut failure = probing.filter(|_| status.has_leader())?.wait_for_error().await?;
+        let leader_server = self.etcd_client.servers_by_member_id(members).remove(&status.leader_id);
+        if !matches!(failure, WriteProbeError::WritesStalled) && !status.is_leader() {
             // A follower that is behind can't tell.
-            let api = self.etcd_client.to(leader_server.as_ref()?, QUERY_TIMEOUT).await.ok()?;
-            failure = probe(&api, QUERY_TIMEOUT).await.err()?;
+            let api = self
+                .etcd_client
+                .member_api(leader_server.as_ref()?, QUERY_TIMEOUT)
+                .await
+                .ok()?;
+            failure = probe_write(&api, QUERY_TIMEOUT).await.err()?;
         }
-        if !matches!(failure, Failure::Stalled) {
+        if !matches!(failure, WriteProbeError::WritesStalled) {
             return None;
         }
         let standing = self.observe_member_states().await;
-        let (voters, _) = standing.voters();
-        let (_, healthy_followers) = standing.without(leader_server.as_deref().unwrap_or_default());
+        let (voters, _) = standing.voter_counts();
+        let (_, healthy_followers) = standing.voter_counts_without(leader_server.as_deref().unwrap_or_default());
         let stall = WriteStall {
             leader_server,
-            stop_command: self.distribution.stop(self.name),
+            stop_command: self.distribution.stop_member_command(self.configured_name),
             voters,
             healthy_followers,
         };
-        Some(Finding::WritesStalled { name: self.name, stall }.into())
+        Some(
+            MemberWarning::WritesStalled {
+                cluster_name: self.configured_name,
+                stall,
+            }
+            .into(),
+        )
     }
 
     /// A warning if this member and one that was refreshed before have different revisions for the same log. Once for a cluster and run.
@@ -166,15 +179,26 @@ impl ClusterHealthChecks<'_> {
         let session = self.connections.session(self.cluster.token());
         let positions = session
             .observations
-            .record_member_progress(server, comparison::position(status));
+            .record_member_progress(server, data_comparison::progress_from_status(status));
         if !progress_suggests_divergence(&positions) {
             return None;
         }
         let servers: Vec<String> = self.cluster.servers.keys().cloned().collect();
-        let divergence = comparison::confirm(self.etcd_client, &servers, self.name, self.distribution).await?;
-        let (name, divergence) = (self.name, divergence.to_string());
-        self.claim_message("different data")
-            .then(|| Finding::MembersDiffer { name, divergence }.into())
+        let divergence = data_comparison::query_and_compare_revisions(
+            self.etcd_client,
+            &servers,
+            self.configured_name,
+            self.distribution,
+        )
+        .await?;
+        let (cluster_name, divergence) = (self.configured_name, divergence.to_string());
+        self.is_first_report("different data").then(|| {
+            MemberWarning::MemberDataDiffers {
+                cluster_name,
+                divergence,
+            }
+            .into()
+        })
     }
 
     /// A warning if voters or learners are in no `servers`. Once for a cluster and run.
@@ -190,10 +214,14 @@ impl ClusterHealthChecks<'_> {
         if let Some(voter) = unstarted
             .find(|one| !known.contains_key(&one.id) && super::survey::server_name_from_peer_url(one, domain).is_none())
         {
-            let (name, id) = (self.name, voter.id);
-            return self
-                .claim_message("unstarted voter")
-                .then(|| Finding::MemberUnstartedVoter { name, id }.into());
+            let (cluster_name, member_id) = (self.configured_name, voter.id);
+            return self.is_first_report("unstarted voter").then(|| {
+                MemberWarning::MemberUnstartedVoter {
+                    cluster_name,
+                    member_id,
+                }
+                .into()
+            });
         }
         let is_stranger = |one: &&Member| {
             // k3s appends characters of its own to the name of a member.
@@ -201,7 +229,7 @@ impl ClusterHealthChecks<'_> {
                 Some(one.name.as_str()),
                 one.name
                     .rsplit_once('-')
-                    .map(|(name, _)| name)
+                    .map(|(cluster_name, _)| cluster_name)
                     .filter(|_| matches!(self.distribution, Distribution::K3s)),
                 // A learner has no name before its first start.
                 one.peer_urls
@@ -211,7 +239,10 @@ impl ClusterHealthChecks<'_> {
             ];
             (one.has_started() || one.is_learner)
                 && !known.contains_key(&one.id)
-                && !names.into_iter().flatten().any(|name| servers.contains(name))
+                && !names
+                    .into_iter()
+                    .flatten()
+                    .any(|cluster_name| servers.contains(cluster_name))
         };
         let voters: Vec<&str> = members
             .iter()
@@ -221,17 +252,17 @@ impl ClusterHealthChecks<'_> {
         if let (Some(learner), [], Distribution::Etcd) =
             (members.iter().find(is_stranger), voters.as_slice(), self.distribution)
         {
-            return self.claim_message("unknown learner").then(|| {
-                Finding::UnknownLearner {
-                    name: self.name,
+            return self.is_first_report("unknown learner").then(|| {
+                MemberWarning::UnknownLearner {
+                    cluster_name: self.configured_name,
                     learner,
                 }
                 .into()
             });
         }
-        (!voters.is_empty() && self.claim_message("unknown voters")).then(|| {
-            Finding::UnknownVoters {
-                name: self.name,
+        (!voters.is_empty() && self.is_first_report("unknown voters")).then(|| {
+            MemberWarning::UnknownVoters {
+                cluster_name: self.configured_name,
                 voters,
             }
             .into()
@@ -240,14 +271,18 @@ impl ClusterHealthChecks<'_> {
 
     /// A warning if this member and another one each have a quorum of their own, as after `--force-new-cluster`. Once for a cluster and run.
     /// Only the servers that `members` lacks are asked, so a healthy cluster costs nothing.
-    pub async fn split_brain_warning(&self, api: &Api, members: &[Member]) -> Option<Diagnostic> {
+    pub async fn split_brain_warning(&self, api: &MemberApi, members: &[Member]) -> Option<Diagnostic> {
         if members.is_empty() {
             return None;
         }
-        let listed: BTreeSet<String> = self.etcd_client.servers_by_member_id(members).into_values().collect();
-        let unlisted = self.cluster.servers.keys().filter(|name| !listed.contains(*name));
-        let asked = unlisted.map(|name| async move {
-            let answer = self.etcd_client.query_status(name, QUERY_TIMEOUT).await.ok();
+        let first_group: BTreeSet<String> = self.etcd_client.servers_by_member_id(members).into_values().collect();
+        let unlisted = self
+            .cluster
+            .servers
+            .keys()
+            .filter(|cluster_name| !first_group.contains(*cluster_name));
+        let asked = unlisted.map(|cluster_name| async move {
+            let answer = self.etcd_client.query_status(cluster_name, QUERY_TIMEOUT).await.ok();
             let (other, status) = answer.filter(|(_, status)| status.has_leader())?;
             other.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
             // Asked again: the other one may have joined a moment ago.
@@ -255,41 +290,41 @@ impl ClusterHealthChecks<'_> {
             let members = api.members(QUERY_TIMEOUT).await.ok()?;
             members
                 .iter()
-                .all(|one| one.id != status.leader)
-                .then_some(name.as_str())
+                .all(|one| one.id != status.leader_id)
+                .then_some(cluster_name.as_str())
         });
-        let apart: Vec<&str> = join_all(asked).await.into_iter().flatten().collect();
-        if apart.is_empty() || !self.claim_message("split") {
+        let second_group: Vec<&str> = join_all(asked).await.into_iter().flatten().collect();
+        if second_group.is_empty() || !self.is_first_report("split") {
             return None;
         }
-        let (distribution, name) = (self.distribution, self.name);
+        let (distribution, cluster_name) = (self.distribution, self.configured_name);
         Some(
-            Warning::Split {
+            SharedWarning::SplitBrain {
                 distribution,
-                name,
-                listed,
-                apart,
+                cluster_name,
+                first_group,
+                second_group,
             }
             .into(),
         )
     }
 
     /// A warning for the alarms that are raised. Once for a cluster and run.
-    async fn alarms(&self, api: &Api) -> Option<Diagnostic> {
+    async fn alarms_warning(&self, api: &MemberApi) -> Option<Diagnostic> {
         let (alarms, members) = tokio::join!(api.alarms(QUERY_TIMEOUT), api.members(QUERY_TIMEOUT));
         let alarms = alarms.ok().filter(|alarms| !alarms.is_empty())?;
-        if !self.claim_message("alarms") {
+        if !self.is_first_report("alarms") {
             return None;
         }
-        let names: BTreeMap<u64, String> = self.etcd_client.servers_by_member_id(&members.unwrap_or_default());
+        let member_names: BTreeMap<u64, String> = self.etcd_client.servers_by_member_id(&members.unwrap_or_default());
         let raised = alarms.iter().map(|(id, alarm)| (*id, alarm.to_string())).collect();
-        let (distribution, name) = (self.distribution, self.name);
+        let (distribution, cluster_name) = (self.distribution, self.configured_name);
         Some(
-            Warning::Alarm {
+            SharedWarning::AlarmRaised {
                 distribution,
-                name,
-                raised,
-                names,
+                cluster_name,
+                alarms: raised,
+                member_names,
             }
             .into(),
         )
@@ -299,18 +334,18 @@ impl ClusterHealthChecks<'_> {
     pub fn expired_certificates_warning(
         &self,
         server: &str,
-        ended: &BTreeMap<&'static str, OffsetDateTime>,
+        expiry_by_purpose: &BTreeMap<&'static str, OffsetDateTime>,
     ) -> Option<Diagnostic> {
-        if ended.is_empty() || !self.claim_message("expired") {
+        if expiry_by_purpose.is_empty() || !self.is_first_report("expired") {
             return None;
         }
-        let (distribution, name) = (self.distribution, self.name);
+        let (distribution, cluster_name) = (self.distribution, self.configured_name);
         Some(
-            Warning::CertificatesExpired {
+            SharedWarning::CertificatesExpired {
                 distribution,
-                name,
+                cluster_name,
                 server,
-                ended,
+                expiry_by_purpose,
             }
             .into(),
         )
@@ -318,13 +353,13 @@ impl ClusterHealthChecks<'_> {
 
     /// Of a server whose process ends again and again.
     pub async fn crash_loop_warning(&self, host: &Host, server: &str) -> Diagnostic {
-        let found = observe_service::log(host, &self.unit).await;
+        let found = observe_service::read_start_log(host, &self.unit_name).await;
         let advice = match found.damage {
-            Some(damage) => Some(self.replacing(server, &damage).await),
+            Some(damage) => Some(self.data_repair_advice(server, &damage).await),
             None => None,
         };
-        let (distribution, log) = (self.distribution, found.lines);
-        Warning::ProcessEnds {
+        let (distribution, log) = (self.distribution, found.excerpt);
+        SharedWarning::CrashLoop {
             distribution,
             server,
             log,
@@ -334,18 +369,19 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// How to repair the data of the member on this server, and whether that is safe now.
-    pub async fn replacing(&self, server: &str, damage: &DataDamage) -> String {
+    pub async fn data_repair_advice(&self, server: &str, damage: &DataDamage) -> String {
         let remedy = Remedy::ReplaceMember {
-            resource_type: self.distribution.block(),
+            resource_type: self.distribution.member_resource_type(),
             server: server.to_owned(),
         };
-        let advice =
-            self.observe_member_states()
-                .await
-                .advice((self.distribution, self.name), (server, damage), remedy);
+        let advice = self.observe_member_states().await.data_repair_advice(
+            (self.distribution, self.configured_name),
+            (server, damage),
+            remedy,
+        );
         match (self.distribution, damage) {
             (Distribution::K3s, DataDamage::CopyRunsElsewhere { .. }) => {
-                format!("{advice} The data directory is {DATA}/server/db/etcd.")
+                format!("{advice} The data directory is {DEFAULT_DATA_DIR}/server/db/etcd.")
             }
             (Distribution::K3s, DataDamage::OlderThanAcknowledged) => format!(
                 "{advice} But if you have just restored a snapshot on {server}, don't replace it: stop k3s on all servers, and restore again."
@@ -354,7 +390,7 @@ impl ClusterHealthChecks<'_> {
         }
     }
 
-    fn claim_message(&self, what: &'static str) -> bool {
+    fn is_first_report(&self, what: &'static str) -> bool {
         self.connections
             .session(self.cluster.token())
             .once_per_run

@@ -3,15 +3,15 @@
 use super::survey::QUERY_TIMEOUT;
 use crate::core::reconcile::limits::Interrupted;
 use crate::core::reconcile::member_list_change::{UnconfirmedChange, retry_until_confirmed};
-use crate::etcd::api::{Api, ApiError, Member};
+use crate::etcd::api::{ApiError, Member, MemberApi};
 use crate::fleet::servers::connections::Connections;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 /// Why the member list does not show a change.
-pub type Unlisted = UnconfirmedChange<ApiError>;
+pub type UnconfirmedListChange = UnconfirmedChange<ApiError>;
 
-impl Unlisted {
+impl UnconfirmedListChange {
     /// Why a member that was to leave is in the list still, and what to do.
     pub fn removal_error_message(&self) -> String {
         let seen = match self {
@@ -26,7 +26,7 @@ impl Unlisted {
 }
 
 /// Whether most of these voters have such a member list. A compromised one could claim it alone.
-async fn is_listed(voters: &[Api], done: &impl Fn(&[Member]) -> bool) -> Result<bool, ApiError> {
+async fn majority_shows_change(voters: &[MemberApi], done: &impl Fn(&[Member]) -> bool) -> Result<bool, ApiError> {
     let answers = voters.iter().map(|api| async {
         api.confirm_quorum(QUERY_TIMEOUT).await?;
         api.members(QUERY_TIMEOUT).await
@@ -50,21 +50,23 @@ async fn is_listed(voters: &[Api], done: &impl Fn(&[Member]) -> bool) -> Result<
 }
 
 /// Asks for a change until most `voters` have a member list in which it is `done`.
-pub(crate) async fn until_listed<F: Future<Output = Result<(), ApiError>>, M: Future<Output = ()>>(
+pub(crate) async fn change_list_until_confirmed<F: Future<Output = Result<(), ApiError>>, M: Future<Output = ()>>(
     connections: &Connections,
     deadline: Instant,
-    voters: &[Api],
+    voters: &[MemberApi],
     done: impl Fn(&[Member]) -> bool,
     ask: impl Fn() -> F,
     close_stale: impl Fn() -> M,
-) -> Result<(), Unlisted> {
-    let limits = connections.limits(deadline).map_err(|_| Unlisted::Interrupted)?;
+) -> Result<(), UnconfirmedListChange> {
+    let limits = connections
+        .call_limits(deadline)
+        .map_err(|_| UnconfirmedListChange::Interrupted)?;
     let done = &done;
     let confirmed = |accepted| async move {
         match voters {
             // No other member is known that could confirm it.
             [] => Ok(accepted),
-            _ => is_listed(voters, done).await,
+            _ => majority_shows_change(voters, done).await,
         }
     };
     retry_until_confirmed(&limits, ask, confirmed, close_stale).await

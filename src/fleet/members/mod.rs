@@ -1,23 +1,23 @@
 //! Questions and requests to the members of a running cluster, for etcd and for k3s.
 
 pub mod agreement;
-pub mod ahead;
-pub mod borrowing;
+pub mod borrow_certificate;
 pub mod certificates;
-pub mod claim;
-pub mod closed;
-pub mod comparison;
-pub mod down;
+pub mod closed_ports;
+pub mod data_comparison;
 pub mod etcd_client;
-pub mod foreign;
+pub mod foreign_service;
 pub mod free_space;
-pub mod hand_over;
 pub mod health_checks;
-pub(crate) mod leave;
-pub mod leaving;
+pub mod leader_transfer;
 pub mod list_changes;
+pub(crate) mod local_member_list;
+pub(crate) mod member_removal;
+pub mod member_states;
 pub mod observe_service;
-pub(crate) mod own_list;
+pub mod ownership_claim;
+pub mod preconnect;
+pub mod removal_outcome;
 pub mod stale_connections;
 pub mod survey;
 pub mod turn;

@@ -7,38 +7,44 @@ use futures::future::join_all;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::damage::DataDamage;
 use crate::core::membership::member_state::{MemberObservation, MemberState, OtherClusterServers, StartFailure};
-use crate::etcd::config::CONFIG_VALUE;
-use crate::etcd::wal::HAS_LOG;
-use crate::fleet::scripts::TOKEN;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::etcd::wal::HAS_WAL_FUNCTION;
+use crate::fleet::scripts::TOKEN_FUNCTIONS;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount};
 
-const CAUSE: Fragment = Fragment::functions(include_str!("cause.sh"), &[]);
+const EXIT_CAUSE_FUNCTION: Fragment = Fragment::functions(include_str!("cause.sh"), &[]);
 const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("sight.sh"),
-    &[CAUSE, TOKEN, CONFIG_VALUE, HAS_LOG, missing_mount::SHELL_FUNCTIONS],
+    &[
+        EXIT_CAUSE_FUNCTION,
+        TOKEN_FUNCTIONS,
+        READ_CONFIG_FUNCTIONS,
+        HAS_WAL_FUNCTION,
+        missing_mount::SHELL_FUNCTIONS,
+    ],
 );
-const REACH: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct ObservedService {
     /// Without what only etcd can say: whether it has a leader.
     pub member: MemberObservation,
     /// The state of its service, such as `failed`.
-    pub service: String,
+    pub service_state: String,
     /// Its data directory, unless k3s runs it.
-    pub folder: Option<String>,
+    pub data_dir: Option<String>,
 }
 
 /// The log of a service's last start.
-pub(crate) struct Log {
+pub(crate) struct StartLog {
     /// The lines that say most.
-    pub lines: String,
+    pub excerpt: String,
     /// The damage to the data, if that made it exit.
     pub damage: Option<DataDamage>,
 }
 
-async fn run(host: &Host, cluster: &str, unit: &str) -> Result<Output, RunError> {
+async fn run_observe_script(host: &Host, cluster: &str, unit: &str) -> Result<Output, RunError> {
     let script = Script::new("checking whether the member is running")
         .timeout(OBSERVE_TIMEOUT)
         .set("unit", unit)
@@ -46,24 +52,24 @@ async fn run(host: &Host, cluster: &str, unit: &str) -> Result<Output, RunError>
     host.run_checked(&script.include(OBSERVE_SCRIPT)).await
 }
 
-pub(crate) async fn log(host: &Host, unit: &str) -> Log {
-    let (text, cause) = match run(host, "", unit).await {
+pub(crate) async fn read_start_log(host: &Host, unit: &str) -> StartLog {
+    let (text, cause) = match run_observe_script(host, "", unit).await {
         Ok(output) => (
             output.multiline_value("log").unwrap_or_default().to_owned(),
-            cause(&output),
+            parse_start_failure(&output),
         ),
         Err(error) => (format!("(the log could not be read: {error})"), None),
     };
-    let lines: String = text.lines().map(|line| format!("  {line}\n")).collect();
-    let (lines, damage) = match cause {
-        Some(StartFailure::DataDamaged(damage)) => (lines, Some(damage)),
-        Some(cause) => (format!("{lines}{cause}\n"), None),
-        None => (lines, None),
+    let excerpt: String = text.lines().map(|line| format!("  {line}\n")).collect();
+    let (excerpt, damage) = match cause {
+        Some(StartFailure::DataDamaged(damage)) => (excerpt, Some(damage)),
+        Some(cause) => (format!("{excerpt}{cause}\n"), None),
+        None => (excerpt, None),
     };
-    Log { lines, damage }
+    StartLog { excerpt, damage }
 }
 
-fn cause(output: &Output) -> Option<StartFailure> {
+fn parse_start_failure(output: &Output) -> Option<StartFailure> {
     match output.value("cause") {
         Some("full") => Some(StartFailure::DiskFull),
         Some(code) => DataDamage::from_log_code(code).map(StartFailure::DataDamaged),
@@ -76,16 +82,16 @@ pub(crate) async fn observe_member_service(
     cluster: &ClusterModel,
     unit: &str,
 ) -> Result<ObservedService, RunError> {
-    let mut seen = read(&run(host, &cluster.name, unit).await?);
+    let mut seen = parse_observation(&run_observe_script(host, &cluster.name, unit).await?);
     // Until its adoption, a member has its data elsewhere.
     seen.member.has_data |= cluster.adopted_from.is_some() && seen.member.cluster_token.is_none();
     Ok(seen)
 }
 
-fn read(output: &Output) -> ObservedService {
+fn parse_observation(output: &Output) -> ObservedService {
     let service = ServiceState::main_unit(output);
     let has_ended = !service.is_running() && (service.has_failed() || service.is_starting());
-    let failure = match cause(output) {
+    let failure = match parse_start_failure(output) {
         // The user who stopped the service may have repaired any other cause since.
         Some(damaged @ StartFailure::DataDamaged(_)) => Some(damaged),
         cause => has_ended.then(|| cause.unwrap_or(StartFailure::ExitsForUnknownReason)),
@@ -100,14 +106,17 @@ fn read(output: &Output) -> ObservedService {
                 .map(StartFailure::DataDiskUnmounted)
                 .or(failure),
         },
-        service: service.active_state().unwrap_or("unknown").to_owned(),
-        folder: output.value("folder").map(str::to_owned),
+        service_state: service.active_state().unwrap_or("unknown").to_owned(),
+        data_dir: output.value("folder").map(str::to_owned),
     }
 }
 
 /// Takes the servers of another cluster out of `cluster`, so that a delete neither asks nor changes them. All deletes of a run share one look at
 /// each server.
-pub(crate) async fn leave_out_strangers(connections: &Connections, cluster: &mut ClusterModel) -> OtherClusterServers {
+pub(crate) async fn exclude_other_cluster_servers(
+    connections: &Connections,
+    cluster: &mut ClusterModel,
+) -> OtherClusterServers {
     let Ok(shared) = connections.shared_connection(cluster.token(), None) else {
         return OtherClusterServers::default();
     };
@@ -115,7 +124,7 @@ pub(crate) async fn leave_out_strangers(connections: &Connections, cluster: &mut
     let (unit, model) = (&format!("etcd-{}.service", cluster.name), &*cluster);
     let unknown = model.servers.iter().filter(|(name, _)| !standings.contains_key(*name));
     let asked = unknown.map(|(name, server)| async move {
-        let host = connections.connect(server, REACH, false).await.ok()?;
+        let host = connections.connect(server, CONNECT_TIMEOUT, false).await.ok()?;
         let seen = observe_member_service(&host, model, unit).await.ok()?;
         Some((name.clone(), seen.member.member_state(&[model.token()])))
     });
@@ -133,10 +142,10 @@ mod tests {
     use super::*;
     use crate::host::{ANSWERS, test_shells};
 
-    const STARTS: &str = "Starting u.service - etcd...";
-    const PANIC: &str = "panic: failed to recover v3 backend from snapshot";
-    const EXITS: &str = "u.service: Main process exited, code=exited, status=2/INVALIDARGUMENT";
-    const KILLED: &str = "u.service: Main process exited, code=killed, status=9/KILL";
+    const STARTING_LOG_LINE: &str = "Starting u.service - etcd...";
+    const PANIC_LOG_LINE: &str = "panic: failed to recover v3 backend from snapshot";
+    const EXITED_LOG_LINE: &str = "u.service: Main process exited, code=exited, status=2/INVALIDARGUMENT";
+    const KILLED_LOG_LINE: &str = "u.service: Main process exited, code=killed, status=9/KILL";
 
     #[test]
     fn only_the_last_exit_explains_why_a_member_cannot_start() {
@@ -153,36 +162,64 @@ mod tests {
         let set_back = "panic: tocommit(30) is out of range [lastIndex(9)]";
         let denied = "panic: go.etcd.io/bbolt: permission denied";
         for (state, log, failure) in [
-            ("activating", &[STARTS, PANIC, EXITS, STARTS][..], files.clone()),
-            ("inactive", &[STARTS, PANIC, EXITS, "Stopped u.service"], files.clone()),
-            ("failed", &[STARTS, "[wal] max entry size limit exceeded", EXITS], files),
-            ("inactive", &[STARTS, "crc mismatch", r#"{"level":"info"}"#], None),
             (
                 "activating",
-                &[set_back, STARTS, r#"{"level":"warn"}"#],
+                &[STARTING_LOG_LINE, PANIC_LOG_LINE, EXITED_LOG_LINE, STARTING_LOG_LINE][..],
+                files.clone(),
+            ),
+            (
+                "inactive",
+                &[STARTING_LOG_LINE, PANIC_LOG_LINE, EXITED_LOG_LINE, "Stopped u.service"],
+                files.clone(),
+            ),
+            (
+                "failed",
+                &[
+                    STARTING_LOG_LINE,
+                    "[wal] max entry size limit exceeded",
+                    EXITED_LOG_LINE,
+                ],
+                files,
+            ),
+            (
+                "inactive",
+                &[STARTING_LOG_LINE, "crc mismatch", r#"{"level":"info"}"#],
+                None,
+            ),
+            (
+                "activating",
+                &[set_back, STARTING_LOG_LINE, r#"{"level":"warn"}"#],
                 Some(StartFailure::DataDamaged(DataDamage::OlderThanAcknowledged)),
             ),
             (
                 "activating",
-                &[set_back, STARTS, r#"{"level":"fatal"}"#],
+                &[set_back, STARTING_LOG_LINE, r#"{"level":"fatal"}"#],
                 Some(StartFailure::ExitsForUnknownReason),
             ),
-            ("inactive", &[PANIC, EXITS, STARTS, "Stopped u.service"], None),
+            (
+                "inactive",
+                &[PANIC_LOG_LINE, EXITED_LOG_LINE, STARTING_LOG_LINE, "Stopped u.service"],
+                None,
+            ),
             (
                 "activating",
-                &[PANIC, EXITS, STARTS, KILLED],
+                &[PANIC_LOG_LINE, EXITED_LOG_LINE, STARTING_LOG_LINE, KILLED_LOG_LINE],
                 Some(StartFailure::KilledBySignal(9)),
             ),
             (
                 "activating",
-                &[STARTS, "u ended with status 137"],
+                &[STARTING_LOG_LINE, "u ended with status 137"],
                 Some(StartFailure::KilledBySignal(9)),
             ),
-            ("activating", &[STARTS, full, EXITS], Some(StartFailure::DiskFull)),
-            ("inactive", &[STARTS, full, EXITS], None),
+            (
+                "activating",
+                &[STARTING_LOG_LINE, full, EXITED_LOG_LINE],
+                Some(StartFailure::DiskFull),
+            ),
+            ("inactive", &[STARTING_LOG_LINE, full, EXITED_LOG_LINE], None),
             (
                 "failed",
-                &[STARTS, denied, EXITS],
+                &[STARTING_LOG_LINE, denied, EXITED_LOG_LINE],
                 Some(StartFailure::ExitsForUnknownReason),
             ),
         ] {
@@ -199,7 +236,7 @@ mod tests {
                 assert!(ran.status.success(), "{shell:?}: {ran:?}");
                 let output = Output::from_reported_lines(&String::from_utf8_lossy(&ran.stdout));
                 assert_eq!(
-                    read(&output).member.start_failure,
+                    parse_observation(&output).member.start_failure,
                     failure,
                     "{shell:?}: {state} {log:?}"
                 );

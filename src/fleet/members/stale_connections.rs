@@ -16,54 +16,56 @@ use crate::config::model::server::ServerModel;
 use crate::core::membership::pairs;
 use crate::core::topology::{Endpoint, Topology};
 use crate::etcd::layout::unit_name;
-use crate::etcd::metrics::lost_peers;
-use crate::etcd::reconnect::IS_SILENT;
+use crate::etcd::metrics::disconnected_peers_by_member;
+use crate::etcd::reconnect::IS_SILENT_AWK_FUNCTIONS;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::on_each;
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
 use crate::host::{Fragment, Host, RunError, Script};
 
 /// How long a server may take to answer.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a member may take to say whom it has lost; others wait for that.
-const METRICS: Duration = Duration::from_secs(3);
-const STALE_CONNECTIONS: Fragment =
-    Fragment::commands(include_str!("stale_connections.sh"), &[DNS_LOOKUP_FUNCTIONS, IS_SILENT]);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(3);
+const CLOSE_CONNECTIONS_SCRIPT: Fragment = Fragment::commands(
+    include_str!("stale_connections.sh"),
+    &[DNS_LOOKUP_FUNCTIONS, IS_SILENT_AWK_FUNCTIONS],
+);
 
 /// Where each server's etcd dials members which it says that it has lost.
-pub type Lost = BTreeMap<String, Vec<Endpoint>>;
+pub type LostPeersByServer = BTreeMap<String, Vec<Endpoint>>;
 
 /// The servers of a cluster, and whose connections are looked at there.
-pub struct StaleConnections<'a> {
+pub struct StaleConnectionCloser<'a> {
     pub connections: &'a Connections,
     pub servers: &'a BTreeMap<String, ServerModel>,
     /// The unit that runs etcd.
-    pub unit: &'a str,
-    pub ports: &'a BTreeSet<u16>,
+    pub unit_name: &'a str,
+    pub peer_ports: &'a BTreeSet<u16>,
     /// How long a connection may receive nothing.
-    pub limit_ms: u32,
+    pub idle_timeout_ms: u32,
 }
 
-impl StaleConnections<'_> {
+impl StaleConnectionCloser<'_> {
     /// On all servers: closes connections between members on which the far end acknowledges nothing, and those on which nothing comes; one
     /// that carries anything stays, a snapshot on its way too. But of the two streams on which a peer is heard that counts as lost one is dialled again.
     /// Left in the middle when Terraform asks to stop.
-    pub async fn end(&self, lost: impl Future<Output = Lost>) {
+    pub async fn close_all_unless_stopped(&self, lost: impl Future<Output = LostPeersByServer>) {
         tokio::select! {
-            () = async { self.close_stale_connections(&lost.await).await } => {}
-            _ = self.connections.pause(SERVER_TIMEOUT * 3) => {}
+            () = async { self.close_on_all_servers(&lost.await).await } => {}
+            _ = self.connections.sleep_unless_stopped(SERVER_TIMEOUT * 3) => {}
         }
     }
 
-    async fn close_stale_connections(&self, lost: &Lost) {
-        let closed = on_each(
+    async fn close_on_all_servers(&self, lost: &LostPeersByServer) {
+        let closed = run_on_each_server(
             self.connections,
             self.servers,
             SERVER_TIMEOUT,
             false,
             |server, host| async move {
                 let lost = lost.get(server).map(Vec::as_slice).unwrap_or_default();
-                self.close_on(&host, None, lost).await
+                self.close_on_server(&host, None, lost).await
             },
         );
         for (server, closed) in closed.await {
@@ -77,7 +79,7 @@ impl StaleConnections<'_> {
 
     /// Closes them on one server, and all that are dialed to the peer that is `dead`. Returns the far ends of the closed connections. A server that was
     /// reached before and is cut off now is not waited for: it takes 45 s to show.
-    pub async fn close_on(
+    pub async fn close_on_server(
         &self,
         host: &Host,
         dead: Option<Endpoint>,
@@ -85,12 +87,12 @@ impl StaleConnections<'_> {
     ) -> Result<Vec<String>, RunError> {
         let words = |all: Vec<String>| all.join(" ");
         let script = Script::new("closing connections that are dead")
-            .set("unit", self.unit)
-            .set("ports", words(self.ports.iter().map(u16::to_string).collect()))
-            .set("limit", self.limit_ms.to_string())
+            .set("unit", self.unit_name)
+            .set("ports", words(self.peer_ports.iter().map(u16::to_string).collect()))
+            .set("limit", self.idle_timeout_ms.to_string())
             .set("dead", dead.map(|dead| dead.to_string()).unwrap_or_default())
             .set("lost", words(lost.iter().map(Endpoint::to_string).collect()))
-            .include(STALE_CONNECTIONS);
+            .include(CLOSE_CONNECTIONS_SCRIPT);
         match timeout(SERVER_TIMEOUT, host.run_checked(&script)).await {
             Ok(output) => Ok(output?.values("closed").map(str::to_owned).collect()),
             Err(_) => Ok(Vec::new()),
@@ -99,40 +101,43 @@ impl StaleConnections<'_> {
 }
 
 /// The same for a cluster whose members can be asked.
-pub async fn end(
+pub async fn close_in_cluster(
     connections: &Connections,
     cluster: &ClusterModel,
     topology: &Topology,
     etcd_client: Option<&EtcdClient<'_>>,
 ) {
-    let stale = StaleConnections {
+    let stale = StaleConnectionCloser {
         connections,
         servers: &cluster.servers,
-        unit: &unit_name(topology.cluster_name()),
-        ports: &topology.peer_ports(),
-        limit_ms: cluster.silent_after_ms(),
+        unit_name: &unit_name(topology.cluster_name()),
+        peer_ports: &topology.peer_ports(),
+        idle_timeout_ms: cluster.peer_idle_timeout_ms(),
     };
     let lost = async {
         match etcd_client {
-            Some(etcd_client) => lost(etcd_client, topology).await,
-            None => Lost::new(),
+            Some(etcd_client) => query_lost_peers(etcd_client, topology).await,
+            None => LostPeersByServer::new(),
         }
     };
-    stale.end(lost).await;
+    stale.close_all_unless_stopped(lost).await;
 }
 
 /// The peers that the members report as lost. Members that don't answer are left out.
-async fn lost(etcd_client: &EtcdClient<'_>, topology: &Topology) -> Lost {
+async fn query_lost_peers(etcd_client: &EtcdClient<'_>, topology: &Topology) -> LostPeersByServer {
     let all: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
     let lists = all.iter().map(|name| async move {
-        let api = etcd_client.to(name, METRICS).await.ok()?;
-        api.members(METRICS).await.ok()
+        let api = etcd_client.member_api(name, METRICS_TIMEOUT).await.ok()?;
+        api.members(METRICS_TIMEOUT).await.ok()
     });
-    let (metrics, lists) = tokio::join!(etcd_client.metrics_by_server(&all, METRICS), join_all(lists));
+    let (metrics, lists) = tokio::join!(etcd_client.metrics_by_server(&all, METRICS_TIMEOUT), join_all(lists));
     let Some(members) = lists.into_iter().flatten().next() else {
-        return Lost::new();
+        return LostPeersByServer::new();
     };
-    let lost = pairs::connected_peers_by_name(&lost_peers(&metrics), &etcd_client.servers_by_member_id(&members));
+    let lost = pairs::connected_peers_by_name(
+        &disconnected_peers_by_member(&metrics),
+        &etcd_client.servers_by_member_id(&members),
+    );
     let addresses = lost.into_iter().map(|(from, lost)| {
         let dialled = lost
             .iter()

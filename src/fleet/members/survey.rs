@@ -9,14 +9,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use super::agreement::{VoterResponse, agreed, has_voice};
+use super::agreement::{VoterResponse, find_majority_response, is_voter_with_leader};
 use super::etcd_client::EtcdClient;
 use crate::core::membership::damage::{DataDamage, detect_copied_data, detect_damage_by_member_list};
 use crate::core::membership::member_list::{MemberList, MemberListEntry};
 use crate::core::topology::Topology;
-use crate::etcd::api::{Api, Member, Status};
-use crate::etcd::lock::Servers;
-use crate::etcd::metrics::active_peers;
+use crate::etcd::api::{Member, MemberApi, Status};
+use crate::etcd::lock::VoterServers;
+use crate::etcd::metrics::active_peers_by_member;
 use crate::etcd::version::Version;
 
 /// How long a member or its server may take to answer.
@@ -24,43 +24,49 @@ pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Survey {
     /// One that answers, not this member's own if another one does.
-    pub api: Api,
+    pub api: MemberApi,
     pub members: Vec<Member>,
     /// The names of the servers by the IDs of their members.
-    pub names: BTreeMap<u64, String>,
+    pub servers_by_member_id: BTreeMap<u64, String>,
     /// The same for the decisions.
-    pub list: MemberList,
-    pub leader: u64,
+    pub member_list: MemberList,
+    pub leader_id: u64,
     /// The leader, if it answers.
-    pub leading: Option<Api>,
+    pub leader_api: Option<MemberApi>,
     /// The members that answer and follow the leader, by their IDs.
-    pub healthy: BTreeMap<u64, Status>,
+    pub healthy_statuses: BTreeMap<u64, Status>,
     /// The same with their servers and APIs.
-    pub healthy_members: Vec<(String, Api, Status)>,
+    pub healthy_members: Vec<(String, MemberApi, Status)>,
     /// The voters among them, this member's own as the last.
-    pub voters: Vec<Api>,
+    pub voter_apis: Vec<MemberApi>,
     /// Whether this member's own is among them.
-    own_votes: bool,
+    own_member_is_responding_voter: bool,
     /// The servers that answer as the member of another one, and the IDs that they answer with. They don't count as members.
-    pub copies: BTreeMap<String, u64>,
+    pub servers_with_copied_data: BTreeMap<String, u64>,
     /// The servers of the voters, as far as they are reached.
-    pub servers: Servers,
+    pub voter_servers: VoterServers,
 }
 
 impl Survey {
     /// The voters without this member's own.
-    pub fn others(&self) -> &[Api] {
-        &self.voters[..self.voters.len() - usize::from(self.own_votes)]
+    pub fn other_voter_apis(&self) -> &[MemberApi] {
+        &self.voter_apis[..self.voter_apis.len() - usize::from(self.own_member_is_responding_voter)]
     }
 
     /// The size of the largest database among the healthy members, in bytes.
-    pub fn largest_database(&self) -> Option<u64> {
-        self.healthy.values().filter_map(|status| status.db_size).max()
+    pub fn largest_database_size(&self) -> Option<u64> {
+        self.healthy_statuses.values().filter_map(|status| status.db_size).max()
     }
 
     /// The damage, if any, to the data of the member that the survey is for. `runs`: whether its process runs.
-    pub fn damage(&self, (server, runs): (&str, bool), data_id: Option<u64>) -> Option<DataDamage> {
-        detect_damage_by_member_list((server, runs), data_id, self.list.own_id, &self.names, &self.copies)
+    pub fn detect_own_data_damage(&self, (server, runs): (&str, bool), data_id: Option<u64>) -> Option<DataDamage> {
+        detect_damage_by_member_list(
+            (server, runs),
+            data_id,
+            self.member_list.own_id,
+            &self.servers_by_member_id,
+            &self.servers_with_copied_data,
+        )
     }
 }
 
@@ -71,14 +77,14 @@ pub(super) fn server_name_from_peer_url<'m>(one: &'m Member, domain: &str) -> Op
     stable.map(|url| url.split_once("://").map_or(url, |(_, name)| name))
 }
 
-fn entries(
+fn member_list_entries(
     members: &[Member],
     names: &BTreeMap<u64, String>,
     healthy: &BTreeMap<u64, Status>,
     connected: &BTreeSet<u64>,
     etcd_client: &EtcdClient<'_>,
 ) -> Vec<MemberListEntry> {
-    let minor = |status: &Status| Some(Version::parse(&status.version).ok()?.number().1);
+    let minor = |status: &Status| Some(Version::parse(&status.version).ok()?.major_minor().1);
     let entry = |one: &Member| {
         let name = names.get(&one.id).cloned();
         let by_url = server_name_from_peer_url(one, etcd_client.topology().domain().as_ref());
@@ -99,7 +105,7 @@ fn entries(
 
 /// Members that can't be asked, because the state does not have their servers, and that all others are connected with. A state may be from before
 /// they came: that of a deposed object, or of a member whose updates failed.
-async fn connected(
+async fn connected_members_without_server(
     etcd_client: &EtcdClient<'_>,
     members: &[Member],
     names: &BTreeMap<u64, String>,
@@ -111,136 +117,150 @@ async fn connected(
         return unknown;
     }
     let asked: Vec<String> = healthy.keys().filter_map(|id| names.get(id).cloned()).collect();
-    let active = active_peers(&etcd_client.metrics_by_server(&asked, QUERY_TIMEOUT).await);
+    let active = active_peers_by_member(&etcd_client.metrics_by_server(&asked, QUERY_TIMEOUT).await);
     unknown.retain(|id| !active.is_empty() && active.values().all(|peers| peers.contains(id)));
     unknown
 }
 
 /// Asks all members of the cluster; `None` if none of them answers as one that has a leader.
 /// The survey is for the member on `server`, or with an empty name for none of them.
-pub async fn survey_as(
+pub async fn survey_for_member(
     etcd_client: &EtcdClient<'_>,
     server: &str,
     id: Option<u64>,
     topology: &Topology,
 ) -> Option<Survey> {
-    let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-    let mut answers = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
+    let voter_servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
+    let mut answers = etcd_client.query_statuses(&voter_servers, QUERY_TIMEOUT).await;
     answers.retain(|(_, _, status)| status.has_leader());
     // A member's own list may be old; one that a quorum confirms is not.
-    let mut voters: Vec<_> = answers
+    let mut voter_apis: Vec<_> = answers
         .iter()
-        .filter(|(_, _, status)| has_voice(status))
+        .filter(|(_, _, status)| is_voter_with_leader(status))
         .cloned()
         .collect();
     // The newest leader is named by those that have heard of it.
-    voters.sort_by_key(|(name, _, status)| (*name == server, Reverse(status.raft_term)));
-    let (at, members) = confirmed_list(etcd_client, &voters).await?;
-    let (_, api, status) = &voters[at];
-    let names = etcd_client.servers_by_member_id(&members);
-    let leader = status.leader;
-    let (copies, own_answers): (Vec<_>, Vec<_>) = answers
+    voter_apis.sort_by_key(|(name, _, status)| (*name == server, Reverse(status.raft_term)));
+    let (at, members) = query_majority_member_list(etcd_client, &voter_apis).await?;
+    let (_, api, status) = &voter_apis[at];
+    let servers_by_member_id = etcd_client.servers_by_member_id(&members);
+    let leader_id = status.leader_id;
+    let (servers_with_copied_data, own_answers): (Vec<_>, Vec<_>) = answers
         .iter()
         .cloned()
-        .partition(|(name, _, status)| detect_copied_data(name, status.member_id, &names).is_some());
-    let copies = copies
+        .partition(|(name, _, status)| detect_copied_data(name, status.member_id, &servers_by_member_id).is_some());
+    let servers_with_copied_data = servers_with_copied_data
         .into_iter()
         .map(|(name, _, status)| (name, status.member_id))
         .collect();
-    let leading = own_answers.iter().find(|(_, _, status)| status.is_leader());
-    let leading = leading.map(|(_, api, _)| api.clone());
-    let voters = voters
+    let leader_api = own_answers.iter().find(|(_, _, status)| status.is_leader());
+    let leader_api = leader_api.map(|(_, api, _)| api.clone());
+    let voter_apis = voter_apis
         .iter()
-        .filter(|(name, _, status)| detect_copied_data(name, status.member_id, &names).is_none());
-    let own_votes = voters.clone().any(|(name, ..)| *name == server);
-    let voters = voters.map(|(_, api, _)| api.clone()).collect();
+        .filter(|(name, _, status)| detect_copied_data(name, status.member_id, &servers_by_member_id).is_none());
+    let own_member_is_responding_voter = voter_apis.clone().any(|(name, ..)| *name == server);
+    let voter_apis = voter_apis.map(|(_, api, _)| api.clone()).collect();
     // Those that name another leader don't reach this one, or have not heard of it yet.
     let following: Vec<_> = own_answers
         .into_iter()
-        .filter(|(_, _, status)| status.leader == leader)
+        .filter(|(_, _, status)| status.leader_id == leader_id)
         .collect();
-    let healthy = following
+    let healthy_statuses = following
         .iter()
         .map(|(_, _, status)| (status.member_id, status.clone()));
-    let healthy: BTreeMap<u64, Status> = healthy.collect();
-    let connected = connected(etcd_client, &members, &names, &healthy).await;
-    let own_id = names
+    let healthy_statuses: BTreeMap<u64, Status> = healthy_statuses.collect();
+    let connected =
+        connected_members_without_server(etcd_client, &members, &servers_by_member_id, &healthy_statuses).await;
+    let own_id = servers_by_member_id
         .iter()
         .find(|(_, name)| **name == server)
         .map(|(id, _)| *id)
         // One that was not adopted yet, and is down, is known by its ID alone.
         .or_else(|| members.iter().map(|one| one.id).find(|one| Some(*one) == id));
     let listed = members.iter().filter(|one| !one.is_learner);
-    let hosts = listed.clone().filter_map(|one| names.get(&one.id));
-    let hosts = join_all(hosts.map(|name| etcd_client.host(name, QUERY_TIMEOUT))).await;
-    let servers = Servers {
-        hosts: hosts.into_iter().filter_map(Result::ok).collect(),
-        voters: listed.count(),
-        cluster: topology.cluster_name().to_string(),
+    let hosts = listed.clone().filter_map(|one| servers_by_member_id.get(&one.id));
+    let hosts = join_all(hosts.map(|name| etcd_client.connect_to_server(name, QUERY_TIMEOUT))).await;
+    let voter_servers = VoterServers {
+        reachable_hosts: hosts.into_iter().filter_map(Result::ok).collect(),
+        voter_count: listed.count(),
+        cluster_name: topology.cluster_name().to_string(),
     };
-    let list = MemberList {
-        entries: entries(&members, &names, &healthy, &connected, etcd_client),
+    let member_list = MemberList {
+        entries: member_list_entries(
+            &members,
+            &servers_by_member_id,
+            &healthy_statuses,
+            &connected,
+            etcd_client,
+        ),
         own_id,
-        leader_id: Some(leader),
+        leader_id: Some(leader_id),
     };
     Some(Survey {
         api: api.clone(),
-        servers,
+        voter_servers,
         members,
-        names,
-        list,
-        leader,
-        leading,
-        healthy,
+        servers_by_member_id,
+        member_list,
+        leader_id,
+        leader_api,
+        healthy_statuses,
         healthy_members: following,
-        voters,
-        own_votes,
-        copies,
+        voter_apis,
+        own_member_is_responding_voter,
+        servers_with_copied_data,
     })
 }
 
 /// The member list that a quorum confirms, with a voter that gives it. A compromised member can say anything, and keep others from an answer. So
 /// all voters are asked, and most of them have to give this list. If they disagree, it may have changed meanwhile, and they are asked again.
-async fn confirmed_list(
+async fn query_majority_member_list(
     etcd_client: &EtcdClient<'_>,
-    voters: &[(String, Api, Status)],
+    voters: &[(String, MemberApi, Status)],
 ) -> Option<(usize, Vec<Member>)> {
-    etcd_client.note_doubt(false);
-    for again in 0..TRIES {
+    etcd_client.set_member_list_in_doubt(false);
+    for again in 0..MAX_LIST_ATTEMPTS {
         if again > 0 {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let asked = voters.iter().enumerate().map(|(at, (name, api, status))| async move {
             api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
-            let leader = match again {
-                0 => status.leader,
-                _ => api.status(QUERY_TIMEOUT).await.ok()?.leader,
+            let leader_id = match again {
+                0 => status.leader_id,
+                _ => api.status(QUERY_TIMEOUT).await.ok()?.leader_id,
             };
             let members = api.members(QUERY_TIMEOUT).await.ok()?;
-            let copy =
+            let has_copied_data =
                 detect_copied_data(name, status.member_id, &etcd_client.servers_by_member_id(&members)).is_some();
-            Some((at, VoterResponse { leader, members, copy }))
+            Some((
+                at,
+                VoterResponse {
+                    leader_id,
+                    members,
+                    has_copied_data,
+                },
+            ))
         });
         let mut asked: FuturesUnordered<_> = asked.collect();
         let mut answers: BTreeMap<usize, VoterResponse> = BTreeMap::new();
         while let Some(answer) = asked.next().await {
             answers.extend(answer);
-            if let Some(at) = agreed(&answers, voters.len()) {
+            if let Some(at) = find_majority_response(&answers, voters.len()) {
                 return answers.remove(&at).map(|answer| (at, answer.members));
             }
         }
-        if answers.values().all(|answer| answer.copy) {
+        if answers.values().all(|answer| answer.has_copied_data) {
             return None;
         }
     }
-    etcd_client.note_doubt(true);
+    etcd_client.set_member_list_in_doubt(true);
     None
 }
 
 /// How long they have between two tries.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often all are asked if no list has a majority.
-const TRIES: usize = 3;
+const MAX_LIST_ATTEMPTS: usize = 3;
 
 #[cfg(test)]
 mod tests {

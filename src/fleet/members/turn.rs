@@ -19,24 +19,24 @@ use crate::fleet::servers::connections::ConnectionError;
 pub enum TurnError {
     /// Other members of this run took all the time.
     #[error(transparent)]
-    Late(#[from] TurnTimeout),
+    TimedOut(#[from] TurnTimeout),
     /// The member of this server kept the turn, and did not come up.
     #[error(
         "it waited for the member of {0}, which has not become healthy. Fix the error that is reported for {0}, and apply again"
     )]
-    Behind(String),
+    BlockedByUnhealthyMember(String),
     /// Another process has the cluster's lock, or it can't be taken.
     #[error(transparent)]
     Lock(#[from] LockError),
     /// The data of members differ, and one of them would be disturbed that may have the right ones.
     #[error(
-        "the alarm CORRUPT is raised: the data of the members on {servers} differs from the data of the other members. The majority probably has the right \
+        "the alarm CORRUPT is raised: the data of the members on {corrupt_servers} differs from the data of the other members. The majority probably has the right \
          data, but that is not certain. So first save a copy of the database (member/snap/db) of the members that differ. Replace those members \
          (terraform apply -replace). Then disarm the alarm ({}). Until then the provider changes no other member",
-        .distribution.disarm()
+        .distribution.disarm_corrupt_alarm_advice()
     )]
-    Corrupt {
-        servers: String,
+    OtherMembersCorrupt {
+        corrupt_servers: String,
         distribution: Distribution,
     },
     /// The same, and etcd can't tell which member is right.
@@ -44,28 +44,28 @@ pub enum TurnError {
         "the alarm CORRUPT is raised, for no member in particular. The members hold different data, no majority agrees, and etcd can't tell which member \
          is right. Find out which member has the right data ({} endpoint hashkv, on each server). Then disarm the alarm ({}). Replace the \
          other members one by one (terraform apply -replace). Until then the provider changes no member",
-        .0.etcdctl(),
-        .0.disarm()
+        .0.etcdctl_command(),
+        .0.disarm_corrupt_alarm_advice()
     )]
-    Undecided(Distribution),
+    CorruptMemberUnknown(Distribution),
     /// The provider is not configured.
     #[error(transparent)]
-    Connections(#[from] ConnectionError),
+    ProviderNotConfigured(#[from] ConnectionError),
 }
 
 impl TurnError {
     /// Why the turn did not come in time in this run.
-    pub fn late(session: &Session) -> Self {
+    pub fn timed_out(session: &Session) -> Self {
         session
             .member_failures
             .overdue_member()
-            .map_or(Self::Late(TurnTimeout), Self::Behind)
+            .map_or(Self::TimedOut(TurnTimeout), Self::BlockedByUnhealthyMember)
     }
 
     /// A further sentence, if more time may help.
-    pub fn advice(&self) -> &'static str {
+    pub fn longer_timeout_advice(&self) -> &'static str {
         match self {
-            Self::Late(_) | Self::Lock(_) => ". A higher value in `timeouts` lets the next apply wait longer",
+            Self::TimedOut(_) | Self::Lock(_) => ". A higher value in `timeouts` lets the next apply wait longer",
             _ => "",
         }
     }
@@ -75,7 +75,7 @@ impl TurnError {
 pub type Turn = turn::Turn<Lock>;
 
 /// The name of this process, for others that wait for it.
-static HOLDER: LazyLock<String> = LazyLock::new(|| {
+static LOCK_HOLDER_NAME: LazyLock<String> = LazyLock::new(|| {
     let host = gethostname::gethostname();
     format!(
         "terraform-provider-etcd on {} (process {})",
@@ -99,11 +99,18 @@ impl turn::ClusterLock for Lock {
 ///
 /// # Errors
 /// [`TurnError`], if the lock can't be taken, or members' data differ.
-pub async fn take_lock(survey: &Survey, deadline: Instant, kind: Distribution) -> Result<Lock, TurnError> {
-    let key = format!("terraform-provider-etcd/{}/lock", survey.servers.cluster);
-    let lock = Lock::take(&survey.voters, &survey.servers, &key, &HOLDER, deadline).await?;
-    if lock.is_under_alarm()
-        && let Err(error) = may_disturb(survey, kind).await
+pub async fn take_cluster_lock(survey: &Survey, deadline: Instant, kind: Distribution) -> Result<Lock, TurnError> {
+    let key = format!("terraform-provider-etcd/{}/lock", survey.voter_servers.cluster_name);
+    let lock = Lock::acquire(
+        &survey.voter_apis,
+        &survey.voter_servers,
+        &key,
+        &LOCK_HOLDER_NAME,
+        deadline,
+    )
+    .await?;
+    if lock.is_held_on_servers()
+        && let Err(error) = check_corrupt_alarm_allows_change(survey, kind).await
     {
         lock.release().await;
         return Err(error);
@@ -112,21 +119,30 @@ pub async fn take_lock(survey: &Survey, deadline: Instant, kind: Distribution) -
 }
 
 /// After a corruption alarm, it is unknown which data is right. So members without the alarm are not touched.
-async fn may_disturb(survey: &Survey, distribution: Distribution) -> Result<(), TurnError> {
+async fn check_corrupt_alarm_allows_change(survey: &Survey, distribution: Distribution) -> Result<(), TurnError> {
     let alarms = survey.api.alarms(QUERY_TIMEOUT).await.map_err(LockError::from)?;
     let corrupt = alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);
     let corrupt: Vec<u64> = corrupt.map(|(id, _)| *id).collect();
     let listed: Vec<u64> = survey.members.iter().map(|one| one.id).collect();
-    let differing = blocking_corrupt_members(&corrupt, &listed, survey.list.own_id);
+    let differing = blocking_corrupt_members(&corrupt, &listed, survey.member_list.own_id);
     if differing.is_empty() {
         return Ok(());
     }
     if differing.contains(&UNKNOWN_CORRUPT_MEMBER_ID) {
-        return Err(TurnError::Undecided(distribution));
+        return Err(TurnError::CorruptMemberUnknown(distribution));
     }
-    let name = |id: &u64| survey.names.get(id).cloned().unwrap_or_else(|| format!("{id:x}"));
-    let servers = differing.iter().map(name).collect::<Vec<_>>().join(", ");
-    Err(TurnError::Corrupt { servers, distribution })
+    let name = |id: &u64| {
+        survey
+            .servers_by_member_id
+            .get(id)
+            .cloned()
+            .unwrap_or_else(|| format!("{id:x}"))
+    };
+    let corrupt_servers = differing.iter().map(name).collect::<Vec<_>>().join(", ");
+    Err(TurnError::OtherMembersCorrupt {
+        corrupt_servers,
+        distribution,
+    })
 }
 
 #[cfg(test)]
@@ -135,10 +151,13 @@ mod tests {
 
     #[test]
     fn the_advice_for_k3s_names_nothing_that_only_etcd_members_have() {
-        let (servers, distribution) = ("b1".to_owned(), Distribution::K3s);
+        let (corrupt_servers, distribution) = ("b1".to_owned(), Distribution::K3s);
         for error in [
-            TurnError::Corrupt { servers, distribution },
-            TurnError::Undecided(distribution),
+            TurnError::OtherMembersCorrupt {
+                corrupt_servers,
+                distribution,
+            },
+            TurnError::CorruptMemberUnknown(distribution),
         ] {
             let text = error.to_string();
             assert!(text.contains("client.key alarm disarm"), "{text}");

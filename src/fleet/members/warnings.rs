@@ -1,73 +1,79 @@
 //! The warnings about members that contradict each other or the state, or commit no write. `docs/guides/codes.md` lists their codes.
 
-use super::closed::{self, Closed};
+use super::closed_ports::{self, ClosedPeerPort};
 use crate::config::distribution::Distribution;
 use crate::core::membership::health::WriteStall;
 use crate::core::membership::member::MemberRefusal;
 use crate::etcd::api::Member;
-use crate::etcd::reconnect::ReconnectFault;
+use crate::etcd::reconnect::ReconnectFailure;
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// The way out of a state that is older than its cluster.
-pub(crate) const NEWER_STATE: &str = "Use the newest state and configuration. If that state is lost, import the cluster into an empty state: see \"A \
+pub(crate) const OUTDATED_STATE_ADVICE: &str = "Use the newest state and configuration. If that state is lost, import the cluster into an empty state: see \"A \
     state that is older than the cluster\" in the guide \"Disaster recovery\".";
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
-pub(crate) enum Finding<'a> {
+pub(crate) enum MemberWarning<'a> {
     MemberWalDeleted {
         server: &'a str,
     },
     MemberUnstartedVoter {
-        name: &'a str,
-        id: u64,
+        cluster_name: &'a str,
+        member_id: u64,
     },
     ConnectionsNotVerified {
         servers: &'a [String],
     },
     #[strum(serialize = "members-differ")]
-    MembersDiffer {
-        name: &'a str,
+    MemberDataDiffers {
+        cluster_name: &'a str,
         divergence: String,
     },
     PeerPortClosed {
         server: &'a str,
-        closed: Vec<Closed>,
+        closed_ports: Vec<ClosedPeerPort>,
     },
     SilentConnectionsNotClosed {
         server: &'a str,
         unit: String,
-        fault: ReconnectFault,
+        failure: ReconnectFailure,
         distribution: Distribution,
     },
     UnknownLearner {
-        name: &'a str,
+        cluster_name: &'a str,
         learner: &'a Member,
     },
     UnknownVoters {
-        name: &'a str,
+        cluster_name: &'a str,
         voters: Vec<&'a str>,
     },
     WritesStalled {
-        name: &'a str,
+        cluster_name: &'a str,
         stall: WriteStall,
     },
 }
 
-impl From<Finding<'_>> for Diagnostic {
-    fn from(finding: Finding<'_>) -> Self {
+impl From<MemberWarning<'_>> for Diagnostic {
+    fn from(finding: MemberWarning<'_>) -> Self {
         let code: &'static str = (&finding).into();
         match finding {
-            Finding::MemberWalDeleted { server } => {
+            MemberWarning::MemberWalDeleted { server } => {
                 let detail = format!("On server {server}, {}.", MemberRefusal::WalDeleted);
                 Diagnostic::warning(code, format!("The running member on {server} has lost its WAL"), detail)
             }
-            Finding::MemberUnstartedVoter { name, id } => {
-                let detail = format!("In the cluster {name}, {}.", MemberRefusal::UnstartedVoter(id));
+            MemberWarning::MemberUnstartedVoter {
+                cluster_name,
+                member_id,
+            } => {
+                let detail = format!(
+                    "In the cluster {cluster_name}, {}.",
+                    MemberRefusal::UnstartedVoter(member_id)
+                );
                 Diagnostic::warning(code, "A voting member has never started", detail)
             }
-            Finding::ConnectionsNotVerified { servers } => {
+            MemberWarning::ConnectionsNotVerified { servers } => {
                 let detail = format!(
                     "etcd gave no metrics on these servers, so the provider could not verify that it is connected to all other members: {}. Run \
                      `terraform plan`, which warns of a member that is cut off.",
@@ -75,19 +81,22 @@ impl From<Finding<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "Some connections were not verified", detail)
             }
-            Finding::MembersDiffer { name, divergence } => {
+            MemberWarning::MemberDataDiffers {
+                cluster_name,
+                divergence,
+            } => {
                 let detail = format!("An apply neither restarts nor adds a member while {divergence}.");
                 Diagnostic::warning(
                     code,
-                    format!("The members of the cluster {name} hold different data"),
+                    format!("The members of the cluster {cluster_name} hold different data"),
                     detail,
                 )
             }
-            Finding::PeerPortClosed { server, closed } => {
+            MemberWarning::PeerPortClosed { server, closed_ports } => {
                 let detail = format!(
                     "The member takes part in the cluster only through the connections that it opens itself. A restart of any member can't be verified \
                      until that is fixed.{}",
-                    closed::paragraphs(&closed)
+                    closed_ports::describe_with_advice(&closed_ports)
                 );
                 Diagnostic::warning(
                     code,
@@ -95,15 +104,17 @@ impl From<Finding<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Finding::SilentConnectionsNotClosed {
+            MemberWarning::SilentConnectionsNotClosed {
                 server,
                 unit,
-                fault,
+                failure,
                 distribution,
             } => {
-                let cause = match fault {
-                    ReconnectFault::LacksSs => "lacks `ss`. Install the package iproute2 or iproute there.".to_owned(),
-                    ReconnectFault::Failed => format!(
+                let cause = match failure {
+                    ReconnectFailure::SsNotInstalled => {
+                        "lacks `ss`. Install the package iproute2 or iproute there.".to_owned()
+                    }
+                    ReconnectFailure::ServiceFailed => format!(
                         "can't run {unit}, which needs CAP_NET_ADMIN and a kernel with INET_DIAG_DESTROY. Containers often lack the first. To see the \
                          cause, run there:\n\n  {}\n\nOnce the cause is fixed, restart that service.",
                         manual_commands::show_log(&unit)
@@ -120,11 +131,11 @@ impl From<Finding<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Silent connections are not closed on {server}"), detail)
             }
-            Finding::UnknownLearner { name, learner } => {
+            MemberWarning::UnknownLearner { cluster_name, learner } => {
                 let detail = format!(
                     "The learner {} is not in the cluster's `servers`. etcd allows one learner at a time, so no member can join, and a replaced member \
                      could not come back. Add the learner's server to `servers`, or remove the learner. To remove it, run as root on a server:\n\n  \
-                     etcdctl-{name} member remove {:x}",
+                     etcdctl-{cluster_name} member remove {:x}",
                     match learner.has_started() {
                         true => learner.name.clone(),
                         false => format!("at {}", learner.peer_urls.join(", ")),
@@ -133,23 +144,27 @@ impl From<Finding<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(
                     code,
-                    format!("An unknown learner blocks joins to the cluster {name}"),
+                    format!("An unknown learner blocks joins to the cluster {cluster_name}"),
                     detail,
                 )
             }
-            Finding::UnknownVoters { name, voters } => {
+            MemberWarning::UnknownVoters { cluster_name, voters } => {
                 let detail = format!(
                     "These members are voters in the cluster, but their servers are neither in the Terraform state nor in the configuration: {}. The \
                      provider keeps their addresses on the other servers, but does not manage these members. Do not add or replace any member with this \
-                     state: a new server would lack these addresses. {NEWER_STATE}\n\nIf the members were added by hand, add their servers to `servers`. \
+                     state: a new server would lack these addresses. {OUTDATED_STATE_ADVICE}\n\nIf the members were added by hand, add their servers to `servers`. \
                      If such a member is permanently lost, remove it with `etcdctl member remove`: until then it counts as a voter that is down.",
                     voters.join(", ")
                 );
-                Diagnostic::warning(code, format!("This state may be older than the cluster {name}"), detail)
+                Diagnostic::warning(
+                    code,
+                    format!("This state may be older than the cluster {cluster_name}"),
+                    detail,
+                )
             }
-            Finding::WritesStalled { name, stall } => {
-                let detail = format!("In the cluster {name}, {stall}.");
-                Diagnostic::warning(code, format!("The cluster {name} accepts no writes"), detail)
+            MemberWarning::WritesStalled { cluster_name, stall } => {
+                let detail = format!("In the cluster {cluster_name}, {stall}.");
+                Diagnostic::warning(code, format!("The cluster {cluster_name} accepts no writes"), detail)
             }
         }
     }

@@ -11,34 +11,34 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::survey::QUERY_TIMEOUT;
 use crate::core::reconcile::session::Session;
-use crate::etcd::api::{Alarm, Api, ApiError};
+use crate::etcd::api::{Alarm, ApiError, MemberApi};
 
 /// Why a probe did not pass.
 #[derive(Debug)]
-pub enum Failure {
+pub enum WriteProbeError {
     /// A quorum confirms reads, and commits no entry.
-    Stalled,
+    WritesStalled,
     /// A read failed too: there is no quorum, or this member is behind.
-    Unreadable(ApiError),
+    ReadFailedToo(ApiError),
     /// The member did not take the request, as a learner doesn't. That says nothing about the log.
-    Refused,
+    RequestRejected,
 }
 
 /// Returns the alarms that are raised, by member ID.
 ///
 /// # Errors
-/// [`Failure`], after `within` at the latest.
-pub async fn probe(api: &Api, within: Duration) -> Result<BTreeSet<(u64, Alarm)>, Failure> {
-    write_twice(|left| api.alarms(left), |left| api.confirm_quorum(left), within).await
+/// [`WriteProbeError`], after `within` at the latest.
+pub async fn probe_write(api: &MemberApi, within: Duration) -> Result<BTreeSet<(u64, Alarm)>, WriteProbeError> {
+    write_with_confirming_retry(|left| api.alarms(left), |left| api.confirm_quorum(left), within).await
 }
 
 /// A late write proves nothing: etcd drops one that meets a change of leader, and a follower may be behind. So a read and another write follow it.
 /// That read waits for a leader, and until this member has applied all that is committed.
-async fn write_twice<T, W, R>(
+async fn write_with_confirming_retry<T, W, R>(
     write: impl Fn(Duration) -> W,
     read: impl Fn(Duration) -> R,
     within: Duration,
-) -> Result<T, Failure>
+) -> Result<T, WriteProbeError>
 where
     W: Future<Output = Result<T, ApiError>>,
     R: Future<Output = Result<(), ApiError>>,
@@ -46,18 +46,18 @@ where
     let deadline = Instant::now() + within;
     let left = || deadline.saturating_duration_since(Instant::now());
     let failure = |error| match error {
-        ApiError::Timeout { .. } => Failure::Stalled,
-        _ => Failure::Refused,
+        ApiError::Timeout { .. } => WriteProbeError::WritesStalled,
+        _ => WriteProbeError::RequestRejected,
     };
     let mut second = pin!(async {
         sleep(within / 2).await;
-        read(left()).await.map_err(Failure::Unreadable)?;
+        read(left()).await.map_err(WriteProbeError::ReadFailedToo)?;
         write(left()).await.map_err(failure)
     });
     tokio::select! {
         biased;
         first = write(within) => match first.map_err(failure) {
-            Err(Failure::Stalled) => second.await,
+            Err(WriteProbeError::WritesStalled) => second.await,
             outcome => outcome,
         },
         outcome = &mut second => outcome,
@@ -65,20 +65,20 @@ where
 }
 
 /// The probe of a refresh. It runs beside the first questions to a member, so it costs no round trip to a server.
-pub struct Probing(AbortOnDropHandle<Option<Failure>>);
+pub struct BackgroundWriteProbe(AbortOnDropHandle<Option<WriteProbeError>>);
 
-impl Probing {
+impl BackgroundWriteProbe {
     /// `None` if this run has begun one for the cluster already. The member that is connected first is the nearest, and has time to spare.
-    pub fn begin(session: &Session, api: &Api) -> Option<Self> {
+    pub fn start_once_per_run(session: &Session, api: &MemberApi) -> Option<Self> {
         session.once_per_run.should_report("write probe").then(|| {
             let api = api.clone();
-            let probing = tokio::spawn(async move { probe(&api, QUERY_TIMEOUT).await.err() });
+            let probing = tokio::spawn(async move { probe_write(&api, QUERY_TIMEOUT).await.err() });
             Self(AbortOnDropHandle::new(probing))
         })
     }
 
     /// Waits for the probe. `None` if it passed.
-    pub async fn failure(self) -> Option<Failure> {
+    pub async fn wait_for_error(self) -> Option<WriteProbeError> {
         self.0.await.ok().flatten()
     }
 }
@@ -89,8 +89,8 @@ mod tests {
 
     use super::*;
 
-    const WITHIN: Duration = Duration::from_secs(5);
-    const NEVER: u64 = 60_000;
+    const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+    const NEVER_RESPONDS_MS: u64 = 60_000;
 
     async fn respond_after(ms: u64, waited: Duration) -> Result<(), ApiError> {
         let answer = tokio::time::timeout(waited, sleep(Duration::from_millis(ms))).await;
@@ -102,25 +102,34 @@ mod tests {
     }
 
     /// The outcome and its time, if the two writes and the read take so many ms.
-    async fn outcome(writes: [u64; 2], read: u64) -> (Result<(), Failure>, u128) {
+    async fn simulate_probe(writes: [u64; 2], read: u64) -> (Result<(), WriteProbeError>, u128) {
         let (began, sent) = (Instant::now(), Cell::new(0));
         let write = |left| respond_after(writes[sent.replace(sent.get() + 1)], left);
-        let outcome = write_twice(write, |left| respond_after(read, left), WITHIN).await;
+        let outcome = write_with_confirming_retry(write, |left| respond_after(read, left), PROBE_TIMEOUT).await;
         (outcome, began.elapsed().as_millis())
     }
 
     #[tokio::test(start_paused = true)]
     async fn writes_stall_only_if_a_later_read_passes() {
-        assert!(matches!(outcome([NEVER; 2], 10).await, (Err(Failure::Stalled), 5000)));
-        let behind = outcome([NEVER; 2], NEVER).await;
-        assert!(matches!(behind, (Err(Failure::Unreadable(_)), 5000)));
+        assert!(matches!(
+            simulate_probe([NEVER_RESPONDS_MS; 2], 10).await,
+            (Err(WriteProbeError::WritesStalled), 5000)
+        ));
+        let behind = simulate_probe([NEVER_RESPONDS_MS; 2], NEVER_RESPONDS_MS).await;
+        assert!(matches!(behind, (Err(WriteProbeError::ReadFailedToo(_)), 5000)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_quick_a_slow_and_a_dropped_write_pass() {
-        assert!(matches!(outcome([10, NEVER], NEVER).await, (Ok(()), 10)));
-        assert!(matches!(outcome([4000; 2], 10).await, (Ok(()), 4000)));
-        assert!(matches!(outcome([NEVER, 10], 1000).await, (Ok(()), 3510)));
+        assert!(matches!(
+            simulate_probe([10, NEVER_RESPONDS_MS], NEVER_RESPONDS_MS).await,
+            (Ok(()), 10)
+        ));
+        assert!(matches!(simulate_probe([4000; 2], 10).await, (Ok(()), 4000)));
+        assert!(matches!(
+            simulate_probe([NEVER_RESPONDS_MS, 10], 1000).await,
+            (Ok(()), 3510)
+        ));
     }
 
     #[tokio::test(start_paused = true)]
@@ -128,8 +137,8 @@ mod tests {
         let began = Instant::now();
         let member = || "a1".to_owned();
         let refuse = |_| std::future::ready(Err::<(), _>(ApiError::NoLeader { member: member() }));
-        let outcome = write_twice(refuse, |left| respond_after(10, left), WITHIN).await;
-        assert!(matches!(outcome, Err(Failure::Refused)));
+        let outcome = write_with_confirming_retry(refuse, |left| respond_after(10, left), PROBE_TIMEOUT).await;
+        assert!(matches!(outcome, Err(WriteProbeError::RequestRejected)));
         assert_eq!(began.elapsed(), Duration::ZERO);
     }
 }

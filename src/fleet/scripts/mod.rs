@@ -1,43 +1,45 @@
 //! Shell functions for a cluster's files on a server.
 
-use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::snapshot::name;
-use crate::etcd::wal::HAS_LOG;
-use crate::etcd::{command, reconnect};
+use crate::etcd::wal::HAS_WAL_FUNCTION;
+use crate::etcd::{etcdctl_wrapper, reconnect};
 use crate::host::{Fragment, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS};
 
 /// The shell functions `whole_line FILE` and `names_another FILE TOKEN`.
-pub const TOKEN: Fragment = Fragment::functions(include_str!("token.sh"), &[]);
-pub const AWAIT_START: Fragment = Fragment::functions(include_str!("await_start.sh"), &[HAS_LOG]);
-pub const PROCESS_FILE: Fragment = Fragment::functions(include_str!("process_file.sh"), &[PRIVILEGE_FUNCTIONS]);
-pub const BINARIES: Fragment = Fragment::functions(include_str!("binaries.sh"), &[]);
-pub const SCHEDULED_SNAPSHOTS: Fragment = Fragment::functions(include_str!("scheduled_snapshots.sh"), &[name::SCRIPT]);
-pub const LEADER_TIMER: Fragment = Fragment::functions(include_str!("leader_timer.sh"), &[]);
-pub const PERMIT: Fragment = Fragment::functions(include_str!("permit.sh"), &[]);
-pub const LEND: Fragment = Fragment::functions(include_str!("lend.sh"), &[]);
-pub const PUT_DATA_ASIDE: Fragment = Fragment::functions(
+pub const TOKEN_FUNCTIONS: Fragment = Fragment::functions(include_str!("token.sh"), &[]);
+pub const AWAIT_START_FUNCTIONS: Fragment = Fragment::functions(include_str!("await_start.sh"), &[HAS_WAL_FUNCTION]);
+pub const PROCESS_FILE_FUNCTION: Fragment =
+    Fragment::functions(include_str!("process_file.sh"), &[PRIVILEGE_FUNCTIONS]);
+pub const BINARIES_FUNCTIONS: Fragment = Fragment::functions(include_str!("binaries.sh"), &[]);
+pub const SCHEDULED_SNAPSHOT_FUNCTIONS: Fragment =
+    Fragment::functions(include_str!("scheduled_snapshots.sh"), &[name::SNAPSHOT_NAME_FUNCTIONS]);
+pub const LEADER_TIMER_FUNCTION: Fragment = Fragment::functions(include_str!("leader_timer.sh"), &[]);
+pub const PERMIT_FUNCTION: Fragment = Fragment::functions(include_str!("permit.sh"), &[]);
+pub const LEND_CERTIFICATE_FUNCTION: Fragment = Fragment::functions(include_str!("lend.sh"), &[]);
+pub const MOVE_DATA_ASIDE_FUNCTION: Fragment = Fragment::functions(
     include_str!("put_data_aside.sh"),
     &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS],
 );
-pub const TCP_RETRIES: Fragment = Fragment::functions(include_str!("tcp_retries.sh"), &[]);
-pub const REMOVE_MEMBER: Fragment = Fragment::functions(
+pub const TCP_RETRIES_FUNCTIONS: Fragment = Fragment::functions(include_str!("tcp_retries.sh"), &[]);
+pub const REMOVE_MEMBER_FUNCTIONS: Fragment = Fragment::functions(
     include_str!("remove_member.sh"),
     &[
         MOUNT_FUNCTIONS,
         PRIVILEGE_FUNCTIONS,
-        command::SCRIPT,
-        CONFIG_VALUE,
-        BINARIES,
-        PUT_DATA_ASIDE,
-        SCHEDULED_SNAPSHOTS,
-        LEADER_TIMER,
-        reconnect::REMOVE,
-        TCP_RETRIES,
+        etcdctl_wrapper::WRAPPER_LINK_FUNCTIONS,
+        READ_CONFIG_FUNCTIONS,
+        BINARIES_FUNCTIONS,
+        MOVE_DATA_ASIDE_FUNCTION,
+        SCHEDULED_SNAPSHOT_FUNCTIONS,
+        LEADER_TIMER_FUNCTION,
+        reconnect::REMOVE_FUNCTION,
+        TCP_RETRIES_FUNCTIONS,
     ],
 );
-pub const WHOLE_KEY: Fragment = Fragment::functions(include_str!("whole_key.sh"), &[]);
-pub const START: Fragment = Fragment::commands(include_str!("start.sh"), &[HAS_LOG]);
-pub const STOPPED: Fragment = Fragment::commands(include_str!("stopped.sh"), &[]);
+pub const KEY_IS_COMPLETE_FUNCTION: Fragment = Fragment::functions(include_str!("whole_key.sh"), &[]);
+pub const START_MEMBER_SCRIPT: Fragment = Fragment::commands(include_str!("start.sh"), &[HAS_WAL_FUNCTION]);
+pub const REPORT_STOPPED_UNITS_SCRIPT: Fragment = Fragment::commands(include_str!("stopped.sh"), &[]);
 
 #[cfg(test)]
 mod tests {
@@ -47,7 +49,7 @@ mod tests {
     use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, Script};
 
     /// A process of the member's user waits until root has reached the first file. Then it swaps the folder for a link to `/var/lib/other`.
-    const ATTACK: &str = r#"
+    const SYMLINK_RACE_SCRIPT: &str = r#"
         mount -t tmpfs -o mode=755 tmpfs /var/lib
         cd /var/lib
         mkdir -p tools other above/data/member/wal
@@ -71,8 +73,8 @@ mod tests {
             return;
         }
         let script = format!(
-            "{ANSWERS}{DISK_SYNC_FUNCTIONS}{}{ATTACK}",
-            Script::new("").include(REMOVE_MEMBER).render_body()
+            "{ANSWERS}{DISK_SYNC_FUNCTIONS}{}{SYMLINK_RACE_SCRIPT}",
+            Script::new("").include(REMOVE_MEMBER_FUNCTIONS).render_body()
         );
         for (step, left) in [
             ("delete_data /var/lib/above/data nobody", ""),

@@ -3,66 +3,81 @@
 use std::fmt;
 
 use super::connections::Connections;
-use crate::config::model::keys::RUN_LIFETIME;
-use crate::config::warnings::Warning;
+use crate::config::model::ca_keys::RUN_CERTIFICATE_LIFETIME;
+use crate::config::warnings::SharedWarning;
 use crate::core::membership::preflight::describe_clock_difference;
-use crate::etcd::certificates::CLOCK_SKEW;
+use crate::etcd::certificates::CLOCK_SKEW_ALLOWANCE;
 use crate::host::{ClockOffset, Host};
 use crate::plugin::diagnostics::Diagnostic;
 
 /// The code of the refusal. A plan's warning has the same.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
-pub enum Code {
+pub enum ClockRefusalCode {
     ServerClockFarOff,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FarOff {
+pub struct SevereClockSkew {
     server: String,
     /// Its clock minus ours.
-    ms: i64,
+    offset_ms: i64,
 }
 
-impl FarOff {
+impl SevereClockSkew {
     /// Costs a round trip only if the clock was far off when it was last read: a time service may have set it since.
-    pub async fn on(host: &Host, server: &str) -> Option<Self> {
+    pub async fn detect(host: &Host, server: &str) -> Option<Self> {
         Self::from_offset(server, host.clock_offset()?)?;
         Self::from_offset(server, Box::pin(host.measure_clock_offset()).await.ok()??)
     }
 
     /// Whether a certificate that is issued now for this run has not begun on that server, or has ended there.
     fn from_offset(server: &str, offset: ClockOffset) -> Option<Self> {
-        let borne = if offset.ms < 0 { CLOCK_SKEW } else { RUN_LIFETIME };
+        let borne = if offset.ms < 0 {
+            CLOCK_SKEW_ALLOWANCE
+        } else {
+            RUN_CERTIFICATE_LIFETIME
+        };
         let least = offset.ms.saturating_abs().saturating_sub(offset.uncertainty_ms);
         (i128::from(least) > borne.whole_milliseconds()).then(|| Self {
             server: server.to_owned(),
-            ms: offset.ms,
+            offset_ms: offset.ms,
         })
     }
 }
 
-impl fmt::Display for FarOff {
+impl fmt::Display for SevereClockSkew {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "the clock of server {} is {} the clock of the machine that runs Terraform, so certificates may not be valid on the server. Compare `date \
              -u` on both machines. Correct the clock that is wrong, and run a time service (chrony, systemd-timesyncd) to keep it synchronized",
             self.server,
-            describe_clock_difference(self.ms)
+            describe_clock_difference(self.offset_ms)
         )
     }
 }
 
 /// The warning of a refresh, once for each server of the cluster with this token.
-pub async fn warning(connections: &Connections, token: &str, host: &Host, server: &str) -> Option<Diagnostic> {
-    let far_off = FarOff::on(host, server).await?;
+pub async fn clock_skew_warning(
+    connections: &Connections,
+    token: &str,
+    host: &Host,
+    server: &str,
+) -> Option<Diagnostic> {
+    let far_off = SevereClockSkew::detect(host, server).await?;
     let is_first = connections
         .session(token)
         .once_per_run
         .should_report(&format!("clock of {server}"));
-    let what = far_off.to_string();
-    is_first.then(|| Warning::ServerClockFarOff { server, what }.into())
+    let clock_description = far_off.to_string();
+    is_first.then(|| {
+        SharedWarning::ServerClockFarOff {
+            server,
+            clock_description,
+        }
+        .into()
+    })
 }
 
 #[cfg(test)]
@@ -70,10 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_far_off_outside_the_certificate_of_a_run() {
+    fn skew_is_severe_outside_the_validity_of_a_runs_certificate() {
         let is_far = |minutes: i64, uncertainty_ms| {
             let ms = minutes.saturating_mul(60_000);
-            FarOff::from_offset("a1", ClockOffset { ms, uncertainty_ms }).is_some()
+            SevereClockSkew::from_offset("a1", ClockOffset { ms, uncertainty_ms }).is_some()
         };
         assert_eq!(
             [-61, -59, 0, 23 * 60, 25 * 60].map(|minutes| is_far(minutes, 1000)),

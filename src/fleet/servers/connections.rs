@@ -10,16 +10,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::contact::{Connecting, Contact, Denied};
-use super::coordination::{Coordination, SharedConnection};
+use super::contact::{AccessDenial, PendingApiConnection, ServerContact};
+use super::coordination::{ClusterCoordination, SharedConnection};
 use crate::config::model::server::ServerModel;
 pub use crate::config::provider::CaKeysModel;
-use crate::config::ssh_settings::{ConfigError, Pins, SshConfig};
+use crate::config::ssh_settings::{PinnedHostKeys, SshConfig, SshConfigError};
 use crate::core::membership::k3s::shared_options::SharedOptions;
 use crate::core::membership::rebootstrap::ClustersInPlan;
 use crate::core::reconcile::limits::{CallLimits, Interrupted};
 use crate::core::reconcile::session::Session;
-use crate::fleet::newest::Newest;
+use crate::fleet::newest_objects::NewestObjects;
 use crate::host::{ConnectError, ConnectOptions, Host, HostFacts, HostKey, Hosts, RunError, Target};
 use crate::plugin::block::Deferral;
 use crate::store::stores::Stores;
@@ -27,43 +27,47 @@ use crate::store::stores::Stores;
 /// The provider's configuration and connections, shared by its blocks. Empty until the provider is configured.
 #[derive(Default)]
 pub struct Connections {
-    configured: RwLock<Option<Arc<Configured>>>,
+    configured: RwLock<Option<Arc<ConfiguredState>>>,
     /// Whether it was said that the configuration is not known yet.
     reported_unknown_config: AtomicBool,
     /// By the token of each cluster. The plan of a new k3s cluster has none, and uses its name and addresses.
-    coordinations: Mutex<HashMap<String, Coordination>>,
-    stores: RwLock<Stores>,
+    coordination_by_token: Mutex<HashMap<String, ClusterCoordination>>,
+    snapshot_stores: RwLock<Stores>,
 }
 
-struct Configured {
+struct ConfiguredState {
     ssh: SshConfig,
     /// `None` while they are not known.
     ca_keys_by_cluster: Option<BTreeMap<String, CaKeysModel>>,
     hosts: Hosts,
-    stop: CancellationToken,
+    stop_token: CancellationToken,
     /// By their target without a pinned key: a server that `etcd_server` has just reached without a pin and one that
     /// `etcd_cluster` asks for with it share a connection.
-    contacts: Mutex<HashMap<Target, Contact>>,
+    contacts: Mutex<HashMap<Target, ServerContact>>,
     /// The clusters of the plan that is being made, by their kind. They are compared with each other, and a new one has no token yet.
-    clusters: Mutex<HashMap<&'static str, ClustersInPlan>>,
+    planned_clusters_by_type: Mutex<HashMap<&'static str, ClustersInPlan>>,
     /// The pinned host key of each server that this process has tried to reach, by the server's name.
     pinned_keys: Mutex<BTreeMap<String, HostKey>>,
-    newest: Arc<Newest>,
+    newest_objects: Arc<NewestObjects>,
     /// Whether this run has reported that the SSH configuration is of no use.
     reported_invalid_ssh_config: AtomicBool,
     allow_unreachable: bool,
 }
 
-impl Configured {
+impl ConfiguredState {
     /// A server other than `server` for which this host key is pinned.
-    fn other_owner(&self, key: &HostKey, server: &str) -> Option<String> {
-        let keys = locked(&self.pinned_keys);
+    fn other_server_with_key(&self, key: &HostKey, server: &str) -> Option<String> {
+        let keys = lock_ignoring_poison(&self.pinned_keys);
         let found = keys.iter().find(|(name, pinned)| *name != server && *pinned == key);
         found.map(|(name, _)| name.clone())
     }
 
-    fn contact<T>(&self, target: &Target, use_it: impl FnOnce(&mut Contact) -> T) -> T {
-        use_it(locked(&self.contacts).entry(target.clone().without_pins()).or_default())
+    fn with_contact<T>(&self, target: &Target, use_it: impl FnOnce(&mut ServerContact) -> T) -> T {
+        use_it(
+            lock_ignoring_poison(&self.contacts)
+                .entry(target.clone().without_pins())
+                .or_default(),
+        )
     }
 }
 
@@ -83,11 +87,11 @@ pub enum ConnectionError {
     NotConfigured,
     /// The SSH configuration is of no use.
     #[error(transparent)]
-    Config(#[from] ConfigError),
+    InvalidSshConfig(#[from] SshConfigError),
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error("{Interrupted}")]
-    Stopped,
+    Interrupted,
 }
 
 impl Connections {
@@ -96,90 +100,99 @@ impl Connections {
         ssh: SshConfig,
         ca_keys_by_cluster: Option<BTreeMap<String, CaKeysModel>>,
         allow_unreachable: bool,
-        stop: CancellationToken,
+        stop_token: CancellationToken,
     ) {
-        let configured = Configured {
+        let configured = ConfiguredState {
             ssh,
             ca_keys_by_cluster,
-            hosts: Hosts::new(stop.clone()),
-            stop,
+            hosts: Hosts::new(stop_token.clone()),
+            stop_token,
             contacts: Mutex::default(),
-            clusters: Mutex::default(),
+            planned_clusters_by_type: Mutex::default(),
             pinned_keys: Mutex::default(),
-            newest: Arc::default(),
+            newest_objects: Arc::default(),
             reported_invalid_ssh_config: AtomicBool::new(false),
             allow_unreachable,
         };
-        locked(&self.coordinations).clear();
+        lock_ignoring_poison(&self.coordination_by_token).clear();
         *self.configured.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(configured));
     }
 
     /// Takes the part of the configuration that is about snapshots. It may be known before that of SSH.
     pub fn configure_stores(&self, stores: Stores) {
-        *self.stores.write().unwrap_or_else(PoisonError::into_inner) = stores;
+        *self.snapshot_stores.write().unwrap_or_else(PoisonError::into_inner) = stores;
     }
 
     /// The address of the first machine on the way to a server, if its SSH port takes no connection within the time. Nothing is sent there.
-    pub async fn closed_port(&self, server: &ServerModel, within: Duration) -> Option<String> {
-        let target = self.way_to(server)?;
+    pub async fn find_closed_ssh_port(&self, server: &ServerModel, within: Duration) -> Option<String> {
+        let target = self.ssh_target(server)?;
         let first = std::iter::successors(Some(&target), |target| target.bastion.as_deref()).last()?;
         let is_open = first.proxy_command.is_some() || first.accepts_tcp_connections(within).await;
-        self.contact(server, |contact| contact.is_open = is_open);
+        self.with_contact(server, |contact| contact.ssh_port_is_open = is_open);
         (!is_open).then(|| first.address())
     }
 
     /// The address, port and bastion at which SSH reaches a server, also by OpenSSH's configuration.
-    pub fn way_to(&self, server: &ServerModel) -> Option<Target> {
+    pub fn ssh_target(&self, server: &ServerModel) -> Option<Target> {
         let own = server.ssh.clone().unwrap_or_default();
         self.configured()
             .ok()?
             .ssh
-            .target(&own, server.ssh_address(), Pins::default())
+            .resolve_target(&own, server.ssh_address(), PinnedHostKeys::default())
             .ok()
     }
 
     /// Whether this process has logged in to the server, or has found its SSH port open and was not refused.
     pub fn is_known_reachable(&self, server: &ServerModel) -> bool {
-        self.contact(server, |contact| {
-            contact.host.is_some() || contact.is_open && contact.denied.is_none()
+        self.with_contact(server, |contact| {
+            contact.host.is_some() || contact.ssh_port_is_open && contact.access_denial.is_none()
         }) == Some(true)
     }
 
     /// The host of the provider's own bastion.
-    pub fn bastion(&self) -> Option<String> {
+    pub fn bastion_host(&self) -> Option<String> {
         self.configured().ok()?.ssh.bastion_host().map(str::to_owned)
     }
 
-    pub fn stores(&self) -> Stores {
-        self.stores.read().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn snapshot_stores(&self) -> Stores {
+        self.snapshot_stores
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// Begins another run in this process. Forgets the last run's reports and plans. Keeps its measurements and the objects that it created.
-    pub fn new_run(&self) {
-        for coordination in locked(&self.coordinations).values_mut() {
+    pub fn begin_run(&self) {
+        for coordination in lock_ignoring_poison(&self.coordination_by_token).values_mut() {
             coordination.session.begin_run();
             coordination.connections.clear();
         }
         if let Ok(configured) = self.configured() {
-            configured.newest.new_run();
-            locked(&configured.clusters)
+            configured.newest_objects.begin_run();
+            lock_ignoring_poison(&configured.planned_clusters_by_type)
                 .values_mut()
                 .for_each(ClustersInPlan::reset);
-            locked(&configured.contacts).values_mut().for_each(Contact::new_run);
+            lock_ignoring_poison(&configured.contacts)
+                .values_mut()
+                .for_each(ServerContact::begin_run);
             configured.reported_invalid_ssh_config.store(false, Ordering::Relaxed);
         }
     }
 
     /// The clusters of this kind in the plan that is being made.
-    pub fn clusters<T>(&self, kind: &'static str, use_them: impl FnOnce(&mut ClustersInPlan) -> T) -> Option<T> {
+    pub fn with_planned_clusters<T>(
+        &self,
+        kind: &'static str,
+        use_them: impl FnOnce(&mut ClustersInPlan) -> T,
+    ) -> Option<T> {
         let configured = self.configured().ok()?;
-        let mut clusters = locked(&configured.clusters);
+        let mut clusters = lock_ignoring_poison(&configured.planned_clusters_by_type);
         Some(use_them(clusters.entry(kind).or_default()))
     }
 
     /// Which objects of Terraform's this process has created or planned.
-    pub fn newest(&self) -> Option<Arc<Newest>> {
-        Some(Arc::clone(&self.configured().ok()?.newest))
+    pub fn newest_objects(&self) -> Option<Arc<NewestObjects>> {
+        Some(Arc::clone(&self.configured().ok()?.newest_objects))
     }
 
     /// The connection over which users and roles are looked at and changed.
@@ -192,17 +205,17 @@ impl Connections {
         trusted: Option<String>,
     ) -> Result<Arc<SharedConnection>, ConnectionError> {
         self.configured()?;
-        Ok(self.coordination(token, |cluster| {
+        Ok(self.with_coordination(token, |cluster| {
             Arc::clone(cluster.connections.entry(trusted).or_default())
         }))
     }
 
     /// That what needs a server has to wait, as long as the provider's configuration is not known.
-    pub fn defers(&self) -> Option<Deferral> {
+    pub fn deferral(&self) -> Option<Deferral> {
         self.configured().is_err().then_some(Deferral::ProviderUnknown)
     }
 
-    fn configured(&self) -> Result<Arc<Configured>, ConnectionError> {
+    fn configured(&self) -> Result<Arc<ConfiguredState>, ConnectionError> {
         self.configured
             .read()
             .unwrap_or_else(PoisonError::into_inner)
@@ -224,16 +237,16 @@ impl Connections {
         let configured = self.configured()?;
         let deadline = Instant::now() + within;
         let own = server.ssh.clone().unwrap_or_default();
-        let pins = Pins {
+        let pins = PinnedHostKeys {
             server: server.host_key.as_deref(),
             bastion: server.bastion_host_key.as_deref(),
         };
-        let target = configured.ssh.target(&own, server.ssh_address(), pins)?;
+        let target = configured.ssh.resolve_target(&own, server.ssh_address(), pins)?;
         if let Some(key) = target.host_key_policy.pinned().and_then(HostKey::from_line) {
-            locked(&configured.pinned_keys).insert(server.name.clone(), key);
+            lock_ignoring_poison(&configured.pinned_keys).insert(server.name.clone(), key);
         }
-        let known = configured.contact(&target, |contact| contact.host.clone());
-        if let Some(host) = known.filter(|host| shows_what_is_pinned(host, &target)) {
+        let known = configured.with_contact(&target, |contact| contact.host.clone());
+        if let Some(host) = known.filter(|host| has_pinned_host_keys(host, &target)) {
             return Ok(host.with_deadline(deadline));
         }
         let timeout = if patient {
@@ -241,7 +254,7 @@ impl Connections {
         } else {
             within.min(configured.ssh.connect_timeout())
         };
-        let unreached = configured.contact(&target, |contact| contact.unreached());
+        let unreached = configured.with_contact(&target, |contact| contact.recent_unreachable_error());
         if let Some(error) = unreached.filter(|_| !patient) {
             return Err(error.into());
         }
@@ -253,7 +266,7 @@ impl Connections {
         if let Err(ConnectError::HostKeyChanged {
             presented_key, advice, ..
         }) = &mut connected
-            && let Some(other) = configured.other_owner(presented_key, &server.name)
+            && let Some(other) = configured.other_server_with_key(presented_key, &server.name)
         {
             *advice = format!(
                 "That key is pinned for the server {other}, so this address now leads to the machine of {other}. Don't pin the key for {}. Write the \
@@ -261,28 +274,28 @@ impl Connections {
                 server.name
             );
         }
-        configured.contact(&target, |contact| contact.note(&connected));
+        configured.with_contact(&target, |contact| contact.record_attempt(&connected));
         Ok(connected?.with_deadline(deadline))
     }
 
     /// Why this server, asked in this run, answered and refused us, or is one that we must refuse.
-    pub fn refused_by(&self, server: &ServerModel) -> Option<Denied> {
-        self.contact(server, |contact| contact.denied.clone())?
+    pub fn access_denial(&self, server: &ServerModel) -> Option<AccessDenial> {
+        self.with_contact(server, |contact| contact.access_denial.clone())?
     }
 
     /// The server let us log in, and refused something that each change needs.
-    pub fn note_refusal(&self, server: &ServerModel, why: Denied) {
-        self.contact(server, |contact| contact.denied = Some(why));
+    pub fn record_access_denial(&self, server: &ServerModel, why: AccessDenial) {
+        self.with_contact(server, |contact| contact.access_denial = Some(why));
     }
 
     /// The machine's facts, for a refresh. Several `etcd_server` may be one machine: an answer that comes while they wait does for all.
     ///
     /// # Errors
     /// [`RunError`].
-    pub async fn facts(&self, server: &ServerModel, host: &Host) -> Result<HostFacts, RunError> {
+    pub async fn host_facts(&self, server: &ServerModel, host: &Host) -> Result<HostFacts, RunError> {
         let asked = std::time::Instant::now();
         let shared = self
-            .contact(server, |contact| Arc::clone(&contact.facts))
+            .with_contact(server, |contact| Arc::clone(&contact.cached_facts))
             .unwrap_or_default();
         let mut last = shared.lock().await;
         if let Some((_, facts)) = last.as_ref().filter(|(at, _)| *at > asked) {
@@ -294,26 +307,28 @@ impl Connections {
     }
 
     /// Keeps a connection to this server's member until its refresh takes it.
-    pub fn leave_ahead(&self, server: &ServerModel, token: &str, connecting: Connecting) {
-        self.contact(server, |contact| {
-            contact.ahead.insert((token.to_owned(), server.client_port), connecting)
+    pub fn store_preconnection(&self, server: &ServerModel, token: &str, connecting: PendingApiConnection) {
+        self.with_contact(server, |contact| {
+            contact
+                .preconnections
+                .insert((token.to_owned(), server.client_port), connecting)
         });
     }
 
-    pub fn take_ahead(&self, server: &ServerModel, token: &str) -> Option<Connecting> {
-        self.contact(server, |contact| {
-            contact.ahead.remove(&(token.to_owned(), server.client_port))
+    pub fn take_preconnection(&self, server: &ServerModel, token: &str) -> Option<PendingApiConnection> {
+        self.with_contact(server, |contact| {
+            contact.preconnections.remove(&(token.to_owned(), server.client_port))
         })?
     }
 
     /// `None` if the provider is not configured, or the server's SSH configuration is of no use.
-    fn contact<T>(&self, server: &ServerModel, use_it: impl FnOnce(&mut Contact) -> T) -> Option<T> {
-        Some(self.configured().ok()?.contact(&self.way_to(server)?, use_it))
+    fn with_contact<T>(&self, server: &ServerModel, use_it: impl FnOnce(&mut ServerContact) -> T) -> Option<T> {
+        Some(self.configured().ok()?.with_contact(&self.ssh_target(server)?, use_it))
     }
 
     /// Whether it was not said yet in this run that this server refuses the login. The caller says it.
     pub fn should_report_denial(&self, server: &ServerModel) -> bool {
-        let said = self.contact(server, |contact| replace(&mut contact.reported_denial, true));
+        let said = self.with_contact(server, |contact| replace(&mut contact.reported_denial, true));
         !said.unwrap_or(false)
     }
 
@@ -322,7 +337,7 @@ impl Connections {
         let Ok(configured) = self.configured() else {
             return !self.reported_unknown_config.swap(true, Ordering::Relaxed);
         };
-        let said = self.contact(server, |contact| replace(&mut contact.reported_unreachable, true));
+        let said = self.with_contact(server, |contact| replace(&mut contact.reported_unreachable, true));
         !said.unwrap_or_else(|| configured.reported_invalid_ssh_config.swap(true, Ordering::Relaxed))
     }
 
@@ -332,42 +347,47 @@ impl Connections {
     }
 
     /// Whether the server was unreachable a moment ago.
-    pub fn is_unreached(&self, server: &ServerModel) -> bool {
-        self.contact(server, |contact| contact.unreached().is_some()) == Some(true)
+    pub fn was_recently_unreachable(&self, server: &ServerModel) -> bool {
+        self.with_contact(server, |contact| contact.recent_unreachable_error().is_some()) == Some(true)
     }
 
     /// The session of the cluster with this token.
     pub fn session(&self, token: &str) -> Arc<Session> {
-        self.coordination(token, |cluster| Arc::clone(&cluster.session))
+        self.with_coordination(token, |cluster| Arc::clone(&cluster.session))
     }
 
-    fn coordination<T>(&self, token: &str, use_it: impl FnOnce(&mut Coordination) -> T) -> T {
-        use_it(locked(&self.coordinations).entry(token.to_owned()).or_default())
+    fn with_coordination<T>(&self, token: &str, use_it: impl FnOnce(&mut ClusterCoordination) -> T) -> T {
+        use_it(
+            lock_ignoring_poison(&self.coordination_by_token)
+                .entry(token.to_owned())
+                .or_default(),
+        )
     }
 
     /// The limits of a call that must be done by then.
     ///
     /// # Errors
     /// If the provider is not configured.
-    pub fn limits(&self, deadline: Instant) -> Result<CallLimits, ConnectionError> {
-        let stop_token = self.configured()?.stop.clone();
+    pub fn call_limits(&self, deadline: Instant) -> Result<CallLimits, ConnectionError> {
+        let stop_token = self.configured()?.stop_token.clone();
         Ok(CallLimits { deadline, stop_token })
     }
 
     /// Waits, unless Terraform asks to stop.
     ///
     /// # Errors
-    /// [`ConnectionError::Stopped`].
-    pub async fn pause(&self, time: Duration) -> Result<(), ConnectionError> {
+    /// [`ConnectionError::Interrupted`].
+    pub async fn sleep_unless_stopped(&self, time: Duration) -> Result<(), ConnectionError> {
         let configured = self.configured()?;
         tokio::select! {
             () = tokio::time::sleep(time) => Ok(()),
-            () = configured.stop.cancelled() => Err(ConnectionError::Stopped),
+            () = configured.stop_token.cancelled() => Err(ConnectionError::Interrupted),
         }
     }
 
-    pub fn stopped(&self) -> bool {
-        self.configured().is_ok_and(|configured| configured.stop.is_cancelled())
+    pub fn is_stop_requested(&self) -> bool {
+        self.configured()
+            .is_ok_and(|configured| configured.stop_token.is_cancelled())
     }
 
     /// The private keys that the provider was given for a cluster.
@@ -389,19 +409,24 @@ impl Connections {
     }
 
     /// Records a server's planned shared options, and returns those that this process has planned for the others.
-    pub fn shared_options(&self, cluster: &str, server: &str, own: &SharedOptions) -> BTreeMap<String, SharedOptions> {
+    pub fn exchange_shared_options(
+        &self,
+        cluster: &str,
+        server: &str,
+        own: &SharedOptions,
+    ) -> BTreeMap<String, SharedOptions> {
         self.configured()
             .map(|_| self.session(cluster).plans.exchange_shared_options(server, own))
             .unwrap_or_default()
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether a connection that another call made is one to the machine, and through the bastion, whose keys are pinned now.
-fn shows_what_is_pinned(host: &Host, target: &Target) -> bool {
+fn has_pinned_host_keys(host: &Host, target: &Target) -> bool {
     let fits = |target: &Target, key: Option<&HostKey>| {
         let pinned = target.host_key_policy.pinned().map(HostKey::from_line);
         pinned.is_none_or(|pinned| pinned.as_ref() == key)
@@ -423,7 +448,7 @@ mod tests {
         connections.session("t").plans.record_cluster_stays();
         assert!(connections.session("t").plans.cluster_stays() && !connections.session("other").plans.cluster_stays());
         connections.session("other").plans.record_cluster_stays();
-        connections.new_run();
+        connections.begin_run();
         assert!(!connections.session("t").plans.cluster_stays() && !connections.session("other").plans.cluster_stays());
     }
 }

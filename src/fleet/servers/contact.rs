@@ -6,63 +6,63 @@ use std::time::{Duration, Instant};
 
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::etcd::api::Api;
+use crate::etcd::api::MemberApi;
 use crate::host::{ConnectError, Host, HostFacts};
 
 /// How long a server that did not answer counts as one that does not. Each block asks for the same servers, and must not wait for a dead one again.
-const FOR: Duration = Duration::from_secs(30);
+const UNREACHABLE_CACHE_TTL: Duration = Duration::from_secs(30);
 
 /// The reason why a server that answers can't be used.
 #[derive(Clone, Debug)]
-pub enum Denied {
+pub enum AccessDenial {
     /// The login, the host key or becoming root failed with this error.
-    Access(String),
+    LoginOrSudo(String),
     /// Its SSH server allows no connection to etcd.
-    Tunnels,
+    TcpForwarding,
 }
 
 /// A connection to a member that is being made in the background.
-pub type Connecting = AbortOnDropHandle<Option<Api>>;
+pub type PendingApiConnection = AbortOnDropHandle<Option<MemberApi>>;
 
 #[derive(Default)]
-pub(super) struct Contact {
+pub(super) struct ServerContact {
     /// Connections that wait for a member's refresh, by the cluster's token and the client port.
-    pub ahead: HashMap<(String, u16), Connecting>,
+    pub preconnections: HashMap<(String, u16), PendingApiConnection>,
     pub host: Option<Host>,
     /// Whether the plan of a new server has found its SSH port open.
-    pub is_open: bool,
+    pub ssh_port_is_open: bool,
     /// The last facts of a refresh, and when they came. The lock is held while they are asked for.
-    pub facts: Arc<tokio::sync::Mutex<Option<(Instant, HostFacts)>>>,
+    pub cached_facts: Arc<tokio::sync::Mutex<Option<(Instant, HostFacts)>>>,
     /// The last connection attempt that got no answer.
-    unreached: Option<(Instant, ConnectError)>,
-    pub denied: Option<Denied>,
+    last_unreachable_error: Option<(Instant, ConnectError)>,
+    pub access_denial: Option<AccessDenial>,
     /// A problem is reported once in a run, by the first block that sees it.
     pub reported_unreachable: bool,
     pub reported_denial: bool,
 }
 
-impl Contact {
-    pub(super) fn new_run(&mut self) {
-        (self.denied, self.reported_unreachable, self.reported_denial) = (None, false, false);
-        self.ahead.clear();
+impl ServerContact {
+    pub(super) fn begin_run(&mut self) {
+        (self.access_denial, self.reported_unreachable, self.reported_denial) = (None, false, false);
+        self.preconnections.clear();
     }
 
     /// Why the server did not answer a moment ago.
-    pub(super) fn unreached(&self) -> Option<ConnectError> {
-        let (at, error) = self.unreached.as_ref()?;
-        (at.elapsed() < FOR).then(|| error.clone())
+    pub(super) fn recent_unreachable_error(&self) -> Option<ConnectError> {
+        let (at, error) = self.last_unreachable_error.as_ref()?;
+        (at.elapsed() < UNREACHABLE_CACHE_TTL).then(|| error.clone())
     }
 
     /// Records a connection attempt. A server that answered, even with a refused login, is tried again.
-    pub(super) fn note(&mut self, attempt: &Result<Host, ConnectError>) {
+    pub(super) fn record_attempt(&mut self, attempt: &Result<Host, ConnectError>) {
         match attempt {
-            Ok(host) => (self.host, self.denied) = (Some(host.clone()), None),
+            Ok(host) => (self.host, self.access_denial) = (Some(host.clone()), None),
             Err(error) => {
                 if matches!(error, ConnectError::Unreachable { .. } | ConnectError::TimedOut { .. }) {
-                    self.unreached = Some((Instant::now(), error.clone()));
+                    self.last_unreachable_error = Some((Instant::now(), error.clone()));
                 }
                 if error.is_refusal() {
-                    self.denied = Some(Denied::Access(error.to_string()));
+                    self.access_denial = Some(AccessDenial::LoginOrSudo(error.to_string()));
                 }
             }
         }

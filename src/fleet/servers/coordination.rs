@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use crate::core::membership::member_state::MemberState;
 use crate::core::reconcile::session::Session;
-use crate::etcd::api::Api;
+use crate::etcd::api::MemberApi;
 
 #[derive(Default)]
-pub(super) struct Coordination {
+pub(super) struct ClusterCoordination {
     pub session: Arc<Session>,
     /// By the trusted authorities for clients, in PEM, or `None` without TLS. After an authority is replaced, older certificates no longer work.
     pub connections: HashMap<Option<String>, Arc<SharedConnection>>,
@@ -22,16 +22,16 @@ pub(super) struct Coordination {
 #[derive(Default)]
 pub struct SharedConnection {
     /// When the last attempt to connect ended, with the member that answered or the reason that none did.
-    pub attempt: Mutex<Option<(Instant, Result<Api, String>)>>,
+    pub last_attempt: Mutex<Option<(Instant, Result<MemberApi, String>)>>,
     /// When a refresh gave up, and why.
-    pub outage: Mutex<Option<(Instant, Outage)>>,
+    pub last_outage: Mutex<Option<(Instant, ClusterOutage)>>,
     /// The standings that the first delete of this run found, by server.
     pub member_states: Mutex<BTreeMap<String, MemberState>>,
 }
 
 #[derive(Clone)]
-pub enum Outage {
+pub enum ClusterOutage {
     /// Root's certificates have expired.
-    Expired,
+    CertificatesExpired,
     NoQuorum(String),
 }

@@ -8,8 +8,8 @@ use futures::future::join_all;
 
 use super::address_check::MemberIdentifier;
 use super::connections::Connections;
-use super::dialling::{self, Target};
-use super::each::on_each;
+use super::dialing::{self, DialTarget};
+use super::parallel::run_on_each_server;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::preflight::{ConnectionStats, DialOutcome, network};
 use crate::core::membership::rerouting::NewPathTest;
@@ -18,68 +18,73 @@ use crate::core::topology::{DialResult, Endpoint, Topology};
 use crate::host::Script;
 
 /// How long opening a connection may take, in seconds: a first packet that is lost is sent again twice in that time.
-const DIALING: u64 = 5;
+const DIAL_TIMEOUT_SECONDS: u64 = 5;
 /// How often a server dials its own temporary listener before that counts as failed, and the pause between two attempts.
-const LISTENER_START: (u32, Duration) = (20, Duration::from_millis(250));
+const LISTENER_ATTEMPTS_AND_PAUSE: (u32, Duration) = (20, Duration::from_millis(250));
 /// A DNS name may lead to any address of a machine. This bounds the listeners for it.
-const MOST_LISTENERS: usize = 8;
+const MAX_LISTENERS: usize = 8;
 
 /// A server, and a place that it dials.
-type Dial = (String, Endpoint);
+type SourceAndEndpoint = (String, Endpoint);
 
-pub struct NewPaths<'a> {
+pub struct NewPathTester<'a> {
     pub connections: &'a Connections,
     /// The servers as they are to be.
     pub servers: &'a BTreeMap<String, ServerModel>,
     pub topology: &'a Topology,
     /// The addresses on the interfaces of each server that was reached.
-    pub interfaces: BTreeMap<String, BTreeSet<IpAddr>>,
+    pub interface_addresses: BTreeMap<String, BTreeSet<IpAddr>>,
     /// Identifies members by their certificates. `None` without TLS.
     pub member_identifier: Option<MemberIdentifier<'a>>,
-    pub within: Duration,
+    pub timeout: Duration,
 }
 
-impl NewPaths<'_> {
+impl NewPathTester<'_> {
     /// Returns the routes whose old path works. A link is not dialed: its outcome is `Untried`, for the caller that makes the link.
-    pub async fn test(&self, routes: &[ChangedRoute]) -> Vec<NewPathTest> {
+    pub async fn test_routes(&self, routes: &[ChangedRoute]) -> Vec<NewPathTest> {
         let old = routes
             .iter()
             .map(|route| (route.from.clone(), route.old_endpoint.clone()));
         let direct = routes.iter().filter(|route| !route.uses_ssh_link);
-        let mut dialed = self.dial(old.chain(direct.map(new_dial)).collect()).await;
-        let is_open = |dial: &Dial| matches!(dialed.get(dial), Some(DialResult::Open(_)));
+        let mut dialed = self
+            .dial_all(old.chain(direct.map(source_and_new_endpoint)).collect())
+            .await;
+        let is_open = |dial: &SourceAndEndpoint| matches!(dialed.get(dial), Some(DialResult::Open(_)));
         let working = routes
             .iter()
             .filter(|route| is_open(&(route.from.clone(), route.old_endpoint.clone())));
         let (open, doubtful): (Vec<&ChangedRoute>, Vec<&ChangedRoute>) =
-            working.partition(|route| !route.uses_ssh_link && is_open(&new_dial(route)));
+            working.partition(|route| !route.uses_ssh_link && is_open(&source_and_new_endpoint(route)));
 
         let late = self.dial_temporary_listeners(&doubtful, &mut dialed).await;
-        let mut paths = join_all(open.into_iter().map(|route| self.identify(route))).await;
+        let mut paths = join_all(open.into_iter().map(|route| self.verify_peer_identity(route))).await;
         paths.extend(doubtful.into_iter().map(|route| {
-            let outcome = match dialed.get(&new_dial(route)).filter(|_| !route.uses_ssh_link) {
+            let outcome = match dialed
+                .get(&source_and_new_endpoint(route))
+                .filter(|_| !route.uses_ssh_link)
+            {
                 Some(DialResult::Open(_)) => DialOutcome::Open(ConnectionStats::default()),
                 Some(failed) => DialOutcome::PortClosed(failed.to_string()),
                 None => DialOutcome::NotTested("the test gave no result".to_owned()),
             };
-            self.path(route, outcome, late.contains(&route.to))
+            self.test_result(route, outcome, late.contains(&route.to))
         }));
         paths
     }
 
-    fn path(&self, route: &ChangedRoute, outcome: DialOutcome, listens_only_after_restart: bool) -> NewPathTest {
+    fn test_result(&self, route: &ChangedRoute, outcome: DialOutcome, listens_only_after_restart: bool) -> NewPathTest {
         NewPathTest {
-            pair: dialling::pair(self.topology, (&route.from, &route.to), &route.new_endpoint, outcome),
+            pair: dialing::dialed_pair(self.topology, (&route.from, &route.to), &route.new_endpoint, outcome),
             listens_only_after_restart,
         }
     }
 
     /// Two networks may use the same private addresses, so an open port may be another machine's.
-    async fn identify(&self, route: &ChangedRoute) -> NewPathTest {
+    async fn verify_peer_identity(&self, route: &ChangedRoute) -> NewPathTest {
         let member_at = async |place: &Endpoint| {
             self.member_identifier
                 .as_ref()?
-                .server_at(&route.from, place.socket_addr()?)
+                .identify_server_at(&route.from, place.socket_addr()?)
                 .await
         };
         let is_peer = |found: &Option<String>| found.as_ref() == Some(&route.to);
@@ -96,17 +101,17 @@ impl NewPaths<'_> {
                 }
             }
         }
-        self.path(route, outcome, false)
+        self.test_result(route, outcome, false)
     }
 
     /// Dials the routes again whose member listens at the new place only after this apply. Returns the servers at which that is due to the address.
     async fn dial_temporary_listeners(
         &self,
         routes: &[&ChangedRoute],
-        dialed: &mut BTreeMap<Dial, DialResult>,
+        dialed: &mut BTreeMap<SourceAndEndpoint, DialResult>,
     ) -> BTreeSet<String> {
-        let arrivals = |route: &ChangedRoute, port: u16| -> Vec<Dial> {
-            let addresses = self.arrivals(route).into_iter();
+        let arrivals = |route: &ChangedRoute, port: u16| -> Vec<SourceAndEndpoint> {
+            let addresses = self.arrival_addresses(route).into_iter();
             addresses
                 .map(|address| (route.to.clone(), SocketAddr::new(address, port).into()))
                 .collect()
@@ -114,32 +119,32 @@ impl NewPaths<'_> {
         let both_ports = routes
             .iter()
             .flat_map(|route| [route.old_endpoint.port, route.new_endpoint.port].map(|port| arrivals(route, port)));
-        let own = self.dial(both_ports.flatten().collect()).await;
-        let is_unused = |dial: &Dial| own.get(dial) == Some(&DialResult::Refused);
+        let own = self.dial_all(both_ports.flatten().collect()).await;
+        let is_unused = |dial: &SourceAndEndpoint| own.get(dial) == Some(&DialResult::Refused);
         let unused =
             |route: &ChangedRoute, port: u16| arrivals(route, port).into_iter().filter(is_unused).collect::<Vec<_>>();
 
         let direct = || routes.iter().filter(|route| !route.uses_ssh_link);
-        let listeners: BTreeSet<Dial> = direct()
+        let listeners: BTreeSet<SourceAndEndpoint> = direct()
             .flat_map(|route| unused(route, route.new_endpoint.port))
             .collect();
-        let listening = self.listen(&listeners).await;
+        let listening = self.start_listeners(&listeners).await;
         let mut again = BTreeSet::new();
         for route in direct() {
             let needed = unused(route, route.new_endpoint.port);
             if !needed.is_empty() {
                 // Without its listener, the first attempt says nothing about the path.
-                dialed.remove(&new_dial(route));
+                dialed.remove(&source_and_new_endpoint(route));
                 again.extend(
                     needed
                         .iter()
                         .all(|one| listening.contains(one))
-                        .then(|| new_dial(route)),
+                        .then(|| source_and_new_endpoint(route)),
                 );
             }
         }
-        dialed.extend(self.dial(again).await);
-        self.on_listeners(&listeners, |unit, _| format!("end_preflight {unit}"))
+        dialed.extend(self.dial_all(again).await);
+        self.run_line_per_listener(&listeners, |unit, _| format!("end_preflight {unit}"))
             .await;
         let late = routes
             .iter()
@@ -148,10 +153,11 @@ impl NewPaths<'_> {
     }
 
     /// The addresses of the dialed machine at which the new connection may arrive. A NAT and a link lead to the private address.
-    fn arrivals(&self, route: &ChangedRoute) -> Vec<IpAddr> {
-        let (Ok((_, server)), Some(interfaces)) =
-            (self.topology.find_server(&route.to), self.interfaces.get(&route.to))
-        else {
+    fn arrival_addresses(&self, route: &ChangedRoute) -> Vec<IpAddr> {
+        let (Ok((_, server)), Some(interfaces)) = (
+            self.topology.find_server(&route.to),
+            self.interface_addresses.get(&route.to),
+        ) else {
             return Vec::new();
         };
         match route.new_endpoint.address.ip() {
@@ -160,22 +166,22 @@ impl NewPaths<'_> {
                 let usable = interfaces
                     .iter()
                     .filter(|address| address.is_ipv4() && !address.is_loopback());
-                usable.copied().take(MOST_LISTENERS).collect()
+                usable.copied().take(MAX_LISTENERS).collect()
             }
             _ => vec![server.private_address],
         }
     }
 
     /// Returns the listeners that have started. Each ends by itself if this run is killed.
-    async fn listen(&self, listeners: &BTreeSet<Dial>) -> BTreeSet<Dial> {
+    async fn start_listeners(&self, listeners: &BTreeSet<SourceAndEndpoint>) -> BTreeSet<SourceAndEndpoint> {
         let start = |unit: &str, place: &Endpoint| format!("service_listen {unit} '{place}' true /dev/null || true");
-        self.on_listeners(listeners, start).await;
-        let (mut listening, (attempts, pause)) = (BTreeSet::new(), LISTENER_START);
+        self.run_line_per_listener(listeners, start).await;
+        let (mut listening, (attempts, pause)) = (BTreeSet::new(), LISTENER_ATTEMPTS_AND_PAUSE);
         for _ in 0..attempts {
-            let dialed = self.dial(listeners - &listening).await.into_iter();
+            let dialed = self.dial_all(listeners - &listening).await.into_iter();
             listening
                 .extend(dialed.filter_map(|(dial, outcome)| matches!(outcome, DialResult::Open(_)).then_some(dial)));
-            if listening.len() == listeners.len() || self.connections.pause(pause).await.is_err() {
+            if listening.len() == listeners.len() || self.connections.sleep_unless_stopped(pause).await.is_err() {
                 break;
             }
         }
@@ -183,12 +189,16 @@ impl NewPaths<'_> {
     }
 
     /// Runs one line for each listener on its server. `line` gets the listener's unit and place.
-    async fn on_listeners(&self, listeners: &BTreeSet<Dial>, line: impl Fn(&str, &Endpoint) -> String + Sync) {
+    async fn run_line_per_listener(
+        &self,
+        listeners: &BTreeSet<SourceAndEndpoint>,
+        line: impl Fn(&str, &Endpoint) -> String + Sync,
+    ) {
         let (servers, line) = (self.reachable_source_servers(listeners), &line);
-        on_each(
+        run_on_each_server(
             self.connections,
             &servers,
-            self.within,
+            self.timeout,
             false,
             |name, host| async move {
                 let own = listeners.iter().filter(|(server, _)| server == name).enumerate();
@@ -206,35 +216,40 @@ impl NewPaths<'_> {
         .await;
     }
 
-    fn reachable_source_servers(&self, dials: &BTreeSet<Dial>) -> BTreeMap<String, ServerModel> {
+    fn reachable_source_servers(&self, dials: &BTreeSet<SourceAndEndpoint>) -> BTreeMap<String, ServerModel> {
         let mut servers = self.servers.clone();
-        servers.retain(|name, _| self.interfaces.contains_key(name) && dials.iter().any(|(server, _)| server == name));
+        servers.retain(|name, _| {
+            self.interface_addresses.contains_key(name) && dials.iter().any(|(server, _)| server == name)
+        });
         servers
     }
 
     /// One script on each server. A dial that could not be made has no outcome.
-    async fn dial(&self, dials: BTreeSet<Dial>) -> BTreeMap<Dial, DialResult> {
+    async fn dial_all(&self, dials: BTreeSet<SourceAndEndpoint>) -> BTreeMap<SourceAndEndpoint, DialResult> {
         let dials = &dials;
         let servers = self.reachable_source_servers(dials);
-        let outcomes = on_each(
+        let outcomes = run_on_each_server(
             self.connections,
             &servers,
-            self.within,
+            self.timeout,
             false,
             |name, host| async move {
                 let own = dials.iter().enumerate().filter(|(_, (server, _))| server == name);
-                let targets = own.map(|(number, (_, place))| Target {
+                let targets = own.map(|(number, (_, place))| DialTarget {
                     name: format!("path{number}"),
                     address: place.address.clone(),
                     port: place.port,
                 });
-                let script = dialling::append(
+                let script = dialing::add_dial_steps(
                     Script::new("testing new paths"),
                     &targets.collect::<Vec<_>>(),
-                    DIALING,
+                    DIAL_TIMEOUT_SECONDS,
                     1,
                 );
-                Ok(dialling::outcomes(&host.run_checked(&script).await?, DIALING))
+                Ok(dialing::parse_dial_results(
+                    &host.run_checked(&script).await?,
+                    DIAL_TIMEOUT_SECONDS,
+                ))
             },
         )
         .await;
@@ -246,6 +261,6 @@ impl NewPaths<'_> {
     }
 }
 
-fn new_dial(route: &ChangedRoute) -> Dial {
+fn source_and_new_endpoint(route: &ChangedRoute) -> SourceAndEndpoint {
     (route.from.clone(), route.new_endpoint.clone())
 }

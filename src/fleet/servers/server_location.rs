@@ -12,11 +12,11 @@ use crate::core::topology::Topology;
 use crate::host::{Output, interface_addresses, remote_text};
 use crate::plugin::diagnostics::Diagnostic;
 
-/// Asks a machine who it is. Its answers are for [`machine`]. Given: `member_name`.
-pub const SCRIPT: &str = concat!(include_str!("../../host/interfaces.sh"), include_str!("who.sh"));
+/// Asks a machine who it is. Its answers are for [`parse_machine_identity`]. Given: `member_name`.
+pub const IDENTIFY_MACHINE_SCRIPT: &str = concat!(include_str!("../../host/interfaces.sh"), include_str!("who.sh"));
 
 /// Parses a machine's answer. `name_of` gives the name of the server that its member is of.
-pub fn machine(output: &Output, name_of: impl Fn(&str) -> Option<String>) -> MachineIdentity {
+pub fn parse_machine_identity(output: &Output, name_of: impl Fn(&str) -> Option<String>) -> MachineIdentity {
     MachineIdentity {
         system_id: output.value("system").map(str::to_owned),
         member_name: output.value("member-name").and_then(name_of),
@@ -26,7 +26,7 @@ pub fn machine(output: &Output, name_of: impl Fn(&str) -> Option<String>) -> Mac
 }
 
 /// The servers of a map with the machines that answered. `moved` says which of them are new in the map, or at another place in it.
-pub fn servers(
+pub fn located_servers(
     topology: &Topology,
     moved: impl Fn(&str) -> bool,
     machine: impl Fn(&str) -> Option<MachineIdentity>,
@@ -46,7 +46,11 @@ pub fn servers(
 }
 
 /// One error for all servers whose machines are copies of other servers' machines. `command` clears such a machine.
-pub fn refuse_copies(cluster: &str, wrong: &BTreeMap<String, Vec<LocationError>>, command: &str) -> Option<Diagnostic> {
+pub fn copied_machines_error(
+    cluster: &str,
+    wrong: &BTreeMap<String, Vec<LocationError>>,
+    command: &str,
+) -> Option<Diagnostic> {
     let (mut text, mut copies) = (String::new(), Vec::new());
     for (name, wrong) in wrong {
         if let Some(copy) = wrong
@@ -71,7 +75,7 @@ pub fn refuse_copies(cluster: &str, wrong: &BTreeMap<String, Vec<LocationError>>
 }
 
 /// One error for all servers that are not where the map has them.
-pub fn refusal(
+pub fn misplaced_servers_error(
     cluster: &str,
     wrong: &BTreeMap<String, Vec<LocationError>>,
     servers: &BTreeMap<String, ServerModel>,

@@ -44,7 +44,7 @@ fn peers(lab: &Lab, host: &str, side: &str) -> Result<BTreeSet<IpAddr>> {
 /// The configuration on the host for the cluster `main`, as text and parsed.
 pub(crate) fn etcd_configuration(lab: &Lab, host: &str) -> Result<(String, serde_json::Value)> {
     let text = lab.read_file(host, "/etc/etcd/main/etcd.yaml")?;
-    let parsed = yaml::options(&text).with_context(|| format!("the configuration on {host}"))?;
+    let parsed = yaml::parse_options(&text).with_context(|| format!("the configuration on {host}"))?;
     Ok((text, parsed.into()))
 }
 

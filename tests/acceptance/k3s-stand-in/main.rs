@@ -51,7 +51,7 @@ impl Options {
         let mut all = BTreeMap::new();
         for file in files.iter().filter(|file| Path::new(file).exists()) {
             let text = fs::read_to_string(file)?;
-            let parsed = yaml::options(&text).with_context(|| format!("reading {}", file.display()))?;
+            let parsed = yaml::parse_options(&text).with_context(|| format!("reading {}", file.display()))?;
             for (name, value) in parsed {
                 let text = |value: &serde_json::Value| match value {
                     serde_json::Value::String(text) => text.clone(),

@@ -55,7 +55,7 @@ pub(crate) fn equip(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Res
     let authority = &cluster["certificate_authorities"]["client"];
     let text = |name: &str| authority[name].as_str().map(str::to_owned).context("no authority");
     let ca = Ca::from_pem(&text("certificate")?, &PrivateKeyPem::new(text("private_key")?))?;
-    let leaf = ca.issue(&LeafRequest::operator("writer"), OffsetDateTime::now_utc())?;
+    let leaf = ca.issue(&LeafRequest::for_client("writer"), OffsetDateTime::now_utc())?;
     for host in hosts {
         lab.exec(host, "mkdir -p /etc/plain-client")?.ok()?;
         for (file, contents) in [
@@ -443,7 +443,7 @@ fn roots_certificates_on_the_servers_have_ended() -> Result<()> {
     let authority = &cluster["certificate_authorities"]["client"];
     let text = |name: &str| authority[name].as_str().map(str::to_owned).context("no authority");
     let ca = Ca::from_pem(&text("certificate")?, &PrivateKeyPem::new(text("private_key")?))?;
-    let request = LeafRequest::operator("root").with_lifetime(time::Duration::days(120));
+    let request = LeafRequest::for_client("root").with_lifetime(time::Duration::days(120));
     let leaf = ca.issue(&request, OffsetDateTime::now_utc() - time::Duration::days(121))?;
     for host in THREE {
         for (ending, contents) in [("crt", &leaf.cert_pem[..]), ("key", leaf.key_pem.expose())] {

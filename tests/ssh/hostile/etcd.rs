@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::future::join_all;
-use terraform_provider_etcd::etcd::api::{Api, ApiTarget, Pages};
+use terraform_provider_etcd::etcd::api::{ApiTarget, HttpPageClient, MemberApi};
 
 use super::{Cost, cost_of, cost_of_nine, how_many, memory_now, what};
 use crate::connect;
@@ -21,7 +21,7 @@ fn target(port: u16) -> ApiTarget {
     ApiTarget {
         address: IpAddr::from(Ipv4Addr::LOCALHOST),
         port,
-        elsewhere: None,
+        previous_port_lookup: None,
         tls: None,
         server_name: "a1.main.test".to_owned(),
         other_addresses: Vec::new(),
@@ -86,7 +86,7 @@ async fn a_page() {
     let began = Instant::now();
     // All are asked before any answer is dropped.
     let asked = (0..how_many()).map(async |_| {
-        let pages = Pages::new(&host, &target(port)).expect("pages");
+        let pages = HttpPageClient::new(&host, &target(port)).expect("pages");
         pages.get("/metrics", TIME).await
     });
     let answers = join_all(asked).await;
@@ -175,7 +175,7 @@ async fn a_call() {
     let before = memory_now();
     let began = Instant::now();
     let asked = (0..how_many()).map(async |_| {
-        let api = Api::connect(&host, &target(port), TIME).await?;
+        let api = MemberApi::connect(&host, &target(port), TIME).await?;
         api.members(TIME).await
     });
     let answers = join_all(asked).await;

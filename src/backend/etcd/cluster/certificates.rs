@@ -6,21 +6,23 @@ use crate::config::model::cluster::{ClusterCas, ClusterModel};
 use crate::etcd::certificates::{Serial, parse};
 use crate::fleet::members::certificates;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::{Each, on_each};
+use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 use crate::host::{Fragment, Output, Script};
 
-const CERTIFICATES_SCRIPT: Fragment =
-    Fragment::commands(include_str!("certificates.sh"), &[certificates::SCRIPT, TRUST]);
+const CERTIFICATES_SCRIPT: Fragment = Fragment::commands(
+    include_str!("certificates.sh"),
+    &[certificates::REPORT_CERTIFICATES_FUNCTION, TRUST],
+);
 
 /// The answer of one server.
 pub(crate) struct Certificates(Output);
 
 /// Asks all servers at once.
-pub(crate) async fn observe(connections: &Connections, cluster: &ClusterModel) -> Each<Certificates> {
+pub(crate) async fn observe(connections: &Connections, cluster: &ClusterModel) -> ResultsByServer<Certificates> {
     let script = &Script::new("observing the certificates")
         .set("cluster", &cluster.name)
         .include(CERTIFICATES_SCRIPT);
-    let seen = on_each(connections, &cluster.servers, READ, false, |_, host| async move {
+    let seen = run_on_each_server(connections, &cluster.servers, READ, false, |_, host| async move {
         host.run_checked(script).await.map(Certificates)
     });
     seen.await
@@ -32,8 +34,8 @@ impl Certificates {
         self.0.value("running").is_some()
             && self.0.value("restart-pending").is_none()
             && self.0.values("stale-client").next().is_none()
-            && certificates::pem(&self.0, "peer-ca") == Some(authorities.peer.trusted())
-            && certificates::pem(&self.0, "client-ca") == Some(authorities.client.trusted())
+            && certificates::reported_pem(&self.0, "peer-ca") == Some(authorities.peer.trusted_pem())
+            && certificates::reported_pem(&self.0, "client-ca") == Some(authorities.client.trusted_pem())
     }
 
     pub(crate) fn is_issued(&self, authorities: &ClusterCas) -> bool {
@@ -45,7 +47,7 @@ impl Certificates {
         ]
         .into_iter()
         .all(|(name, authority)| {
-            let leaf = certificates::pem(&self.0, name).and_then(|pem| parse(pem).ok());
+            let leaf = certificates::reported_pem(&self.0, name).and_then(|pem| parse(pem).ok());
             let issuer = parse(&authority.certificate);
             matches!((leaf, issuer), (Some(leaf), Ok(issuer)) if leaf.was_signed_by(&issuer))
         })
@@ -54,6 +56,6 @@ impl Certificates {
     /// The serial numbers of the member's own certificates, by file.
     pub(crate) fn serials(&self) -> impl Iterator<Item = (&'static str, Serial)> {
         let files = ["peer", "peer-client", "server", "operator"].into_iter();
-        files.filter_map(|file| Some((file, parse(certificates::pem(&self.0, file)?).ok()?.serial)))
+        files.filter_map(|file| Some((file, parse(certificates::reported_pem(&self.0, file)?).ok()?.serial)))
     }
 }

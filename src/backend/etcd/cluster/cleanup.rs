@@ -14,9 +14,9 @@ use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::core::topology::Topology;
 use crate::core::topology::links::LinkTraffic;
-use crate::fleet::links::Linking;
+use crate::fleet::links::LinkReconciler;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::{Each, on_each, with_causes};
+use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server, with_classified_failures};
 
 /// A cluster as its state has it.
 pub(crate) struct Before {
@@ -41,8 +41,12 @@ impl Before {
 }
 
 /// Observes all servers at once.
-async fn observed(connections: &Connections, cluster: &ClusterModel, topology: &Topology) -> Each<Observation> {
-    let observed = on_each(connections, &cluster.servers, READ, false, |name, host| async move {
+async fn observed(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    topology: &Topology,
+) -> ResultsByServer<Observation> {
+    let observed = run_on_each_server(connections, &cluster.servers, READ, false, |name, host| async move {
         observe(&host, topology, name, None).await
     });
     observed.await
@@ -70,7 +74,7 @@ impl CleanupBackend for Previous<'_> {
         let Before { cluster, topology, .. } = self.before;
         let mut servers = cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
-        let cleared = on_each(
+        let cleared = run_on_each_server(
             self.connections,
             &servers,
             self.within,
@@ -83,17 +87,17 @@ impl CleanupBackend for Previous<'_> {
                 .get(name)
                 .is_some_and(|outcome| matches!(outcome, Ok(cleared) if cleared.is_fully_cleaned()))
         };
-        let linking = Linking {
+        let linking = LinkReconciler {
             connections: self.connections,
             cluster,
             topology,
             traffic: LinkTraffic::EtcdPeers,
-            rotation: None,
-            before: BTreeSet::new(),
-            kept: BTreeMap::new(),
-            within: self.within,
+            key_rotation: None,
+            previously_linked_servers: BTreeSet::new(),
+            links_of_leaving_servers: BTreeMap::new(),
+            timeout: self.within,
         };
-        linking.unmake(gone).await;
-        with_causes(cleared)
+        linking.remove_from_servers(gone).await;
+        with_classified_failures(cleared)
     }
 }

@@ -10,8 +10,8 @@ use crate::core::membership::outdated_state::ServerTokenAndCas;
 use crate::core::membership::preflight::ServerMeasurements;
 use crate::core::membership::server_location::MachineIdentity;
 use crate::core::reconcile::cluster::ObservedClusterServer;
-use crate::etcd::certificates::have_ended;
-use crate::fleet::members::etcd_client::Lent;
+use crate::etcd::certificates::are_all_expired;
+use crate::fleet::members::etcd_client::BorrowedCertificate;
 use crate::host::ClockOffset;
 
 /// The cluster's files on one server, and the view in its hosts file.
@@ -33,7 +33,7 @@ pub(crate) struct Observation {
     pub checked: ServerMeasurements,
     pub machine: MachineIdentity,
     /// A certificate to talk to the members with, if it was asked for one.
-    pub lent: Option<Lent>,
+    pub lent: Option<BorrowedCertificate>,
     /// The addresses that the names of the servers have on this one. Other entries of its block keep the name that they have there.
     pub addresses: BTreeMap<String, String>,
     /// Services by which members find each other, and which are stopped.
@@ -54,7 +54,7 @@ pub(crate) fn ca_digests(bundle: &str) -> BTreeSet<String> {
 
 /// The same, but none if all have expired. Such CAs are replaced in one step, so the state forgets them before the members do.
 pub(super) fn unexpired_ca_digests(bundle: &str, now: OffsetDateTime) -> BTreeSet<String> {
-    match have_ended(bundle, now) {
+    match are_all_expired(bundle, now) {
         true => BTreeSet::new(),
         false => ca_digests(bundle),
     }

@@ -15,10 +15,10 @@ use crate::core::membership::preflight::{
     network,
 };
 use crate::core::topology::{ClusterName, Topology};
-use crate::fleet::links::{self, Down};
+use crate::fleet::links::{self, FailedLink};
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::dialling::{self, Target};
-use crate::fleet::servers::each::{Each, StepError, on_each};
+use crate::fleet::servers::dialing::{self, DialTarget};
+use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
 use crate::host::{Host, Output, PATH_CHECK_FUNCTIONS, RunError, Script};
 use renewing::Renewing;
 
@@ -75,7 +75,7 @@ impl<'a> Preflight<'a> {
             // Its member runs at another port.
             false => script.line("is_free() { true; }"),
         };
-        let checks = CHECKS.iter().filter(|check| self.checks.is_on(check.name));
+        let checks = CHECKS.iter().filter(|check| self.checks.is_check_enabled(check.name));
         let probes: Vec<_> = checks.filter_map(|check| check.probe.as_ref()).collect();
         if fresh && !probes.is_empty() {
             let data = self.checks.data_dir.clone();
@@ -111,13 +111,13 @@ impl<'a> Preflight<'a> {
     }
 
     fn listens(&self) -> bool {
-        self.checks.dials() && self.topology.servers().len() > 1
+        self.checks.tests_peer_ports() && self.topology.servers().len() > 1
     }
 
     /// Leaves out of what was observed what is not to be looked at.
-    pub(super) fn forget(&self, observed: &mut Each<Observation>) {
+    pub(super) fn forget(&self, observed: &mut ResultsByServer<Observation>) {
         for observation in observed.values_mut().flatten() {
-            if !self.checks.is_on(PORTS.name) {
+            if !self.checks.is_check_enabled(PORTS.name) {
                 observation.holding.ports_in_use.clear();
             }
         }
@@ -126,14 +126,14 @@ impl<'a> Preflight<'a> {
     /// Dials all pairs that one of the servers is part of that are `fresh`, and have nothing of a member yet.
     pub(crate) async fn run(
         &self,
-        observed: &Each<Observation>,
+        observed: &ResultsByServer<Observation>,
         fresh: &BTreeSet<String>,
-        down: &[Down],
+        down: &[FailedLink],
         within: Duration,
     ) -> PreflightMeasurements {
         let names = CHECKS.iter().map(|check| check.name);
         let mut findings = PreflightMeasurements {
-            disabled_checks: names.filter(|name| !self.checks.is_on(name)).collect(),
+            disabled_checks: names.filter(|name| !self.checks.is_check_enabled(name)).collect(),
             ..PreflightMeasurements::default()
         };
         let mut scripts = BTreeMap::new();
@@ -171,7 +171,7 @@ impl<'a> Preflight<'a> {
             .filter(|(name, _)| scripts.contains_key(*name));
         let servers = servers.map(|(name, model)| (name.clone(), model.clone())).collect();
         let scripts = &scripts;
-        let outputs = on_each(self.connections, &servers, within, false, |name, host| async move {
+        let outputs = run_on_each_server(self.connections, &servers, within, false, |name, host| async move {
             let Some(script) = scripts.get(name) else {
                 return Ok::<Option<Output>, RunError>(None);
             };
@@ -191,7 +191,7 @@ impl<'a> Preflight<'a> {
             }
         }
         findings.make_round_trips_symmetric();
-        links::note(down, &mut findings.pairs);
+        links::mark_pairs_with_failed_links(down, &mut findings.pairs);
         findings.firewalls = self.firewalls(&findings.pairs, within).await;
         findings
     }
@@ -208,7 +208,7 @@ impl<'a> Preflight<'a> {
         let script = &Script::new("looking for a firewall")
             .timeout(ENDING)
             .line(Firewall::DETECT_SCRIPT);
-        let answers = on_each(self.connections, &servers, within, false, |_, host| async move {
+        let answers = run_on_each_server(self.connections, &servers, within, false, |_, host| async move {
             host.run_checked(script).await
         })
         .await;
@@ -223,11 +223,11 @@ impl<'a> Preflight<'a> {
     fn targets(
         &self,
         from: &str,
-        (observed, fresh): (&Each<Observation>, &BTreeSet<String>),
+        (observed, fresh): (&ResultsByServer<Observation>, &BTreeSet<String>),
         pairs: &mut Vec<DialedPair>,
-    ) -> Vec<(Target, bool)> {
+    ) -> Vec<(DialTarget, bool)> {
         let mut targets = Vec::new();
-        if !self.checks.dials() {
+        if !self.checks.tests_peer_ports() {
             return targets;
         }
         for (to, outcome) in observed.iter().filter(|(to, _)| *to != from) {
@@ -244,9 +244,9 @@ impl<'a> Preflight<'a> {
                 (None, false) => DialOutcome::NotTested(format!("nothing listens on {to}")),
             };
             let listens = matches!(there.listening, Some(Ok(_)));
-            pairs.push(dialling::pair(self.topology, (from, to), &place, outcome));
+            pairs.push(dialing::dialed_pair(self.topology, (from, to), &place, outcome));
             if listens || (there.listening.is_none() && there.runs) {
-                let target = Target {
+                let target = DialTarget {
                     name: to.clone(),
                     port: place.port,
                     address: place.address,
@@ -257,18 +257,24 @@ impl<'a> Preflight<'a> {
         targets
     }
 
-    fn script(&self, probes: &[Target], plain: &[Target]) -> Script {
+    fn script(&self, probes: &[DialTarget], plain: &[DialTarget]) -> Script {
         let script = Script::new("testing the network")
-            .set("probes", dialling::script_argument(probes))
+            .set("probes", dialing::format_targets(probes))
             .set("nonce", &self.nonce)
             .set("seconds", DIALLING.to_string());
-        let script = dialling::resolving(script, probes, "probes").line(network::PROBE_SCRIPT);
-        dialling::append_with(script, plain, "$plain", DIALLING, 1).line("wait")
+        let script = dialing::add_resolve_steps(script, probes, "probes").line(network::PROBE_SCRIPT);
+        dialing::add_dial_steps_with_extra_targets(script, plain, "$plain", DIALLING, 1).line("wait")
     }
 
-    fn read(&self, name: &str, output: &Output, observed: &Each<Observation>, findings: &mut PreflightMeasurements) {
-        let dialled = dialling::outcomes(output, DIALLING);
-        let times = self.checks.times();
+    fn read(
+        &self,
+        name: &str,
+        output: &Output,
+        observed: &ResultsByServer<Observation>,
+        findings: &mut PreflightMeasurements,
+    ) {
+        let dialled = dialing::parse_dial_results(output, DIALLING);
+        let times = self.checks.measures_round_trips();
         for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
             let listening = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
             let machine = listening.and_then(|seen| seen.listening.as_ref()?.as_ref().ok());
@@ -278,12 +284,12 @@ impl<'a> Preflight<'a> {
     }
 
     /// Ends what listens, where nothing else is to be done: also on a server whose observation failed, which may have begun to before.
-    pub(super) async fn end(&self, observed: &Each<Observation>, within: Duration) {
+    pub(super) async fn end(&self, observed: &ResultsByServer<Observation>, within: Duration) {
         self.renewing.end();
-        let began = |outcome: &Result<Observation, StepError>| match outcome {
+        let began = |outcome: &Result<Observation, ServerStepError>| match outcome {
             Ok(seen) => seen.listening.is_some(),
-            Err(StepError::Run(_)) => true,
-            Err(StepError::Connections(_)) => false,
+            Err(ServerStepError::ScriptFailed(_)) => true,
+            Err(ServerStepError::SshConnection(_)) => false,
         };
         let listening = self
             .cluster
@@ -294,7 +300,7 @@ impl<'a> Preflight<'a> {
         let script = self.ending(Script::new("ending the preflight"));
         let script = &script;
         // Where that fails it ends by itself.
-        on_each(
+        run_on_each_server(
             self.connections,
             &servers,
             within.min(ENDING),

@@ -13,7 +13,7 @@ use super::restoring::Restoring;
 use super::servers::{has_log, observe_and_borrow, prepare};
 use crate::config::distribution::Distribution as Program;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::server::{ServerModel, relocated};
+use crate::config::model::server::{ServerModel, servers_with_new_ssh_route};
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::preflight::{PreflightMeasurements, PreflightReport, evaluate_checks};
@@ -29,14 +29,14 @@ use crate::core::topology::Topology;
 use crate::core::topology::links::LinkTraffic;
 use crate::core::topology::routes::{self, ChangedRoute};
 use crate::etcd::lock::Lock;
-use crate::fleet::links::{self, Down, Linking, linked};
-use crate::fleet::members::etcd_client::{EtcdClient, Lent};
-use crate::fleet::members::survey::{Survey, survey_as};
-use crate::fleet::members::turn::take_lock;
+use crate::fleet::links::{self, FailedLink, LinkReconciler, servers_with_links};
+use crate::fleet::members::etcd_client::{BorrowedCertificate, EtcdClient};
+use crate::fleet::members::survey::{Survey, survey_for_member};
+use crate::fleet::members::turn::take_cluster_lock;
 use crate::fleet::servers::address_check::MemberIdentifier;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::{Each, on_each, with_causes};
-use crate::fleet::servers::new_paths::NewPaths;
+use crate::fleet::servers::new_paths::NewPathTester;
+use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server, with_classified_failures};
 use crate::fleet::servers::server_location;
 
 /// A cluster that is made or changed.
@@ -51,20 +51,20 @@ pub(crate) struct ClusterBackend<'a> {
     /// Those whose members are to listen for peers at another port.
     moved: BTreeSet<String>,
     preflight: Preflight<'a>,
-    linking: Linking<'a>,
+    linking: LinkReconciler<'a>,
     /// The links that did not come up, once all were made.
-    down: OnceLock<Vec<Down>>,
+    down: OnceLock<Vec<FailedLink>>,
     /// The certificates that servers lent when they were last observed.
-    lent: Mutex<Vec<Lent>>,
+    lent: Mutex<Vec<BorrowedCertificate>>,
     within: Duration,
 }
 
 pub(crate) struct FleetObservations {
-    staying: Each<Observation>,
-    leaving: Each<Observation>,
+    staying: ResultsByServer<Observation>,
+    leaving: ResultsByServer<Observation>,
 }
 
-fn observed(servers: &Each<Observation>) -> cluster::ObservationsByServer {
+fn observed(servers: &ResultsByServer<Observation>) -> cluster::ObservationsByServer {
     let seen = servers.iter().map(|(name, outcome)| {
         let seen = outcome.as_ref().map(Observation::observed);
         (name.clone(), seen.map_err(ToString::to_string))
@@ -83,12 +83,14 @@ impl<'a> ClusterBackend<'a> {
         (cluster, topology): (&'a ClusterModel, &'a Topology),
         previous: Option<Previous<'a>>,
         (fresh, moved): (BTreeSet<String>, BTreeSet<String>),
-        within: Duration,
+        timeout: Duration,
         nonce: String,
     ) -> Self {
-        let before = previous.as_ref().map(|previous| linked(&previous.before.topology));
+        let before = previous
+            .as_ref()
+            .map(|previous| servers_with_links(&previous.before.topology));
         let kept = previous.as_ref().map(|previous| {
-            crate::fleet::links::way_in::links_needed_for_cleanup(
+            crate::fleet::links::ssh_access::links_needed_for_cleanup(
                 connections,
                 &previous.before.cluster,
                 &previous.before.topology,
@@ -97,15 +99,15 @@ impl<'a> ClusterBackend<'a> {
             )
         });
         Self {
-            linking: Linking {
-                kept: kept.unwrap_or_default(),
+            linking: LinkReconciler {
+                links_of_leaving_servers: kept.unwrap_or_default(),
                 connections,
                 cluster,
                 topology,
                 traffic: LinkTraffic::EtcdPeers,
-                rotation: ca_rotation(cluster),
-                before: before.unwrap_or_default(),
-                within,
+                key_rotation: ca_rotation(cluster),
+                previously_linked_servers: before.unwrap_or_default(),
+                timeout,
             },
             down: OnceLock::new(),
             lent: Mutex::default(),
@@ -116,7 +118,7 @@ impl<'a> ClusterBackend<'a> {
             previous,
             fresh,
             moved,
-            within,
+            within: timeout,
         }
     }
 
@@ -132,13 +134,13 @@ impl<'a> ClusterBackend<'a> {
             readdressed_k3s_servers: BTreeSet::new(),
             kind: ClusterKind::Etcd,
             token: self.cluster.token().to_owned(),
-            servers: server_location::servers(self.topology, |name| self.fresh.contains(name), |_| None),
+            servers: server_location::located_servers(self.topology, |name| self.fresh.contains(name), |_| None),
             prior_state,
             new_or_moved_servers: self.fresh.clone(),
             servers_with_new_peer_port: self.moved.clone(),
             changes_peer_addresses: !self.routes().is_empty(),
             servers_with_new_ssh_address: (self.before().iter())
-                .flat_map(|prior_state| relocated(&prior_state.cluster.servers, &self.cluster.servers))
+                .flat_map(|prior_state| servers_with_new_ssh_route(&prior_state.cluster.servers, &self.cluster.servers))
                 .collect(),
         }
     }
@@ -166,11 +168,11 @@ impl<'a> ClusterBackend<'a> {
             connections: self.connections,
             servers: &self.cluster.servers,
             topology,
-            peer_ca_pem: authorities.peer.trusted(),
-            names: names
+            peer_ca_pem: authorities.peer.trusted_pem(),
+            servers_by_certificate_name: names
                 .map(|name| (topology.domain().stable_name(name), name.to_string()))
                 .collect(),
-            reached: reached.collect(),
+            is_running_by_reachable_server: reached.collect(),
         })
     }
 
@@ -195,9 +197,9 @@ impl<'a> ClusterBackend<'a> {
     }
 
     /// Makes the links, once for a change.
-    async fn link(&self) -> &[Down] {
+    async fn link(&self) -> &[FailedLink] {
         if self.down.get().is_none() {
-            let down = self.linking.make().await;
+            let down = self.linking.reconcile().await;
             let _ = self.down.set(down);
         }
         self.down.get().map_or(&[], Vec::as_slice)
@@ -205,7 +207,7 @@ impl<'a> ClusterBackend<'a> {
 
     /// Ends the links of the servers that have left. `remaining` are those that have not.
     pub(crate) async fn end_links(&self, remaining: &BTreeSet<String>) {
-        self.linking.end_kept(remaining).await;
+        self.linking.close_links_of_removed_servers(remaining).await;
     }
 
     /// Puts the links back as they were.
@@ -215,17 +217,17 @@ impl<'a> ClusterBackend<'a> {
         }
         let before = self.before();
         let stays = |name: &str| before.is_some_and(|before| before.cluster.servers.contains_key(name));
-        self.linking.unmake(|name| !stays(name)).await;
+        self.linking.remove_from_servers(|name| !stays(name)).await;
         if let Some(before) = before {
-            let previous = Linking {
+            let previous = LinkReconciler {
                 cluster: &before.cluster,
                 topology: &before.topology,
-                rotation: ca_rotation(&before.cluster),
-                before: linked(self.topology),
-                kept: BTreeMap::new(),
+                key_rotation: ca_rotation(&before.cluster),
+                previously_linked_servers: servers_with_links(self.topology),
+                links_of_leaving_servers: BTreeMap::new(),
                 ..self.linking
             };
-            previous.make().await;
+            previous.reconcile().await;
         }
     }
 
@@ -234,9 +236,9 @@ impl<'a> ClusterBackend<'a> {
         servers: &BTreeMap<String, ServerModel>,
         preflight: Option<&Preflight<'_>>,
         borrow: bool,
-    ) -> Each<Observation> {
+    ) -> ResultsByServer<Observation> {
         let topology = self.topology;
-        let observed = on_each(self.connections, servers, self.within, false, |name, host| async move {
+        let observed = run_on_each_server(self.connections, servers, self.within, false, |name, host| async move {
             if let Some(preflight) = preflight {
                 preflight.keep_listening(&host, name);
             }
@@ -276,20 +278,22 @@ impl EtcdAdmin for ClusterBackend<'_> {
     async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
         let Some(before) = self.before() else { return Ok(None) };
         let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let borrow = |lent: Option<Lent>| EtcdClient::borrow(self.connections, &before.cluster, &before.topology, lent);
+        let borrow = |lent: Option<BorrowedCertificate>| {
+            EtcdClient::with_borrowed_certificate(self.connections, &before.cluster, &before.topology, lent)
+        };
         let etcd_client = lent.into_iter().find_map(|lent| borrow(Some(lent)));
         let Some(etcd_client) = etcd_client.or_else(|| borrow(None)) else {
             return Ok(None);
         };
-        Ok(survey_as(&etcd_client, "", None, &before.topology).await)
+        Ok(survey_for_member(&etcd_client, "", None, &before.topology).await)
     }
 
     fn member_list(&self, survey: &Survey) -> MemberList {
-        survey.list.clone()
+        survey.member_list.clone()
     }
 
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, String> {
-        let lock = take_lock(survey, limits.deadline, Program::Etcd).await;
+        let lock = take_cluster_lock(survey, limits.deadline, Program::Etcd).await;
         lock.map_err(|error| error.to_string())
     }
 }
@@ -300,7 +304,7 @@ impl Backend for ClusterBackend<'_> {
     type Snapshot = Restoring;
 
     async fn read_snapshot(&self) -> Result<Option<Restoring>, String> {
-        Restoring::read(&self.connections.stores(), self.cluster).await
+        Restoring::read(&self.connections.snapshot_stores(), self.cluster).await
     }
 
     async fn observe(&self, leave: &BTreeSet<String>) -> FleetObservations {
@@ -331,7 +335,7 @@ impl Backend for ClusterBackend<'_> {
         staying: &cluster::ObservationsByServer,
     ) -> BTreeMap<String, Vec<LocationError>> {
         match self.member_identifier(staying) {
-            Some(answering) => answering.by_others(&self.fresh).await,
+            Some(answering) => answering.find_misdirected_addresses(&self.fresh).await,
             None => BTreeMap::new(),
         }
     }
@@ -341,7 +345,7 @@ impl Backend for ClusterBackend<'_> {
         // A new machine may have the member's volume, in a data directory that only the old machine's files name.
         let (mut new, old_data) = (self.cluster.servers.clone(), &old);
         new.retain(|name, _| names.contains(name));
-        let has_data = on_each(self.connections, &new, self.within, false, |name, host| async move {
+        let has_data = run_on_each_server(self.connections, &new, self.within, false, |name, host| async move {
             match old_data
                 .get(name)
                 .and_then(|seen| seen.as_ref().ok()?.holding.member_data_dir.as_ref())
@@ -356,7 +360,7 @@ impl Backend for ClusterBackend<'_> {
     }
 
     async fn probe_new_paths(&self, look: &FleetObservations, empty: &BTreeSet<String>) -> Vec<NewPathTest> {
-        if !self.cluster.preflight.clone().unwrap_or_default().dials() {
+        if !self.cluster.preflight.clone().unwrap_or_default().tests_peer_ports() {
             return Vec::new();
         }
         let mut routes = self.routes();
@@ -364,18 +368,18 @@ impl Backend for ClusterBackend<'_> {
             !empty.contains(&route.from) && !empty.contains(&route.to) && !self.moved.contains(&route.to)
         });
         let staying = observed(&look.staying);
-        let new_paths = NewPaths {
+        let new_paths = NewPathTester {
             connections: self.connections,
             servers: &self.cluster.servers,
             topology: self.topology,
-            interfaces: cluster::interface_addresses(&staying),
+            interface_addresses: cluster::interface_addresses(&staying),
             member_identifier: self.member_identifier(&staying),
-            within: self.within,
+            timeout: self.within,
         };
-        let mut paths = new_paths.test(&routes).await;
+        let mut paths = new_paths.test_routes(&routes).await;
         // Making the new links ends the old ones, so that comes last.
         if paths.iter().any(|path| path.pair.uses_ssh_link) && !rerouting::report_failed_paths(&paths).has_errors() {
-            links::note(self.link().await, paths.iter_mut().map(|path| &mut path.pair));
+            links::mark_pairs_with_failed_links(self.link().await, paths.iter_mut().map(|path| &mut path.pair));
         }
         paths
     }
@@ -422,7 +426,7 @@ impl Backend for ClusterBackend<'_> {
             Some(before) => super::strangers::lines(self.connections, (cluster, topology), before, self.within).await,
             None => BTreeMap::new(),
         };
-        let written = on_each(
+        let written = run_on_each_server(
             self.connections,
             &cluster.servers,
             self.within,
@@ -432,16 +436,16 @@ impl Backend for ClusterBackend<'_> {
                 prepare(&host, topology, name, cluster.token(), permit, preflight, kept).await
             },
         );
-        let mut written = with_causes(written.await);
+        let mut written = with_classified_failures(written.await);
         for link in down {
             let message = format!(
                 "the SSH link from {} to {} does not work: {}",
-                link.keeper, link.relay, link.why
+                link.outbound_server, link.relay, link.reason
             );
             let message = match link.may_be_blocked {
                 true => format!(
                     "the member on {} can't be reached from {}: {}",
-                    link.to, link.from, link.why
+                    link.unreachable_server, link.source_server, link.reason
                 ),
                 false => message,
             };
@@ -449,7 +453,7 @@ impl Backend for ClusterBackend<'_> {
                 cause: FailureCause::StepFailed,
                 message,
             };
-            written.insert(link.keeper.clone(), Err(failure));
+            written.insert(link.outbound_server.clone(), Err(failure));
         }
         written
     }

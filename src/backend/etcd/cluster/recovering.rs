@@ -14,28 +14,30 @@ use crate::core::reconcile::cleanup::ServerFailure;
 use crate::core::reconcile::recover::Backend;
 use crate::core::topology::{DialResult, ServerName};
 use crate::etcd::api::Status;
-use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::unit_name;
-use crate::etcd::restoring;
-use crate::etcd::restoring::MADE_FOR;
-use crate::fleet::members::borrowing::borrow;
-use crate::fleet::members::own_list::{self, LocalMemberList};
-use crate::fleet::members::{foreign, observe_service};
-use crate::fleet::servers::dialling::{Target, dial_peers};
-use crate::fleet::servers::each::{on_each, root_file, stamp};
-use crate::fleet::servers::mounted;
+use crate::etcd::restore;
+use crate::etcd::restore::RESTORED_FOR_FUNCTIONS;
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::members::local_member_list::{self, LocalMemberList};
+use crate::fleet::members::{foreign_service, observe_service};
+use crate::fleet::servers::dialing::{DialTarget, dial_peers};
+use crate::fleet::servers::mounts;
+use crate::fleet::servers::parallel::{file_name_timestamp, root_only_file, run_on_each_server};
 use crate::host::{FileSpec, Fragment, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script};
 
-const FENCE: Fragment = Fragment::commands(include_str!("fence.sh"), &[PRIVILEGE_FUNCTIONS, CONFIG_VALUE]);
+const FENCE: Fragment = Fragment::commands(include_str!("fence.sh"), &[PRIVILEGE_FUNCTIONS, READ_CONFIG_FUNCTIONS]);
 const INSPECT_DATA_DIR_SCRIPT: Fragment = Fragment::commands(
     include_str!("data_facts.sh"),
-    &[CONFIG_VALUE, MADE_FOR, MOUNT_FUNCTIONS],
+    &[READ_CONFIG_FUNCTIONS, RESTORED_FOR_FUNCTIONS, MOUNT_FUNCTIONS],
 );
 
 impl Recovering<'_> {
     /// Each member's status, and what it says of the membership.
     async fn query_members(&self) -> BTreeMap<String, (Option<Status>, Option<LocalMemberList>)> {
-        let Ok(etcd_client) = &borrow(self.connections, self.before, self.topology, QUERY_TIMEOUT * 2).await else {
+        let Ok(etcd_client) =
+            &client_with_borrowed_certificate(self.connections, self.before, self.topology, QUERY_TIMEOUT * 2).await
+        else {
             return BTreeMap::new();
         };
         let servers: Vec<String> = self.before.servers.keys().cloned().collect();
@@ -47,7 +49,7 @@ impl Recovering<'_> {
                 name.clone(),
                 (
                     status,
-                    own_list::query_local_member_list(etcd_client, name, answers).await,
+                    local_member_list::query_local_member_list(etcd_client, name, answers).await,
                 ),
             )
         });
@@ -76,7 +78,7 @@ impl Recovering<'_> {
         let targets = ports.iter().filter_map(|(name, &port)| {
             let address = addresses.get(&format!("{name}{domain}"))?.parse().ok()?;
             let name = ServerName::parse(name).ok()?.to_string();
-            Some(Target { name, address, port })
+            Some(DialTarget { name, address, port })
         });
         let dialled = dial_peers(self.connections, from, &targets.collect::<Vec<_>>()).await;
         let seen = ports.into_keys().map(|name| match dialled.get(&name) {
@@ -97,7 +99,7 @@ impl Recovering<'_> {
     ) -> BTreeMap<String, ObservedServer> {
         let topology = self.topology;
         let unit = &unit_name(topology.cluster_name());
-        let observed = on_each(
+        let observed = run_on_each_server(
             self.connections,
             &self.before.servers,
             self.within,
@@ -116,17 +118,19 @@ impl Recovering<'_> {
                     .set("unit", unit);
                 let of_data = host.run_checked(&script.include(INSPECT_DATA_DIR_SCRIPT)).await?;
                 let old = match &self.before.adopted_from {
-                    Some(service) => foreign::observe_foreign_service(&host, &self.before.name, service, None).await?,
-                    None => foreign::ObservedForeignService::default(),
+                    Some(service) => {
+                        foreign_service::observe_foreign_service(&host, &self.before.name, service, None).await?
+                    }
+                    None => foreign_service::ObservedForeignService::default(),
                 };
                 Ok((
                     ServerContents {
                         member,
                         has_recovered_data: holding.member_data_dir.is_some()
-                            && restoring::made_for(&of_data) == Some(after),
-                        nested_mount_point: mounted::disk_inside(&of_data),
+                            && restore::restored_for_token(&of_data) == Some(after),
+                        nested_mount_point: mounts::mount_point_inside_data(&of_data),
                         revision: None,
-                        adoption_is_unfinished: old.is_unfinished(self.known.adopted.contains(name)),
+                        adoption_is_unfinished: old.is_adoption_unfinished(self.known.adopted_servers.contains(name)),
                         membership_report: None,
                     },
                     observed.addresses,
@@ -137,7 +141,7 @@ impl Recovering<'_> {
         let ports = answers
             .values()
             .flat_map(|(_, told)| told)
-            .flat_map(|told| told.peer_ports.clone())
+            .flat_map(|told| told.voter_peer_ports.clone())
             .collect();
         let dialer = observed.iter().find_map(|(name, seen)| {
             let (_, addresses) = seen.as_ref().ok()?;
@@ -181,7 +185,7 @@ impl Recovering<'_> {
         let directory = format!("/etc/etcd/{}", self.before.name);
         let script = Script::new("stopping the member of the old cluster")
             .set("cluster", &self.before.name)
-            .set("stamp", stamp())
+            .set("stamp", file_name_timestamp())
             .set("directory", &directory)
             .include(PRIVILEGE_FUNCTIONS)
             .line(MAKE_DIRECTORY);
@@ -189,9 +193,9 @@ impl Recovering<'_> {
             .into_iter()
             .fold(script, Script::write_file)
             .include(FENCE)
-            .write_file(&root_file(format!("{directory}/token"), token));
+            .write_file(&root_only_file(format!("{directory}/token"), token));
         let script = &script;
-        let done = on_each(self.connections, &servers, self.within, false, |_, host| async move {
+        let done = run_on_each_server(self.connections, &servers, self.within, false, |_, host| async move {
             host.run_checked(script).await.map(drop)
         });
         let failed = done

@@ -6,9 +6,9 @@ use super::servers::{observe_and_borrow, observe_bootstrapped};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::topology::Topology;
-use crate::fleet::members::ahead::Opening;
+use crate::fleet::members::preconnect::PendingTunnel;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::{Each, on_each};
+use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 
 /// Observes all servers at once, and begins the connections that the refreshes of their members will need.
 pub(crate) async fn observed(
@@ -16,9 +16,9 @@ pub(crate) async fn observed(
     cluster: &ClusterModel,
     topology: &Topology,
     phase: BootstrapPhase,
-) -> Each<Observation> {
-    let observed = on_each(connections, &cluster.servers, READ, false, |name, host| async move {
-        let opening = Opening::begin(&host, topology, name);
+) -> ResultsByServer<Observation> {
+    let observed = run_on_each_server(connections, &cluster.servers, READ, false, |name, host| async move {
+        let opening = PendingTunnel::start(&host, topology, name);
         let mut observation = match phase {
             BootstrapPhase::Bootstrapped => observe_bootstrapped(&host, topology, name).await?,
             BootstrapPhase::PermitsIssued | BootstrapPhase::NeedsNewPermits => {
@@ -27,7 +27,9 @@ pub(crate) async fn observed(
         };
         let lent = observation.lent.take();
         if let Some(opening) = opening.filter(|_| observation.runs) {
-            opening.connect(connections, cluster, topology, name, lent).await;
+            opening
+                .connect_in_background(connections, cluster, topology, name, lent)
+                .await;
         }
         Ok(observation)
     });

@@ -7,7 +7,7 @@ use futures::future::join_all;
 
 use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::{ClusterName, Topology};
-use crate::etcd::restoring::{Order, snapshot_folder};
+use crate::etcd::restore::{RestoreInstructions, snapshot_upload_dir};
 use crate::etcd::snapshot::SnapshotInfo;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, Script, Upload};
@@ -42,13 +42,13 @@ impl Restoring {
     }
 
     /// The instructions for restoring that the servers get.
-    pub(super) fn order(&self, cluster: &ClusterModel, topology: &Topology) -> Order {
-        Order {
+    pub(super) fn order(&self, cluster: &ClusterModel, topology: &Topology) -> RestoreInstructions {
+        RestoreInstructions {
             token: cluster.token().to_owned(),
-            snapshot: remote(topology.cluster_name()),
+            snapshot_path: remote(topology.cluster_name()),
             bump_revision: self.bump_revision,
-            minor: self.snapshot.snapshot_info.needs_minor(),
-            alone: false,
+            min_minor_version: self.snapshot.snapshot_info.min_minor_version(),
+            starts_as_only_member: false,
         }
     }
 
@@ -84,7 +84,7 @@ pub(super) async fn upload(host: &Host, cluster: &ClusterName, snapshot: &Fetche
     // The snapshot and the restored data may be on the same disk.
     let needed = (snapshot.snapshot_info.size / 1024 + 1) * 2;
     let prepare = Script::new("making room for the snapshot")
-        .set("folder", snapshot_folder(cluster))
+        .set("folder", snapshot_upload_dir(cluster))
         .set("needed", needed.to_string())
         .line(include_str!("make_room.sh"));
     host.run_checked(&prepare).await.map_err(|error| error.to_string())?;
@@ -99,5 +99,5 @@ pub(super) async fn upload(host: &Host, cluster: &ClusterName, snapshot: &Fetche
 }
 
 pub(super) fn remote(cluster: &ClusterName) -> String {
-    format!("{}/snapshot.db", snapshot_folder(cluster))
+    format!("{}/snapshot.db", snapshot_upload_dir(cluster))
 }

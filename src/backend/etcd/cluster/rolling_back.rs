@@ -15,11 +15,11 @@ use crate::core::membership::rollback::{
 use crate::core::reconcile::cleanup::ServerFailure;
 use crate::core::reconcile::roll_back::Backend;
 use crate::core::topology::Topology;
-use crate::etcd::config::{CONFIG_VALUE, effective_quota_bytes};
-use crate::etcd::program;
-use crate::etcd::restoring::{DATABASE_STATUS, Order, RESTORE_DATA, database_revision};
+use crate::etcd::binary;
+use crate::etcd::config::{READ_CONFIG_FUNCTIONS, effective_quota_bytes};
+use crate::etcd::restore::{DATABASE_STATUS_FUNCTION, RESTORE_DATA_FUNCTION, RestoreInstructions, database_revision};
 use crate::etcd::version::Version;
-use crate::fleet::servers::each::{on_each, root_file};
+use crate::fleet::servers::parallel::{root_only_file, run_on_each_server};
 use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, Output, PRIVILEGE_FUNCTIONS, Script};
 use crate::store::stores::FetchedSnapshot;
 
@@ -27,13 +27,16 @@ const FACTS: Fragment = Fragment::commands(
     include_str!("rollback_facts.sh"),
     &[
         PRIVILEGE_FUNCTIONS,
-        CONFIG_VALUE,
-        program::SCRIPT,
-        RESTORE_DATA,
-        DATABASE_STATUS,
+        READ_CONFIG_FUNCTIONS,
+        binary::BINARY_VERSION_FUNCTIONS,
+        RESTORE_DATA_FUNCTION,
+        DATABASE_STATUS_FUNCTION,
     ],
 );
-const RESTORE: Fragment = Fragment::commands(include_str!("restore_beside.sh"), &[MOUNT_FUNCTIONS, RESTORE_DATA]);
+const RESTORE: Fragment = Fragment::commands(
+    include_str!("restore_beside.sh"),
+    &[MOUNT_FUNCTIONS, RESTORE_DATA_FUNCTION],
+);
 /// No cluster comes near this revision, and a billion more still fits into etcd's.
 const HIGHEST_REVISION: i64 = 1 << 60;
 
@@ -71,7 +74,7 @@ fn facts(output: &Output) -> RollbackServerFacts {
     let free = output.value("free").and_then(|kib| kib.parse::<u64>().ok());
     RollbackServerFacts {
         installed: version.map(|version| InstalledMember {
-            minor_version: version.number().1,
+            minor_version: version.major_minor().1,
             quota_bytes: effective_quota_bytes(output.value("quota")),
         }),
         free_bytes: free.map(|kib| kib.saturating_mul(1024)),
@@ -104,7 +107,7 @@ impl RollingBack<'_> {
             ..
         } = self.recovering;
         let look = |name, host: Host| async move { observe(&host, topology, name, None).await };
-        let observed = on_each(connections, &self.old_machines, within, false, look).await;
+        let observed = run_on_each_server(connections, &self.old_machines, within, false, look).await;
         let with_data = observed.into_iter().filter_map(|(name, seen)| {
             let holding = seen.ok()?.holding;
             (holding.member_data_dir.is_some() && holding.cluster_token.as_deref() == Some(token)).then_some(name)
@@ -132,7 +135,7 @@ impl Backend for RollingBack<'_> {
         };
         let (mut servers, looked, old_machines) = tokio::join!(
             self.recovering.observe_servers(&rollback.new_token, None),
-            on_each(connections, &planned, within, false, look),
+            run_on_each_server(connections, &planned, within, false, look),
             self.old_machines_with(&rollback.old_token)
         );
         let mut facts = BTreeMap::new();
@@ -171,7 +174,7 @@ impl Backend for RollingBack<'_> {
 
     async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, ServerFailure> {
         let path = format!("/etc/etcd/{}/rollback", self.cluster());
-        let record = root_file(path, &render(&steps.record));
+        let record = root_only_file(path, &render(&steps.record));
         self.recovering
             .stop_members(&steps.servers_to_stop, &steps.record.token, Some(&record))
             .await
@@ -181,7 +184,7 @@ impl Backend for RollingBack<'_> {
         let script = self
             .recovering
             .on_data("starting the member with the snapshot's data", &record.token)
-            .include(RESTORE_DATA)
+            .include(RESTORE_DATA_FUNCTION)
             .line("if [ ! -e \"$data/member\" ] && ! to_make; then put_restored; fi")
             .line("if to_make; then echo \"the restored data is no longer in $data\" >&2; exit 3; fi")
             .line(include_str!("go_on.sh"));
@@ -190,12 +193,12 @@ impl Backend for RollingBack<'_> {
     }
 
     async fn issue_bootstrap_permit(&self, record: &RollbackRecord) -> Result<(), String> {
-        let order = Order {
+        let order = RestoreInstructions {
             token: record.token.clone(),
-            snapshot: remote(self.planned.cluster_name()),
+            snapshot_path: remote(self.planned.cluster_name()),
             bump_revision: Some(self.bump(record)),
-            minor: self.snapshot.snapshot_info.needs_minor(),
-            alone: true,
+            min_minor_version: self.snapshot.snapshot_info.min_minor_version(),
+            starts_as_only_member: true,
         };
         let script = Script::new("permitting the member to start with the snapshot")
             .set("directory", format!("/etc/etcd/{}", self.cluster()));

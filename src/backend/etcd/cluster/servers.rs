@@ -14,13 +14,16 @@ use crate::core::reconcile::cleanup::{CleanupReport, LeftoverMemberPolicy};
 use crate::core::reconcile::cluster::BootstrapPermit;
 use crate::core::topology::links::LinkTraffic;
 use crate::core::topology::{ClusterName, Topology};
-use crate::etcd::config::CONFIG_VALUE;
-use crate::etcd::restoring::Order;
-use crate::etcd::wal::HAS_LOG;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::etcd::restore::RestoreInstructions;
+use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::links;
-use crate::fleet::members::etcd_client::Lent;
-use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, REMOVE_MEMBER, STOPPED, TOKEN};
-use crate::fleet::servers::each::{Each, root_file, stamp};
+use crate::fleet::members::etcd_client::BorrowedCertificate;
+use crate::fleet::scripts::{
+    AWAIT_START_FUNCTIONS, LEND_CERTIFICATE_FUNCTION, PERMIT_FUNCTION, REMOVE_MEMBER_FUNCTIONS,
+    REPORT_STOPPED_UNITS_SCRIPT, TOKEN_FUNCTIONS,
+};
+use crate::fleet::servers::parallel::{ResultsByServer, file_name_timestamp, root_only_file};
 use crate::fleet::servers::{cleanup_report, ports, server_location};
 use crate::host::hosts_file::{self, look_up};
 use crate::host::{
@@ -31,28 +34,30 @@ const OBSERVE: Fragment = Fragment::commands(
     include_str!("observe.sh"),
     &[
         missing_mount::SHELL_FUNCTIONS,
-        CONFIG_VALUE,
-        HAS_LOG,
-        AWAIT_START,
-        PERMIT,
-        TOKEN,
-        ports::SCRIPT,
+        READ_CONFIG_FUNCTIONS,
+        HAS_WAL_FUNCTION,
+        AWAIT_START_FUNCTIONS,
+        PERMIT_FUNCTION,
+        TOKEN_FUNCTIONS,
+        ports::REPORT_PORTS_FUNCTION,
     ],
 );
 /// Creates `$directory`, the cluster's in `/etc/etcd`.
 pub(super) const MAKE_DIRECTORY: &str =
     "umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"";
-const FAIL_IF_BOOTSTRAPPED_SCRIPT: Fragment =
-    Fragment::commands(include_str!("not_founded.sh"), &[CONFIG_VALUE, HAS_LOG]);
+const FAIL_IF_BOOTSTRAPPED_SCRIPT: Fragment = Fragment::commands(
+    include_str!("not_founded.sh"),
+    &[READ_CONFIG_FUNCTIONS, HAS_WAL_FUNCTION],
+);
 const CLEANUP_SCRIPT: Fragment = Fragment::commands(
     include_str!("clear.sh"),
     &[
         missing_mount::SHELL_FUNCTIONS,
         MOUNT_FUNCTIONS,
-        CONFIG_VALUE,
-        HAS_LOG,
-        REMOVE_MEMBER,
-        TOKEN,
+        READ_CONFIG_FUNCTIONS,
+        HAS_WAL_FUNCTION,
+        REMOVE_MEMBER_FUNCTIONS,
+        TOKEN_FUNCTIONS,
     ],
 );
 
@@ -114,14 +119,16 @@ async fn observe_with(
     script = hosts_file::with_block_marks(script, cluster)
         .include(OBSERVE)
         .line(hosts_file::REPORT_BLOCK_SCRIPT)
-        .line(server_location::SCRIPT);
+        .line(server_location::IDENTIFY_MACHINE_SCRIPT);
     let units = finding(topology, server);
     if !units.is_empty() {
-        script = script.set("units", units.join(" ")).include(STOPPED);
-        script = links::observe_keys(script, topology, LinkTraffic::EtcdPeers);
+        script = script
+            .set("units", units.join(" "))
+            .include(REPORT_STOPPED_UNITS_SCRIPT);
+        script = links::add_observe_steps(script, topology, LinkTraffic::EtcdPeers);
     }
     if borrow {
-        script = script.include(LEND).line("lend \"$etc/pki\"");
+        script = script.include(LEND_CERTIFICATE_FUNCTION).line("lend \"$etc/pki\"");
         script =
             script.line("tell_file peer-ca \"$etc/pki/peer-ca.crt\"; tell_file client-ca \"$etc/pki/client-ca.crt\"");
     }
@@ -166,11 +173,11 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         member_data_dir: output.value("data").map(str::to_owned),
         initial_members: output.value("founding").map(names_in),
         has_bootstrapped_marker: output.value("founded").is_some(),
-        ports_in_use: ports::read(output),
+        ports_in_use: ports::parse_ports_in_use(output),
         unmounted_mount_point: missing_mount::parse(output),
         token_file_is_damaged: output.value("token-damaged").is_some(),
     };
-    let machine = server_location::machine(output, |name| Some(remote_text::sanitize_name(name)));
+    let machine = server_location::parse_machine_identity(output, |name| Some(remote_text::sanitize_name(name)));
     let runs = ServiceState::main_unit(output).main_pid().is_some();
     Observation {
         holding,
@@ -181,7 +188,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         listening: network::parse_listener_status(output),
         checked: parse_probe_results(output),
         machine,
-        lent: Lent::from_output(output),
+        lent: BorrowedCertificate::from_output(output),
         addresses,
         trusted_ca_digests: ["peer-ca", "client-ca"]
             .map(|name| unexpired_ca_digests(output.multiline_value(name).unwrap_or_default(), clock::now())),
@@ -191,7 +198,9 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
 }
 
 /// The servers in the form that the decision on founding takes.
-pub(crate) fn bootstrap_decision_input(observations: &Each<Observation>) -> BTreeMap<String, ObservedServer> {
+pub(crate) fn bootstrap_decision_input(
+    observations: &ResultsByServer<Observation>,
+) -> BTreeMap<String, ObservedServer> {
     observations
         .iter()
         .map(|(name, outcome)| {
@@ -218,7 +227,7 @@ pub(super) async fn prepare(
     topology: &Topology,
     server: &str,
     token: &str,
-    permit: Option<BootstrapPermit<'_, Order>>,
+    permit: Option<BootstrapPermit<'_, RestoreInstructions>>,
     preflight: Option<&Preflight<'_>>,
     kept: &[String],
 ) -> Result<(), RunError> {
@@ -242,20 +251,25 @@ pub(super) async fn prepare(
 }
 
 /// Appends the steps that leave the permit to bootstrap, from a snapshot if there is an `order`. The script has `directory`.
-pub(super) fn with_permit(script: Script, topology: &Topology, token: &str, order: Option<&Order>) -> Script {
+pub(super) fn with_permit(
+    script: Script,
+    topology: &Topology,
+    token: &str,
+    order: Option<&RestoreInstructions>,
+) -> Script {
     let directory = format!("/etc/etcd/{}", topology.cluster_name());
     // Write the token first: a permit must never exist without it.
     let mut script = script
-        .write_file(&root_file(format!("{directory}/token"), token))
+        .write_file(&root_only_file(format!("{directory}/token"), token))
         // A configuration of an earlier founding may name other servers. The member's create writes the one for this permit.
         .line("remove_files \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"");
     if let Some(order) = order {
         // Before the permit: a member that is to start with a snapshot's data must never found without.
-        script = script.write_file(&root_file(format!("{directory}/restore"), &order.render()));
+        script = script.write_file(&root_only_file(format!("{directory}/restore"), &order.render()));
     }
     // The peer URLs make the cluster's ID: with others this permit is void.
     let permit = format!("{token}\n{}", topology.initial_cluster_with_names());
-    script.write_file(&root_file(format!("{directory}/founding-permit"), &permit))
+    script.write_file(&root_only_file(format!("{directory}/founding-permit"), &permit))
 }
 
 /// For the script that clears a server.
@@ -284,19 +298,19 @@ pub(crate) async fn clean_up_server(
         .set("token", token)
         .set("server", server);
     let script = hosts_file::with_block_marks(script, name)
-        .set("stamp", stamp())
+        .set("stamp", file_name_timestamp())
         .set("members", argument(members));
     let script = with_removal(script, name)
         .line(hosts_file::REMOVE_BLOCK_FUNCTION)
         .include(CLEANUP_SCRIPT);
-    Ok(cleanup_report::read(&host.run_checked(&script).await?))
+    Ok(cleanup_report::parse_cleanup_report(&host.run_checked(&script).await?))
 }
 
 /// Whether this data directory has a member's write-ahead log.
 pub(super) async fn has_log(host: &Host, data: &str) -> Result<bool, RunError> {
     let script = Script::new("looking for the member's data")
         .set("data", data)
-        .include(HAS_LOG)
+        .include(HAS_WAL_FUNCTION)
         .line("if has_log \"$data\"; then tell data yes; fi");
     Ok(host.run_checked(&script).await?.value("data").is_some())
 }

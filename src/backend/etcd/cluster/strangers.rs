@@ -9,10 +9,10 @@ use super::cleanup::Before;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::outdated_state::keeps_hosts_file_entry;
 use crate::core::topology::{ServerName, Topology};
-use crate::fleet::members::borrowing::borrow;
-use crate::fleet::members::survey::survey_as;
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::members::survey::survey_for_member;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::on_each;
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::Script;
 use crate::host::hosts_file::{self, BlockEntry};
 
@@ -30,11 +30,11 @@ pub(crate) async fn kept(
     if strangers.is_empty() {
         return strangers;
     }
-    let survey = match borrow(connections, cluster, topology, READ).await {
-        Ok(etcd_client) => survey_as(&etcd_client, "", None, topology).await,
+    let survey = match client_with_borrowed_certificate(connections, cluster, topology, READ).await {
+        Ok(etcd_client) => survey_for_member(&etcd_client, "", None, topology).await,
         Err(_) => None,
     };
-    let list = survey.map(|survey| survey.list);
+    let list = survey.map(|survey| survey.member_list);
     strangers.retain(|name| server(name).is_some_and(|server| keeps_hosts_file_entry(server.as_str(), list.as_ref())));
     strangers
 }
@@ -48,7 +48,7 @@ pub(super) async fn lines(
 ) -> BTreeMap<String, Vec<String>> {
     let script = &hosts_file::with_block_marks(Script::new("reading the cluster's names"), topology.cluster_name())
         .line(hosts_file::REPORT_BLOCK_SCRIPT);
-    let told = on_each(connections, &cluster.servers, within, false, |_, host| async move {
+    let told = run_on_each_server(connections, &cluster.servers, within, false, |_, host| async move {
         host.run_checked(script).await
     })
     .await;

@@ -9,15 +9,15 @@ use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::core::membership::recovery::{LogReplayProgress, REVISION_BUMP, RecoveryRequest};
 use crate::core::topology::Topology;
-use crate::etcd::api::{ApiTarget, Pages};
-use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::api::{ApiTarget, HttpPageClient};
+use crate::etcd::binary;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::metrics::Metrics;
-use crate::etcd::program;
-use crate::etcd::restoring::{MADE_FOR, RESTORE_DATA};
-use crate::fleet::members::borrowing::borrow;
+use crate::etcd::restore::{RESTORE_DATA_FUNCTION, RESTORED_FOR_FUNCTIONS};
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::{root_file, stamp};
+use crate::fleet::servers::parallel::{file_name_timestamp, root_only_file};
 use crate::fleet::servers::ports;
 use crate::host::{Fragment, Host, Output, PRIVILEGE_FUNCTIONS, Script};
 
@@ -30,12 +30,23 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a member may take to answer: without a quorum it may not answer at all.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const CATCH_UP: Fragment = Fragment::commands(include_str!("catch_up.sh"), &[PRIVILEGE_FUNCTIONS, ports::SCRIPT]);
+const CATCH_UP: Fragment = Fragment::commands(
+    include_str!("catch_up.sh"),
+    &[PRIVILEGE_FUNCTIONS, ports::REPORT_PORTS_FUNCTION],
+);
 const REMAKE_SCRIPT: Fragment = Fragment::commands(
     include_str!("remake.sh"),
-    &[PRIVILEGE_FUNCTIONS, program::SCRIPT, MADE_FOR, RESTORE_DATA],
+    &[
+        PRIVILEGE_FUNCTIONS,
+        binary::BINARY_VERSION_FUNCTIONS,
+        RESTORED_FOR_FUNCTIONS,
+        RESTORE_DATA_FUNCTION,
+    ],
 );
-const SURVIVOR: Fragment = Fragment::commands(include_str!("survivor.sh"), &[CONFIG_VALUE, MADE_FOR]);
+const SURVIVOR: Fragment = Fragment::commands(
+    include_str!("survivor.sh"),
+    &[READ_CONFIG_FUNCTIONS, RESTORED_FOR_FUNCTIONS],
+);
 
 pub(crate) struct Recovering<'a> {
     pub connections: &'a Connections,
@@ -73,7 +84,7 @@ pub(super) async fn remake(
     wanted: &RecoveryRequest,
     Reader { host, process }: Reader,
 ) -> Result<(), String> {
-    let token = root_file(format!("/etc/etcd/{}/token", recovering.before.name), &wanted.new_token);
+    let token = root_only_file(format!("/etc/etcd/{}/token", recovering.before.name), &wanted.new_token);
     let script = recovering.on_data(
         "turning the survivor's data into a single-member cluster",
         &wanted.new_token,
@@ -81,7 +92,7 @@ pub(super) async fn remake(
     // The survivor may be behind the lost members, so its revision is raised far past theirs.
     let script = recovering
         .alone(script, &wanted.survivor, REVISION_BUMP.unsigned_abs())?
-        .set("stamp", stamp())
+        .set("stamp", file_name_timestamp())
         .set("process", process)
         .include(REMAKE_SCRIPT)
         .write_file(&token)
@@ -103,7 +114,7 @@ impl Recovering<'_> {
             .extend_timeout(REMAKE)
             .set("cluster", &self.before.name)
             .set("token", token)
-            .include(program::SCRIPT)
+            .include(binary::BINARY_VERSION_FUNCTIONS)
             .include(SURVIVOR)
     }
 
@@ -142,18 +153,18 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
     let target = ApiTarget {
         address: std::net::Ipv4Addr::LOCALHOST.into(),
         port: u16::try_from(port).map_err(|error| error.to_string())?,
-        elsewhere: None,
+        previous_port_lookup: None,
         tls: None,
         server_name: name.to_owned(),
         other_addresses: Vec::new(),
     };
-    let pages = Pages::new(host, &target).map_err(|error| error.to_string())?;
+    let pages = HttpPageClient::new(host, &target).map_err(|error| error.to_string())?;
     let began = Instant::now();
     let mut heard = began;
     while !log.is_fully_applied() {
         match pages.get("/metrics", QUERY_TIMEOUT).await {
             Ok(text) => {
-                log.applied_index = Metrics::parse(&text).applied;
+                log.applied_index = Metrics::parse(&text).applied_index;
                 heard = Instant::now();
             }
             // It may look whether its data is whole before it listens.
@@ -170,7 +181,7 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
         if !log.is_fully_applied() {
             recovering
                 .connections
-                .pause(PAUSE)
+                .sleep_unless_stopped(PAUSE)
                 .await
                 .map_err(|error| error.to_string())?;
         }
@@ -182,7 +193,7 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
 /// Waits until the first member of the new cluster has a leader.
 pub(super) async fn has_leader(recovering: &Recovering<'_>, name: &str) -> Result<(), String> {
     let deadline = Instant::now() + LEADS.max(recovering.within);
-    let etcd_client = borrow(
+    let etcd_client = client_with_borrowed_certificate(
         recovering.connections,
         recovering.before,
         recovering.topology,
@@ -192,7 +203,7 @@ pub(super) async fn has_leader(recovering: &Recovering<'_>, name: &str) -> Resul
     loop {
         let asked = async {
             etcd_client
-                .to(name, QUERY_TIMEOUT)
+                .member_api(name, QUERY_TIMEOUT)
                 .await?
                 .status(QUERY_TIMEOUT)
                 .await
@@ -211,7 +222,7 @@ pub(super) async fn has_leader(recovering: &Recovering<'_>, name: &str) -> Resul
         }
         recovering
             .connections
-            .pause(PAUSE)
+            .sleep_unless_stopped(PAUSE)
             .await
             .map_err(|error| error.to_string())?;
     }

@@ -12,12 +12,12 @@ use crate::backend::etcd::member::PREPARE;
 use crate::core::membership::member::{AdoptionStage, MemberRefusal, MemberServiceState};
 use crate::core::topology::{Address, DialResult};
 use crate::etcd::api::Member;
-use crate::etcd::foreign::Endpoint;
-use crate::fleet::members::foreign;
+use crate::etcd::foreign_member::ListenUrl;
+use crate::fleet::members::foreign_service;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::scripts::START;
-use crate::fleet::servers::dialling::{self, Target};
-use crate::fleet::servers::each::{StepError, on_each, root_file};
+use crate::fleet::scripts::START_MEMBER_SCRIPT;
+use crate::fleet::servers::dialing::{self, DialTarget};
+use crate::fleet::servers::parallel::{ServerStepError, root_only_file, run_on_each_server};
 use crate::host::hosts_file::{REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age};
 use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script};
 
@@ -36,7 +36,7 @@ impl MemberApply<'_> {
         self.member.cluster.adopted_from.as_ref()?;
         if seen.adopting {
             return Some(match seen.service {
-                _ if seen.hand_over.goes_back => AdoptionStage::RevertingToForeignService,
+                _ if seen.hand_over.is_reverting => AdoptionStage::RevertingToForeignService,
                 MemberServiceState::Running => AdoptionStage::UpdatingPeerUrl,
                 _ if seen.foreign_runs() => AdoptionStage::ForeignServiceRunning,
                 _ => AdoptionStage::HandoverBegun,
@@ -82,7 +82,7 @@ impl MemberApply<'_> {
             )
         } else {
             self.fits_record(seen, &service)?;
-            (seen.hand_over.hosts.clone(), None)
+            (seen.hand_over.old_peer_hosts.clone(), None)
         };
         let mut plan = self.plan_for(seen, &hosts)?;
         // Earlier providers recorded no hosts. Their certificates have them.
@@ -102,7 +102,7 @@ impl MemberApply<'_> {
         }
         script = self
             .keeping_names(script.include(HAND_OVER))
-            .set("pending", self.layout.restart_pending().as_str())
+            .set("pending", self.layout.restart_pending_marker().as_str())
             .set(
                 "verb",
                 if plan.has_other_configuration() {
@@ -111,7 +111,7 @@ impl MemberApply<'_> {
                     "start"
                 },
             )
-            .include(START);
+            .include(START_MEMBER_SCRIPT);
         let started = self.run_and_observe(host, script, seen).await;
         // A service that has exited or never ran is for the loop to decide on.
         if let Err(MemberApplyError::Run(RunError::Failed {
@@ -129,19 +129,22 @@ impl MemberApply<'_> {
 
     pub(super) fn adoption_script(&self, title: &str, service: &str) -> Script {
         Script::new(title)
-            .set("user", self.layout.user())
+            .set("user", self.layout.user_name())
             .set("directory", self.layout.etc_dir().as_str())
             .set("unit", self.layout.unit_name())
             .set("former", service)
-            .set("note", self.layout.adopted_from().as_str())
-            .set("adopting", self.layout.adopting().as_str())
+            .set("note", self.layout.adopted_from_file().as_str())
+            .set("adopting", self.layout.adopting_marker().as_str())
             .set("way_back", self.way_back())
     }
 
     /// With another minor version or data directory, the old service could not get its data back.
     fn fits_record(&self, seen: &ObservedMemberServer, service: &str) -> Result<(), MemberApplyError> {
-        let (setting, value) = match (seen.hand_over.minor.or(seen.last_minor()), seen.configured_data_dir()) {
-            (Some(minor), _) if minor != self.version.number().1 => ("version", format!("a release of 3.{minor}")),
+        let (setting, value) = match (
+            seen.hand_over.old_minor_version.or(seen.last_minor()),
+            seen.configured_data_dir(),
+        ) {
+            (Some(minor), _) if minor != self.version.major_minor().1 => ("version", format!("a release of 3.{minor}")),
             (_, Some(data)) if data != self.layout.data_dir().as_str() => ("data_dir", format!("{data:?}")),
             _ => return Ok(()),
         };
@@ -157,15 +160,15 @@ impl MemberApply<'_> {
         let note = format!(
             "service={service}\ndata={data}\nadopted-data={}\nminor={}\nhosts={}",
             self.layout.data_dir(),
-            self.version.number().1,
+            self.version.major_minor().1,
             hosts.join(" ")
         );
         let token = format!("{}/token", self.layout.etc_dir());
         script
-            .write_file(&root_file(self.layout.adopted_from().to_string(), &note))
+            .write_file(&root_only_file(self.layout.adopted_from_file().to_string(), &note))
             // The mark before the token: with the token alone it would count as adopted.
-            .write_file(&root_file(self.layout.adopting().to_string(), service))
-            .write_file(&root_file(token, self.member.cluster.token()))
+            .write_file(&root_only_file(self.layout.adopting_marker().to_string(), service))
+            .write_file(&root_only_file(token, self.member.cluster.token()))
     }
 
     /// The data directory of what runs, if that is the member which was imported and can still be adopted.
@@ -177,28 +180,31 @@ impl MemberApply<'_> {
             code,
         };
         let refuse = |why: String| coded(why, None);
-        if survey.list.own_id != self.member.id() {
+        if survey.member_list.own_id != self.member.id() {
             let id = |id: Option<u64>| id.map_or_else(|| "none".to_owned(), |id| format!("{id:x}"));
             return Err(refuse(format!(
                 "the running member has the ID {}, but the imported member has the ID {}. Import the member again",
-                id(survey.list.own_id),
+                id(survey.member_list.own_id),
                 id(self.member.id())
             )));
         }
         let wanted = Some(self.layout.data_dir().as_str());
-        let sight = foreign::observe_foreign_service(host, &self.member.cluster.name, service, wanted).await?;
+        let sight = foreign_service::observe_foreign_service(host, &self.member.cluster.name, service, wanted).await?;
         let server = self.member.cluster.server(&self.member.server)?;
         let (_, version) = sight
-            .member(service, server)
-            .map_err(|refusal| coded(refusal.why, refusal.code))?;
+            .adoptable_member(service, server)
+            .map_err(|refusal| coded(refusal.reasons, refusal.code))?;
         if version.minor() != self.version.minor() {
             return Err(refuse(format!(
                 "the member runs etcd {version}, but `version` is {}. Adopt the member with the version that it runs, and change `version` in a later apply",
                 self.version
             )));
         }
-        sight.data.place(self.layout.cluster(), wanted).map_err(refuse)?;
-        Ok(sight.data.path.unwrap_or_default())
+        sight
+            .data_dir
+            .choose_destination(self.layout.cluster(), wanted)
+            .map_err(refuse)?;
+        Ok(sight.data_dir.path.unwrap_or_default())
     }
 
     /// Makes the member's name its peer URL, when every other server can connect to it by that. Returns whether it was another one.
@@ -228,7 +234,7 @@ impl MemberApply<'_> {
     /// Notes on the server that the member was adopted.
     pub(super) async fn end_adoption(&self, host: &Host) -> Result<(), MemberApplyError> {
         let script = Script::new("noting that the member was adopted")
-            .set("adopting", self.layout.adopting().as_str())
+            .set("adopting", self.layout.adopting_marker().as_str())
             .set("way_back", self.way_back())
             .line("remove_files \"$way_back\" \"$adopting\"");
         Ok(host.run_checked(&script).await.map(drop)?)
@@ -252,14 +258,14 @@ impl MemberApply<'_> {
         };
         let (name, _) = self.topology.find_server(&self.member.server)?;
         let stable = self.topology.domain().stable_name(name);
-        let members: BTreeSet<&String> = survey.names.values().collect();
+        let members: BTreeSet<&String> = survey.servers_by_member_id.values().collect();
         let mut servers = self.member.cluster.servers.clone();
         servers.retain(|server, _| members.contains(server) && *server != self.member.server);
-        let looked = on_each(self.connections, &servers, QUERY_TIMEOUT * 2, false, |server, host| {
+        let looked = run_on_each_server(self.connections, &servers, QUERY_TIMEOUT * 2, false, |server, host| {
             let place = self.topology.peer_endpoint_from(server, &self.member.server).ok();
             let stable = &stable;
             async move {
-                let targets = place.map(|place| Target {
+                let targets = place.map(|place| DialTarget {
                     name: server.to_owned(),
                     address: place.address,
                     port: place.port,
@@ -268,7 +274,7 @@ impl MemberApply<'_> {
                     .set("name", stable)
                     .line(REPORT_AGE_SCRIPT).include(PRIVILEGE_FUNCTIONS)
                     .line("without_root 65534 65534 '' 10 getent ahosts \"$name\" | sed -n 's/^\\([^ ]*\\).*/\\1/p' | sort -u | tell_lines address");
-                let script = dialling::append(script, targets.as_slice(), DIALLING, 1);
+                let script = dialing::add_dial_steps(script, targets.as_slice(), DIALLING, 1);
                 let output = host.run_checked(&script).await?;
                 let mut wrong = Vec::new();
                 let changes = targets.as_ref().is_some_and(|target| target.address.dns_name().is_some());
@@ -279,7 +285,7 @@ impl MemberApply<'_> {
                         "on {server} the name {stable} resolves to {addresses:?} instead of {wanted} (is /etc/hosts first in /etc/nsswitch.conf?)"
                     ));
                 }
-                for outcome in dialling::outcomes(&output, DIALLING).values() {
+                for outcome in dialing::parse_dial_results(&output, DIALLING).values() {
                     if !matches!(outcome, DialResult::Open(_)) {
                         wrong.push(format!("{server} can't connect to the member at {wanted} ({outcome})"));
                     }
@@ -295,26 +301,30 @@ impl MemberApply<'_> {
                     wrong.extend(said);
                     age = age.min(since);
                 }
-                Err(StepError::Connections(error)) => wrong.push(format!("{server} could not be checked ({error})")),
-                Err(StepError::Run(error)) => wrong.push(format!("{server} could not be checked ({error})")),
+                Err(ServerStepError::SshConnection(error)) => {
+                    wrong.push(format!("{server} could not be checked ({error})"))
+                }
+                Err(ServerStepError::ScriptFailed(error)) => {
+                    wrong.push(format!("{server} could not be checked ({error})"))
+                }
             }
         }
         if !wrong.is_empty() {
             return Err(refuse(wrong));
         }
         let wait = RESOLVER_CACHE_DELAY.saturating_sub(age);
-        let waited = self.connections.pause(wait).await;
+        let waited = self.connections.sleep_unless_stopped(wait).await;
         waited.map_err(|_| MemberApplyError::Stopped { runs: true })
     }
 
     /// Closes the others' connections to the member, so that it shows at once whether they dial it by its name.
     async fn force_redial(&self, survey: &Survey, own: &Member) {
-        let members: BTreeSet<&String> = survey.names.values().collect();
+        let members: BTreeSet<&String> = survey.servers_by_member_id.values().collect();
         let mut servers = self.member.cluster.servers.clone();
         servers.retain(|server, _| members.contains(server) && *server != self.member.server);
-        let mut before = own.peer_urls.iter().filter_map(|url| Endpoint::parse(url));
-        let before = before.find_map(|url| Some((url.address()?, url.port)));
-        on_each(self.connections, &servers, QUERY_TIMEOUT, false, |server, host| {
+        let mut before = own.peer_urls.iter().filter_map(|url| ListenUrl::parse(url));
+        let before = before.find_map(|url| Some((url.ip_address()?, url.port)));
+        run_on_each_server(self.connections, &servers, QUERY_TIMEOUT, false, |server, host| {
             let place = self.topology.peer_endpoint_from(server, &self.member.server).ok();
             let before = before.map(|(address, port)| (Address::from(address), port));
             let places = place.map(|place| (place.address, place.port)).into_iter().chain(before);
@@ -333,7 +343,7 @@ impl MemberApply<'_> {
 /// The hosts at which the members dial this one.
 fn previous_hosts(survey: &Survey) -> Vec<String> {
     let urls = own_entry(survey).into_iter().flat_map(|own| &own.peer_urls);
-    urls.filter_map(|url| Some(Endpoint::parse(url)?.host)).collect()
+    urls.filter_map(|url| Some(ListenUrl::parse(url)?.host)).collect()
 }
 
 #[cfg(test)]

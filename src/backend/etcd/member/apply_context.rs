@@ -12,15 +12,15 @@ use super::errors::DesiredFilesError;
 use super::errors::MemberApplyError;
 use super::model::MemberModel;
 use super::moved::Moved;
-use crate::config::model::keys::Keys;
+use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::member::ClusterAndMemberId;
 use crate::core::reconcile::session::Session;
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
-use crate::fleet::members::claim::Claim;
 use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::servers::connections::Connections;
 
 /// What the state had of a member before this change.
@@ -40,7 +40,7 @@ pub(crate) struct MemberApply<'a> {
     pub topology: &'a Topology,
     pub layout: &'a Layout,
     pub version: &'a Version,
-    pub keys: &'a Keys,
+    pub keys: &'a CaKeys,
     /// Whether to see that every directed pair is connected.
     pub verify: bool,
     /// Whether the state has it already.
@@ -60,7 +60,7 @@ pub(crate) struct MemberApply<'a> {
     /// All of it must be done by then.
     pub deadline: Instant,
     /// The object that is to have it.
-    pub claim: &'a Claim,
+    pub claim: &'a OwnershipClaim,
     /// The client for the members, once that is needed.
     pub etcd_client: OnceLock<EtcdClient<'a>>,
     /// Says that the member is about to start with the other founders.
@@ -86,7 +86,7 @@ impl MemberApply<'_> {
         }
         let authorities = self.member.cluster.certificate_authorities.as_ref();
         let tls = authorities
-            .map(|all| self.keys.for_this_run(all))
+            .map(|all| self.keys.issue_provider_certificate(all))
             .transpose()
             .map_err(DesiredFilesError::from)?;
         let etcd_client = EtcdClient::new(self.connections, &self.member.cluster, self.topology, tls);

@@ -12,10 +12,12 @@ use tokio::io::AsyncReadExt;
 
 use super::model::{BinaryModel, MemberModel};
 use super::observation::ObservedMemberServer;
-use crate::etcd::layout::{PathError, ServerPath, binaries_dir, other_binaries_dir};
-use crate::etcd::release::{Arch, Archive, FETCH, ReleaseError, Sha256Sum, carried_sum, fetch_arguments, official_url};
+use crate::etcd::layout::{PathError, ServerPath, binaries_dir, fallback_binaries_dir};
+use crate::etcd::release::{
+    Arch, Archive, FETCH_ETCD_FUNCTION, ReleaseError, Sha256Sum, built_in_checksum, fetch_arguments, official_url,
+};
 use crate::etcd::version::Version;
-use crate::fleet::scripts::BINARIES;
+use crate::fleet::scripts::BINARIES_FUNCTIONS;
 use crate::host::shell::quote;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script, Upload, UploadError};
 use owner::Uploaded;
@@ -233,7 +235,7 @@ pub(crate) fn place(member: &MemberModel, version: &Version, seen: &ObservedMemb
 
 fn folder(version: &Version, seen: &ObservedMemberServer) -> ServerPath {
     if seen.other_place {
-        other_binaries_dir(version)
+        fallback_binaries_dir(version)
     } else {
         binaries_dir(version)
     }
@@ -331,7 +333,7 @@ async fn upload(
         .set("directory", directory.as_str())
         .include(PRIVILEGE_FUNCTIONS)
         .line("umask 022; mkdir -p \"$directory\"; only_roots \"$directory\"")
-        .include(BINARIES)
+        .include(BINARIES_FUNCTIONS)
         .line(format!("note_uploaded \"$directory\" {}", names.join(" ")));
     host.run_checked(&prepare).await?;
     for (local_path, name, sha256) in files {
@@ -391,7 +393,7 @@ async fn sha256_of(path: &Path) -> Result<String, BinaryError> {
 fn archive(member: &MemberModel, version: &Version, arch: Arch) -> Result<Archive, BinaryError> {
     let binary = member.binary.clone().unwrap_or_default();
     let given = binary.sha256.as_deref().map(Sha256Sum::parse).transpose()?;
-    let sha256 = given.or_else(|| carried_sum(version, arch));
+    let sha256 = given.or_else(|| built_in_checksum(version, arch));
     if binary.url.is_some() && sha256.is_none() {
         return Err(BinaryError::NoSum {
             server: member.server.clone(),
@@ -425,7 +427,7 @@ async fn fetch(
         .include(PRIVILEGE_FUNCTIONS)
         .line(format!("only_roots {}", quote(directory.as_str())))
         .line(if again { forget } else { String::new() })
-        .include(FETCH)
+        .include(FETCH_ETCD_FUNCTION)
         .line(format!("umask 022; fetch_etcd {}", arguments.join(" ")));
     host.run_checked(&script).await.map(drop).map_err(BinaryError::Run)
 }

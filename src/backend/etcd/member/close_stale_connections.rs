@@ -9,7 +9,7 @@ use futures::future::join_all;
 use super::model::MemberModel;
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
-use crate::fleet::members::stale_connections::StaleConnections;
+use crate::fleet::members::stale_connections::StaleConnectionCloser;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 
@@ -21,27 +21,31 @@ pub(super) async fn close_stale_connections(
     layout: &Layout,
     survey: &Survey,
 ) {
-    if survey.list.own_id.is_none_or(|own| survey.healthy.contains_key(&own)) {
+    if survey
+        .member_list
+        .own_id
+        .is_none_or(|own| survey.healthy_statuses.contains_key(&own))
+    {
         return;
     }
-    let answering = survey.list.healthy_servers();
+    let answering = survey.member_list.healthy_servers();
     let servers = member
         .cluster
         .servers
         .iter()
         .filter(|(name, _)| answering.contains(*name) && **name != member.server);
-    let stale = &StaleConnections {
+    let stale = &StaleConnectionCloser {
         connections,
         servers: &member.cluster.servers,
-        unit: &layout.unit_name(),
-        ports: &topology.peer_ports(),
-        limit_ms: member.cluster.silent_after_ms(),
+        unit_name: &layout.unit_name(),
+        peer_ports: &topology.peer_ports(),
+        idle_timeout_ms: member.cluster.peer_idle_timeout_ms(),
     };
     let each = servers.map(|(name, server)| async move {
         let dead = topology.peer_endpoint_from(name, &member.server).ok();
         let outcome = match connections.connect(server, QUERY_TIMEOUT, false).await {
             Ok(host) => stale
-                .close_on(&host, dead, &[])
+                .close_on_server(&host, dead, &[])
                 .await
                 .map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),

@@ -20,7 +20,7 @@ impl MemberApply<'_> {
             return None;
         }
         let survey = self.member.survey(self.etcd_client().ok()?, self.topology).await?;
-        detect_copied_data(&self.member.server, status.member_id, &survey.names)
+        detect_copied_data(&self.member.server, status.member_id, &survey.servers_by_member_id)
     }
 }
 
@@ -33,7 +33,9 @@ pub(crate) fn detect_copy_on_server(
 ) -> Option<DataDamage> {
     let server = member.server.as_str();
     match survey {
-        Some(survey) => survey.damage((server, seen.service == MemberServiceState::Running), seen.data_id),
+        Some(survey) => {
+            survey.detect_own_data_damage((server, seen.service == MemberServiceState::Running), seen.data_id)
+        }
         // Without a quorum no list is sure. A founder has its ID from its peer URL and the cluster's token alone.
         None => detect_copied_data(
             server,

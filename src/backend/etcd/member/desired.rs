@@ -10,7 +10,7 @@ impl MemberApply<'_> {
             initial_member_count: self.member.remaining_initial_members().len(),
             is_initial_member: self.member.is_initial_member(),
             verify_peer_connections: self.verify,
-            minor_version: self.version.number().1,
+            minor_version: self.version.major_minor().1,
             allows_downgrade: self.member.allow_downgrade == Some(true),
             peer_addresses_changed: !self.moved.is_nothing(),
             listed_peer_url_may_differ: self.moved.peer_url,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::binary::BinaryError;
 use super::observation::Setting;
-use crate::config::model::keys::KeyError;
+use crate::config::model::ca_keys::CaKeyError;
 use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::restart_reason::RestartReason;
@@ -15,10 +15,10 @@ use crate::etcd::certificates::CertificateError;
 use crate::etcd::config::ConfigError;
 use crate::etcd::layout::PathError;
 use crate::etcd::version::VersionRefusal;
-use crate::fleet::members::down::{Down, lines, not_well};
 use crate::fleet::members::etcd_client::EtcdClientError;
+use crate::fleet::members::member_states::{DownMember, format_as_lines, unhealthy_members_paragraph};
 use crate::fleet::members::turn::TurnError;
-use crate::fleet::servers::clock::{Code, FarOff};
+use crate::fleet::servers::clock::{ClockRefusalCode, SevereClockSkew};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
 
@@ -36,7 +36,7 @@ pub(crate) enum DesiredFilesError {
     Certificate(#[from] CertificateError),
     /// An authority can't be used.
     #[error(transparent)]
-    Key(#[from] KeyError),
+    Key(#[from] CaKeyError),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -74,12 +74,12 @@ pub(crate) enum MemberApplyError {
         if .files.is_empty() { String::new() } else { format!(" in {}", .files.join(", ")) }
     )]
     StillDiffers { server: String, files: Vec<String> },
-    #[error("server {server}: {refusal}.{}", not_well(.down))]
+    #[error("server {server}: {refusal}.{}", unhealthy_members_paragraph(.down))]
     Refused {
         server: String,
         refusal: MemberRefusal,
         /// The members that take no part, where the refusal hangs on them.
-        down: Vec<Down>,
+        down: Vec<DownMember>,
     },
     /// Its data is not its own.
     #[error("server {server}: {advice}")]
@@ -135,9 +135,9 @@ pub(crate) enum MemberApplyError {
     #[error(
         "the member on server {server} runs, but the cluster has no quorum, because these members can't start:{}\nRepair them, and apply again. \
          `terraform plan` shows the next step",
-        lines(.down)
+        format_as_lines(.down)
     )]
-    OthersCannotStart { server: String, down: Vec<Down> },
+    OthersCannotStart { server: String, down: Vec<DownMember> },
     /// The leader's database has not arrived in time.
     #[error(
         "the member on server {server} is still receiving the leader's database: {} MB have arrived in {}. The transfer continues without Terraform, and \
@@ -161,10 +161,10 @@ pub(crate) enum MemberApplyError {
     },
     /// The clock of its server is far off.
     #[error("The member was not changed: {0}. Then apply again")]
-    Clock(FarOff),
+    Clock(SevereClockSkew),
     /// It was not its turn.
     #[error(
-        "the member of server {server} was not changed: {source}{}", .source.advice()
+        "the member of server {server} was not changed: {source}{}", .source.longer_timeout_advice()
     )]
     Turn { server: String, source: TurnError },
     /// Another member did not come back from its restart.
@@ -278,22 +278,25 @@ impl MemberApplyError {
             Self::ChangedSincePlan(..) => return StepCode::ChangedSincePlan.into(),
             Self::Join { refusal, .. } => return refusal.into(),
             Self::OldForSnapshot { .. } => return "version-older-than-snapshot",
-            Self::Clock(_) => return Code::ServerClockFarOff.into(),
+            Self::Clock(_) => return ClockRefusalCode::ServerClockFarOff.into(),
             Self::Copied { .. } => ReconcileMemberError::Refused(MemberRefusal::CopiedData, None),
             Self::Halted { failed, .. } => ReconcileMemberError::EarlierRestartFailed(failed.clone()),
             Self::Turn {
-                source: TurnError::Late(_) | TurnError::Behind(_),
+                source: TurnError::TimedOut(_) | TurnError::BlockedByUnhealthyMember(_),
                 ..
             } => ReconcileMemberError::TurnTimedOut(TurnTimeout),
             Self::Stopped { runs } => ReconcileMemberError::Interrupted { is_running: *runs },
-            Self::Connections(ConnectionError::Stopped) => ReconcileMemberError::Interrupted { is_running: false },
+            Self::Connections(ConnectionError::Interrupted) => ReconcileMemberError::Interrupted { is_running: false },
             other => ReconcileMemberError::StepFailed(other),
         };
         obstacle.code()
     }
 
     pub(crate) fn lacks_ca_key(&self) -> bool {
-        matches!(self, Self::DesiredFiles(DesiredFilesError::Key(KeyError::NoKey(..))))
+        matches!(
+            self,
+            Self::DesiredFiles(DesiredFilesError::Key(CaKeyError::MissingKey(..)))
+        )
     }
 
     /// Whether its server was not reached, or no longer.

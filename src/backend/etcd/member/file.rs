@@ -40,7 +40,7 @@ impl DesiredFile {
         script.write_file(&FileSpec {
             path: self.path.clone(),
             mode: self.mode,
-            owner: format!("root:{}", layout.user()),
+            owner: format!("root:{}", layout.user_name()),
             contents: self.contents.clone().into(),
         })
     }

@@ -3,13 +3,13 @@
 use super::apply_context::MemberApply;
 use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
-use crate::etcd::installation::drop_in_file;
-use crate::etcd::wal::HAS_LOG;
+use crate::etcd::other_installation::blocking_drop_in_path;
+use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script};
 
 const GO_BACK: Fragment = Fragment::commands(
     include_str!("go_back.sh"),
-    &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, HAS_LOG],
+    &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, HAS_WAL_FUNCTION],
 );
 
 impl MemberApply<'_> {
@@ -25,13 +25,13 @@ impl MemberApply<'_> {
         seen: &ObservedMemberServer,
     ) -> Result<MemberApplyError, MemberApplyError> {
         let (server, log) = (self.member.server.clone(), self.log(host).await);
-        if !seen.hand_over.can_go_back && !seen.hand_over.goes_back {
+        if !seen.hand_over.can_revert && !seen.hand_over.is_reverting {
             return Err(MemberApplyError::Failed { server, log });
         }
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
         let script = self
             .adoption_script("returning the member to its previous service", &service)
-            .set("drop_in", drop_in_file(&service, &self.member.cluster.name))
+            .set("drop_in", blocking_drop_in_path(&service, &self.member.cluster.name))
             .include(GO_BACK);
         match host.run_checked(&script).await {
             Ok(_) => Ok(MemberApplyError::WentBack { server, service, log }),

@@ -14,12 +14,12 @@ use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
 use crate::core::membership::member::{MemberServiceState, StartMode};
 use crate::core::membership::restart_reason::RestartReason;
 use crate::core::topology::timing;
-use crate::etcd::config::check;
-use crate::etcd::restoring::{self, Order, RESTORE_DATA, snapshot_folder};
-use crate::etcd::wal::HAS_LOG;
+use crate::etcd::config::dry_run;
+use crate::etcd::restore::{self, RESTORE_DATA_FUNCTION, RestoreInstructions, snapshot_upload_dir};
+use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::scripts::{BINARIES, START};
-use crate::fleet::servers::each::root_file;
+use crate::fleet::scripts::{BINARIES_FUNCTIONS, START_MEMBER_SCRIPT};
+use crate::fleet::servers::parallel::root_only_file;
 use crate::host::hosts_file::watcher;
 use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, Output, PRIVILEGE_FUNCTIONS, RunError, Script, remote_text};
 
@@ -29,7 +29,7 @@ const LEEWAY: Duration = Duration::from_millis(50);
 const LONGEST_HEAD_START: Duration = Duration::from_secs(1);
 const RESTORE: Fragment = Fragment::commands(
     include_str!("restore.sh"),
-    &[PRIVILEGE_FUNCTIONS, RESTORE_DATA, HAS_LOG],
+    &[PRIVILEGE_FUNCTIONS, RESTORE_DATA_FUNCTION, HAS_WAL_FUNCTION],
 );
 
 /// The server's desired state, and its differences from the observed state.
@@ -254,7 +254,7 @@ impl MemberApply<'_> {
         let mut script = Script::new("installing the member").timeout(self.remaining());
         script = script
             .set("data", self.layout.data_dir().as_str())
-            .set("user", self.layout.user())
+            .set("user", self.layout.user_name())
             .set("directory", self.layout.etc_dir().as_str())
             .set("pki", self.layout.pki_dir().as_str())
             .set("unit", self.layout.unit_name())
@@ -276,7 +276,7 @@ impl MemberApply<'_> {
             tls.peer_ca_certificate.is_some() || tls.client_ca_certificate.is_some() || tls.revoked.is_some()
         });
         let asks = start != StartMode::KeepRunning && (!is_new || given || self.member.config.is_some());
-        let pending = root_file(self.layout.restart_pending().to_string(), "");
+        let pending = root_only_file(self.layout.restart_pending_marker().to_string(), "");
         if let Some(plan) = plan.as_ref().filter(|_| start != StartMode::KeepRunning) {
             if marks && plan.trusts_others() {
                 script = script.write_file(&pending);
@@ -285,11 +285,11 @@ impl MemberApply<'_> {
                 script = self.add_config_check_steps(script, plan, seen)?;
             }
         }
-        if let Some(file) = self.claim.file(self.layout.etc_dir().as_str()) {
+        if let Some(file) = self.claim.file_to_install(self.layout.etc_dir().as_str()) {
             script = script.write_file(&file);
         }
         if !is_new {
-            script = script.include(BINARIES);
+            script = script.include(BINARIES_FUNCTIONS);
             script = binary::owner::note(script, self.member, self.program.uploaded.as_ref());
         }
         if start == StartMode::Restart {
@@ -310,9 +310,9 @@ impl MemberApply<'_> {
             let token = self.member.cluster.token();
             for path in [
                 format!("{}/token", self.layout.etc_dir()),
-                self.layout.joining_permit().to_string(),
+                self.layout.join_permit_file().to_string(),
             ] {
-                script = script.write_file(&root_file(path, token));
+                script = script.write_file(&root_only_file(path, token));
             }
         }
         let restores = match &seen.restore {
@@ -331,7 +331,7 @@ impl MemberApply<'_> {
         }
         if start != StartMode::KeepRunning {
             script = script
-                .set("pending", self.layout.restart_pending().as_str())
+                .set("pending", self.layout.restart_pending_marker().as_str())
                 .set(
                     "verb",
                     if start == StartMode::Restart {
@@ -340,7 +340,7 @@ impl MemberApply<'_> {
                         "start"
                     },
                 )
-                .include(START);
+                .include(START_MEMBER_SCRIPT);
         }
         script = self.write_parts(script, plan.as_ref(), seen, Stage::AfterStart)?;
         script = self.keeping_names(script);
@@ -349,7 +349,7 @@ impl MemberApply<'_> {
         }
         if restores.is_some() || start == StartMode::Join {
             script = script
-                .set("folder", snapshot_folder(self.topology.cluster_name()))
+                .set("folder", snapshot_upload_dir(self.topology.cluster_name()))
                 .include(MOUNT_FUNCTIONS)
                 .line("delete_trees \"$folder\"; rmdir /var/lib/etcd-restore 2>/dev/null || true");
         }
@@ -398,14 +398,14 @@ impl MemberApply<'_> {
         let file = DesiredFile {
             path: self.layout.dry_run_config_file().to_string(),
             mode: 0o640,
-            contents: check::to_dry_run_configuration(&plan.configuration).into(),
+            contents: dry_run::to_dry_run_configuration(&plan.configuration).into(),
         };
         let arch = binary::arch(&self.member.server, seen)?;
         let script = script
             .set("check", &file.path)
             .set("program", binary::executable(self.member, self.version, seen)?.as_str())
             .set("arch", arch.to_string())
-            .include(check::SCRIPT);
+            .include(dry_run::DRY_RUN_FUNCTIONS);
         let script = file.put(script, self.layout);
         Ok(script.line("if ! ask_etcd; then rm -f \"$check\"; exit 0; fi\nrm -f \"$check\""))
     }
@@ -413,10 +413,10 @@ impl MemberApply<'_> {
     /// # Errors
     /// If etcd could not be run, or did not accept the configuration.
     pub(super) fn accepted(&self, output: &Output) -> Result<(), MemberApplyError> {
-        if let Some(why) = check::not_run(output) {
+        if let Some(why) = dry_run::execution_error(output) {
             return Err(MemberApplyError::Binary(BinaryError::NotRun {
                 server: self.member.server.clone(),
-                user: self.layout.user().to_owned(),
+                user: self.layout.user_name().to_owned(),
                 path: binary::path(self.member, self.version),
                 why: remote_text::to_single_line(&why),
             }));
@@ -426,17 +426,20 @@ impl MemberApply<'_> {
             version: self.version.to_string(),
             cause: remote_text::to_single_line(&cause),
         };
-        check::refused(output).map_or(Ok(()), |cause| Err(refused(cause)))
+        dry_run::configuration_error(output).map_or(Ok(()), |cause| Err(refused(cause)))
     }
 
     /// Makes the member's data of the snapshot that lies on its server, unless an earlier run did.
     fn restoring(
         &self,
         script: Script,
-        order: &Order,
+        order: &RestoreInstructions,
         seen: &ObservedMemberServer,
     ) -> Result<Script, MemberApplyError> {
-        if let Some(needs) = order.minor.filter(|needs| self.version.number().1 < *needs) {
+        if let Some(needs) = order
+            .min_minor_version
+            .filter(|needs| self.version.major_minor().1 < *needs)
+        {
             return Err(MemberApplyError::OldForSnapshot {
                 server: self.member.server.clone(),
                 version: self.version.to_string(),
@@ -446,16 +449,16 @@ impl MemberApply<'_> {
         let executable = binary::executable(self.member, self.version, seen)?;
         let folder = executable.as_str().rsplit_once('/').map_or("", |(folder, _)| folder);
         // A rollback does not ask for the bump by name, and its plan has warned.
-        let bumps = !order.alone || restoring::can_bump(self.version);
+        let bumps = !order.starts_as_only_member || restore::can_bump_revision(self.version);
         let bump = order.bump_revision.filter(|_| bumps).map(|bump| bump.to_string());
-        let initial_cluster = match order.alone {
+        let initial_cluster = match order.starts_as_only_member {
             true => format!("{}={}", self.member.server, self.own_peer_url()?),
             false => self.topology.initial_cluster_with_names(),
         };
         Ok(script
             .set("cluster", &self.member.cluster.name)
-            .set("tool", format!("{folder}/{}", restoring::tool(self.version)))
-            .set("snapshot", &order.snapshot)
+            .set("tool", format!("{folder}/{}", restore::restore_tool_name(self.version)))
+            .set("snapshot", &order.snapshot_path)
             .set("bump", bump.unwrap_or_default())
             .set("name", &self.member.server)
             .set("peer_url", self.own_peer_url()?)

@@ -1,7 +1,7 @@
 //! What the members of a cluster say about the room for another one.
 
 use crate::core::membership::joining::JoinPreconditions;
-use crate::etcd::api::{Api, Status};
+use crate::etcd::api::{MemberApi, Status};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 
@@ -9,7 +9,7 @@ use crate::fleet::members::survey::QUERY_TIMEOUT;
 pub(crate) async fn query_join_preconditions(
     etcd_client: &EtcdClient<'_>,
     quota: Option<u64>,
-    others: &[(String, Api, Status)],
+    others: &[(String, MemberApi, Status)],
 ) -> JoinPreconditions {
     let largest_db_size = others.iter().filter_map(|(_, _, status)| status.db_size).max();
     let mut facts = JoinPreconditions {
@@ -20,7 +20,7 @@ pub(crate) async fn query_join_preconditions(
     if let Some((_, size)) = quota.zip(largest_db_size).filter(|(quota, size)| quota <= size) {
         let names: Vec<String> = others.iter().map(|(name, ..)| name.clone()).collect();
         let metrics = etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
-        let smallest = metrics.values().filter_map(|metrics| metrics.quota).min();
+        let smallest = metrics.values().filter_map(|metrics| metrics.quota_bytes).min();
         // Members without an alarm have room, also if they don't say how much.
         let has_room = others.iter().all(|(_, _, status)| status.errors.is_empty());
         facts.min_existing_quota = smallest.or(has_room.then(|| size.saturating_mul(2)));

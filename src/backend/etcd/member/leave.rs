@@ -1,4 +1,4 @@
-//! The steps of leaving that only a member of etcd has. [`crate::fleet::members::leave`] has the others.
+//! The steps of leaving that only a member of etcd has. [`crate::fleet::members::member_removal`] has the others.
 
 use async_trait::async_trait;
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -14,16 +14,16 @@ use crate::core::membership::leaving::LeaveDecision;
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
-use crate::etcd::wal::HAS_LOG;
-use crate::fleet::members::etcd_client::{EtcdClient, Lent};
-use crate::fleet::members::leave::{Leaver, Occupant, Steps};
-use crate::fleet::members::leaving::{Departed, StepError};
+use crate::etcd::wal::HAS_WAL_FUNCTION;
+use crate::fleet::members::etcd_client::{BorrowedCertificate, EtcdClient};
+use crate::fleet::members::member_removal::{LeavingMember, OtherServerUsage, RemovalSteps};
+use crate::fleet::members::removal_outcome::{RemovalOutcome, RemovalStepError};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::scripts::TOKEN;
+use crate::fleet::scripts::TOKEN_FUNCTIONS;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::{root_file, stamp};
-use crate::fleet::servers::mounted;
+use crate::fleet::servers::mounts;
+use crate::fleet::servers::parallel::{file_name_timestamp, root_only_file};
 use crate::host::{Host, RunError, Script, missing_mount};
 
 pub(crate) struct Leave<'a> {
@@ -35,19 +35,19 @@ pub(crate) struct Leave<'a> {
 }
 
 #[async_trait]
-impl Steps for Leave<'_> {
-    fn leaver(&self) -> Leaver<'_> {
+impl RemovalSteps for Leave<'_> {
+    fn leaving_member(&self) -> LeavingMember<'_> {
         let (cluster, server) = (&self.member.cluster, &self.member.server);
-        Leaver {
+        LeavingMember {
             distribution: Distribution::Etcd,
             connections: self.connections,
             cluster,
-            name: &cluster.name,
+            configured_cluster_name: &cluster.name,
             topology: self.topology,
             server,
-            id: self.member.id(),
+            member_id: self.member.id(),
             resource_key: member_resource_key(cluster.token(), server),
-            unit: self.layout.unit_name(),
+            unit_name: self.layout.unit_name(),
             has_etcd: true,
         }
     }
@@ -64,36 +64,36 @@ impl Steps for Leave<'_> {
         }
     }
 
-    async fn occupant(&self, host: &Host) -> Result<Occupant, RunError> {
+    async fn observe_other_server(&self, host: &Host) -> Result<OtherServerUsage, RunError> {
         let seen = self.observe(host, false).await?;
         // One that is stopped has its vote still.
         let has_data = seen.data == DataDirState::MemberData || seen.unmounted.is_some();
         let holds = seen.service == MemberServiceState::Running || (has_data && !seen.resting);
-        Ok(Occupant {
-            needed: holds && !seen.left_running,
-            resting: seen.resting,
+        Ok(OtherServerUsage {
+            has_owned_member: holds && !seen.left_running,
+            has_stopped_member: seen.resting,
         })
     }
 
-    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), StepError> {
+    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError> {
         let script = self.removing().line("nothing_mounted_in \"$cluster\" \"$mode\" || :");
         let script = script
             .set("data", self.layout.data_dir().as_str())
-            .include(HAS_LOG)
+            .include(HAS_WAL_FUNCTION)
             .include(missing_mount::SHELL_FUNCTIONS)
             .line("has_log \"$data\" || tell_missing_mount \"$data/member\"")
             .line("has_disk_in \"$data\" || :");
         let output = host.run_checked(&script).await?;
         if let Some(point) = missing_mount::parse(&output) {
-            return Err(StepError::Unmounted(point));
+            return Err(RemovalStepError::DataDiskUnmounted(point));
         }
-        let mounted = mounted::read(&output);
+        let mounted = mounts::parse_blocking_mounts(&output);
         let state = "This step changed nothing. The member is still in its cluster.";
-        if let Some(detail) = mounted::refusal(&self.member.server, &mounted, state) {
-            return Err(StepError::Mounted(detail));
+        if let Some(detail) = mounts::blocking_mounts_message(&self.member.server, &mounted, state) {
+            return Err(RemovalStepError::MountBlocksDeletion(detail));
         }
-        let disk = mounted::disk_inside(&output).filter(|_| must_rename);
-        disk.map_or(Ok(()), |point| Err(StepError::DiskInData(point)))
+        let disk = mounts::mount_point_inside_data(&output).filter(|_| must_rename);
+        disk.map_or(Ok(()), |point| Err(RemovalStepError::MountPointInsideData(point)))
     }
 
     async fn disconnect_member(&self, survey: &Survey) {
@@ -101,23 +101,23 @@ impl Steps for Leave<'_> {
     }
 
     async fn close_stale_connections(&self, _: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>) {
-        stale_connections::end(self.connections, &self.member.cluster, self.topology, etcd_client).await;
+        stale_connections::close_in_cluster(self.connections, &self.member.cluster, self.topology, etcd_client).await;
     }
 
-    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<Departed, RunError> {
+    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
         let script = self
             .removing()
             .set("token", self.member.cluster.token())
-            .include(TOKEN)
+            .include(TOKEN_FUNCTIONS)
             .line("if names_another \"/etc/etcd/$cluster/token\" \"$token\" || is_anothers \"$cluster\" \"$server\"; then exit 0; fi");
         if !matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning) {
             let mut script = script.line("remove_member \"$cluster\" \"$stamp\" \"$mode\"");
             if *how == LeaveDecision::RemoveAndStop {
                 // A quorum agreed to that. The members that remain may be too few to tell that the cluster was founded.
                 let token = self.member.cluster.token();
-                script = script.write_file(&root_file(self.layout.bootstrapped_marker().to_string(), token));
+                script = script.write_file(&root_only_file(self.layout.bootstrapped_marker().to_string(), token));
             }
-            return Ok(Departed::from_output(&host.run_checked(&script).await?));
+            return Ok(RemovalOutcome::from_output(&host.run_checked(&script).await?));
         }
         let step = match how {
             LeaveDecision::LeaveRunning => "leave_running",
@@ -127,13 +127,13 @@ impl Steps for Leave<'_> {
         let output = host.run_checked(&script).await?;
         let session = self.connections.session(self.member.cluster.token());
         if output.value("runs").is_some() {
-            return Ok(Departed::Runs);
+            return Ok(RemovalOutcome::LeftRunning);
         }
         let leaving = session.member_changes.leaving_members();
         if output.value("rests").is_none() || self.member.cluster.servers.keys().all(|name| leaving.contains(name)) {
-            return Ok(Departed::Gone);
+            return Ok(RemovalOutcome::Removed);
         }
-        Ok(Departed::Rests)
+        Ok(RemovalOutcome::StoppedWithData)
     }
 }
 
@@ -146,8 +146,8 @@ impl Leave<'_> {
         observe::observe(host, self.member, self.layout, look).await
     }
 
-    fn client_with(&self, lent: Option<Lent>) -> Option<EtcdClient<'_>> {
-        EtcdClient::borrow(self.connections, &self.member.cluster, self.topology, lent)
+    fn client_with(&self, lent: Option<BorrowedCertificate>) -> Option<EtcdClient<'_>> {
+        EtcdClient::with_borrowed_certificate(self.connections, &self.member.cluster, self.topology, lent)
     }
 
     /// Another member's certificate to talk with, where this one's server has none or can't be reached.
@@ -176,7 +176,7 @@ impl Leave<'_> {
     fn removing(&self) -> Script {
         let script = Script::new("taking the member off the server")
             .set("cluster", &self.member.cluster.name)
-            .set("stamp", stamp())
+            .set("stamp", file_name_timestamp())
             .set("mode", self.member.on_destroy.as_deref().unwrap_or("keep_data"))
             .set("server", &self.member.server);
         let script = with_removal(script, self.layout.cluster());

@@ -5,16 +5,16 @@ use futures::future::join_all;
 use super::apply_context::MemberApply;
 use crate::core::topology::DialResult;
 use crate::fleet::members::survey::Survey;
-use crate::fleet::servers::dialling::{Target, dial_peers};
+use crate::fleet::servers::dialing::{DialTarget, dial_peers};
 
 impl MemberApply<'_> {
     pub(super) async fn closed_peers(&self, survey: &Survey) -> Vec<String> {
-        self.refusing(survey, &self.member.server, survey.list.healthy_servers())
+        self.refusing(survey, &self.member.server, survey.member_list.healthy_servers())
             .await
     }
 
     pub(super) async fn is_closed_to_others(&self, survey: &Survey) -> bool {
-        let answering = survey.list.healthy_servers();
+        let answering = survey.member_list.healthy_servers();
         let others = self
             .member
             .cluster
@@ -29,7 +29,7 @@ impl MemberApply<'_> {
         let Ok(server) = self.member.cluster.server(from) else {
             return Vec::new();
         };
-        let targets: Vec<Target> = peers
+        let targets: Vec<DialTarget> = peers
             .into_iter()
             .filter_map(|to| self.public_target(survey, from, to))
             .collect();
@@ -39,12 +39,12 @@ impl MemberApply<'_> {
     }
 
     /// The port is that of the member list, since the planned one may need a restart too. With two peer URLs, it is not known.
-    fn public_target(&self, survey: &Survey, from: &str, name: String) -> Option<Target> {
+    fn public_target(&self, survey: &Survey, from: &str, name: String) -> Option<DialTarget> {
         let (own, peer) = (
             self.topology.find_server(from).ok()?.1,
             self.topology.find_server(&name).ok()?.1,
         );
-        let id = survey.list.member_id_on_server(&name)?;
+        let id = survey.member_list.member_id_on_server(&name)?;
         let [url] = survey
             .members
             .iter()
@@ -58,6 +58,6 @@ impl MemberApply<'_> {
             peer.address_from_network(&own.network)?,
             url.rsplit_once(':')?.1.parse().ok()?,
         );
-        (own.network != peer.network && !peer.outbound_only).then_some(Target { name, address, port })
+        (own.network != peer.network && !peer.outbound_only).then_some(DialTarget { name, address, port })
     }
 }

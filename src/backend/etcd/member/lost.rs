@@ -1,10 +1,10 @@
 //! Whether a member that finds no cluster would wait in vain.
 
 use super::apply_context::MemberApply;
-use crate::etcd::config::CONFIG_VALUE;
-use crate::etcd::wal::HAS_LOG;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
-use crate::fleet::servers::each::on_each;
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Script, missing_mount};
 
 /// A server without a configuration may have a volume with data at the place that this member has for its own.
@@ -17,12 +17,12 @@ impl MemberApply<'_> {
         let script = &Script::new("looking for the cluster's data")
             .set("cluster", &self.member.cluster.name)
             .set("own", self.layout.data_dir().as_str())
-            .include(HAS_LOG)
-            .include(CONFIG_VALUE)
+            .include(HAS_WAL_FUNCTION)
+            .include(READ_CONFIG_FUNCTIONS)
             .include(missing_mount::SHELL_FUNCTIONS)
             .line(FIND_MEMBER_DATA_SCRIPT);
         let servers = &self.member.cluster.servers;
-        let seen = on_each(self.connections, servers, QUERY_TIMEOUT, false, |_, host| async move {
+        let seen = run_on_each_server(self.connections, servers, QUERY_TIMEOUT, false, |_, host| async move {
             host.run_checked(script).await
         });
         let seen = seen.await;

@@ -12,13 +12,13 @@ use super::errors::MemberApplyError;
 use super::join_preconditions;
 use crate::core::membership::joining;
 use crate::core::membership::member::ListedPeerUrls;
-use crate::etcd::api::{Api, ApiError, Member};
+use crate::etcd::api::{ApiError, Member, MemberApi};
 use crate::fleet::members::etcd_client::EtcdClientError;
-use crate::fleet::members::list_changes::{Unlisted, until_listed};
+use crate::fleet::members::list_changes::{UnconfirmedListChange, change_list_until_confirmed};
 use crate::fleet::members::survey::Survey;
-use crate::fleet::scripts::PUT_DATA_ASIDE;
+use crate::fleet::scripts::MOVE_DATA_ASIDE_FUNCTION;
 use crate::fleet::servers::connections::ConnectionError;
-use crate::fleet::servers::each::{on_each, stamp};
+use crate::fleet::servers::parallel::{file_name_timestamp, run_on_each_server};
 use crate::host::hosts_file::{REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age};
 use crate::host::{Host, RunError, Script};
 
@@ -64,7 +64,7 @@ impl MemberApply<'_> {
             own.is_some_and(|one| one.peer_urls.iter().collect::<BTreeSet<_>>() == wanted)
         };
         let update = || survey.api.member_update(id, urls, QUERY_TIMEOUT);
-        self.until_listed(what, &survey.voters, changed, update).await
+        self.until_listed(what, &survey.voter_apis, changed, update).await
     }
 
     /// Stops the member. systemd starts it again after a reboot.
@@ -85,24 +85,24 @@ impl MemberApply<'_> {
             .set("unit", self.layout.unit_name())
             .set("cluster", self.layout.cluster().as_str())
             .set("data", self.layout.data_dir().as_str())
-            .set("user", self.layout.user())
-            .set("stamp", stamp())
+            .set("user", self.layout.user_name())
+            .set("stamp", file_name_timestamp())
             .line("service_do stop \"$unit\" 2>/dev/null || true")
-            .include(PUT_DATA_ASIDE)
+            .include(MOVE_DATA_ASIDE_FUNCTION)
             .line("put_data_aside \"$cluster\" \"$data\" \"$user\" \"$stamp\"");
         host.run_checked(&script).await.map(drop)
     }
 
     /// Takes a member out of the member list: this one, which lost its data, or one that never voted.
     pub(crate) async fn remove(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
-        let what = match Some(id) == survey.list.own_id {
+        let what = match Some(id) == survey.member_list.own_id {
             true => "removing the old member from the cluster",
             false => "removing a member that never became a voter",
         };
         tracing::debug!(id, what);
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
         let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
-        self.until_listed(what, &survey.voters, gone, remove).await
+        self.until_listed(what, &survey.voter_apis, gone, remove).await
     }
 
     /// Adds the member as a learner, and waits until the others can resolve its name.
@@ -117,7 +117,7 @@ impl MemberApply<'_> {
         let urls = [self.own_peer_url()?];
         self.until_listed(
             "adding the member to the cluster as a learner",
-            &survey.voters,
+            &survey.voter_apis,
             |members| members.iter().any(|one| one.peer_urls == urls),
             || async { survey.api.member_add_learner(&urls, QUERY_TIMEOUT).await.map(drop) },
         )
@@ -131,7 +131,7 @@ impl MemberApply<'_> {
     async fn until_resolved(&self) -> Result<(), ConnectionError> {
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| *name != self.member.server);
-        let ages = on_each(self.connections, &others, QUERY_TIMEOUT, false, |_, host| async move {
+        let ages = run_on_each_server(self.connections, &others, QUERY_TIMEOUT, false, |_, host| async move {
             let script = Script::new("checking the age of the hosts file").line(REPORT_AGE_SCRIPT);
             match timeout(QUERY_TIMEOUT, host.run_checked(&script)).await {
                 Ok(output) => Ok(parse_age(&output?)),
@@ -140,15 +140,18 @@ impl MemberApply<'_> {
         });
         let youngest = ages.await.into_values().map(Result::unwrap_or_default).min();
         let wait = RESOLVER_CACHE_DELAY.saturating_sub(youngest.unwrap_or_default());
-        self.connections.pause(wait).await
+        self.connections.sleep_unless_stopped(wait).await
     }
 
     /// Whether another listed member answers with other members than the survey has. Each gives its own view, also without a leader.
     pub(super) async fn is_any_list_old(&self, survey: &Survey) -> bool {
         let ids = |members: &[Member]| -> BTreeSet<u64> { members.iter().map(|one| one.id).collect() };
-        let others = survey.names.values().filter(|name| **name != self.member.server);
+        let others = survey
+            .servers_by_member_id
+            .values()
+            .filter(|name| **name != self.member.server);
         let asked = others.map(|name| async move {
-            let api = self.etcd_client().ok()?.to(name, QUERY_TIMEOUT).await.ok()?;
+            let api = self.etcd_client().ok()?.member_api(name, QUERY_TIMEOUT).await.ok()?;
             Some(ids(&api.members(QUERY_TIMEOUT).await.ok()?))
         });
         let lists = join_all(asked).await;
@@ -158,14 +161,14 @@ impl MemberApply<'_> {
     /// Makes a voter of a learner, when it has caught up. Only the leader knows whether it has. A follower forwards the request without credentials,
     /// which fails with access control (before 3.5.28 and 3.6.6).
     pub(super) async fn promote(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
-        let what = match Some(id) == survey.list.own_id {
+        let what = match Some(id) == survey.member_list.own_id {
             true => "promoting the learner to a voter",
             false => "promoting a learner that an earlier apply left",
         };
-        let leader = survey.leading.as_ref().unwrap_or(&survey.api);
+        let leader = survey.leader_api.as_ref().unwrap_or(&survey.api);
         self.until_listed(
             what,
-            &survey.voters,
+            &survey.voter_apis,
             |members| members.iter().any(|one| one.id == id && !one.is_learner),
             || leader.member_promote(id, QUERY_TIMEOUT),
         )
@@ -175,17 +178,17 @@ impl MemberApply<'_> {
     pub(super) async fn until_listed<F: Future<Output = Result<(), ApiError>>>(
         &self,
         what: &'static str,
-        voters: &[Api],
+        voters: &[MemberApi],
         done: impl Fn(&[Member]) -> bool,
         ask: impl Fn() -> F,
     ) -> Result<(), MemberApplyError> {
-        let outcome = until_listed(self.connections, self.deadline, voters, done, ask, || {
+        let outcome = change_list_until_confirmed(self.connections, self.deadline, voters, done, ask, || {
             self.end_stale_connections()
         })
         .await;
         outcome.map_err(|unlisted| match unlisted {
-            Unlisted::Interrupted => MemberApplyError::Stopped { runs: false },
-            Unlisted::TimedOut(last) => MemberApplyError::Membership {
+            UnconfirmedListChange::Interrupted => MemberApplyError::Stopped { runs: false },
+            UnconfirmedListChange::TimedOut(last) => MemberApplyError::Membership {
                 server: self.member.server.clone(),
                 what,
                 last: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
@@ -198,5 +201,8 @@ impl MemberApply<'_> {
 
 /// The member's own entry in the member list.
 pub(super) fn own_entry(survey: &Survey) -> Option<&Member> {
-    survey.members.iter().find(|one| Some(one.id) == survey.list.own_id)
+    survey
+        .members
+        .iter()
+        .find(|one| Some(one.id) == survey.member_list.own_id)
 }

@@ -35,7 +35,7 @@ pub(crate) mod versions;
 mod waiting;
 
 use crate::core::topology::Topology;
-use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
 use crate::host::{Fragment, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS};
@@ -44,7 +44,7 @@ use model::MemberModel;
 const PREPARE: Fragment = Fragment::commands(include_str!("prepare.sh"), &[PRIVILEGE_FUNCTIONS]);
 const PREPARE_DATA: Fragment =
     Fragment::commands(include_str!("prepare_data.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
-const RESTART: Fragment = Fragment::commands(include_str!("restart.sh"), &[CONFIG_VALUE]);
+const RESTART: Fragment = Fragment::commands(include_str!("restart.sh"), &[READ_CONFIG_FUNCTIONS]);
 
 /// A member with what follows from it.
 pub(crate) struct Decoded {

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use crate::config::model::server::ServerModel;
-use crate::config::schema::durations::MEMBER_RENEWAL;
+use crate::config::schema::durations::MEMBER_RENEW_BEFORE_RANGE;
 pub(crate) use crate::config::schema::member::{BinaryModel, MemberModel};
-use crate::config::schema::member::{Listen, MetricsModel, ScheduledModel};
+use crate::config::schema::member::{MetricsListenAddress, MetricsModel, ScheduledSnapshotsModel};
 use crate::core::topology::{Server, Topology};
 use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
 use crate::etcd::layout::Layout;
-use crate::etcd::scheduled;
+use crate::etcd::scheduled_snapshots;
 use crate::etcd::version::VersionRefusal;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::survey::{Survey, survey_as};
+use crate::fleet::members::survey::{Survey, survey_for_member};
 
 /// The option of etcd that the attribute `metrics` sets.
 pub(crate) const METRICS_OPTION: &str = "listen-metrics-urls";
@@ -36,12 +36,12 @@ impl MemberModel {
             false => ("curl".to_owned(), "http"),
         };
         let url = format!("{scheme}://localhost:{port}");
-        VersionRefusal::OldApi { curl, url }
+        VersionRefusal::HasV2Data { curl, url }
     }
 
     /// Asks all members of its cluster. `None` if none of them answers as one that has a leader.
     pub(crate) async fn survey(&self, etcd_client: &EtcdClient<'_>, topology: &Topology) -> Option<Survey> {
-        survey_as(etcd_client, &self.server, self.id(), topology).await
+        survey_for_member(etcd_client, &self.server, self.id(), topology).await
     }
 
     pub fn server(&self) -> Option<&ServerModel> {
@@ -89,15 +89,15 @@ impl MemberModel {
 impl MetricsModel {
     pub fn address(self, server: &Server) -> SocketAddr {
         match self.listen {
-            Listen::Loopback => (server.loopback_address(), self.port).into(),
-            Listen::Private => (server.private_address, self.port).into(),
+            MetricsListenAddress::Loopback => (server.loopback_address(), self.port).into(),
+            MetricsListenAddress::Private => (server.private_address, self.port).into(),
         }
     }
 }
 
-impl ScheduledModel {
+impl ScheduledSnapshotsModel {
     pub fn directory(&self, layout: &Layout) -> String {
-        let default = || scheduled::default_directory(layout.cluster());
+        let default = || scheduled_snapshots::default_directory(layout.cluster());
         self.directory.clone().unwrap_or_else(default)
     }
 }
@@ -107,7 +107,7 @@ const RENEW_BEFORE: time::Duration = time::Duration::days(60);
 
 /// A duration such as `60d`.
 pub(crate) fn window(text: &str) -> Option<time::Duration> {
-    time::Duration::try_from(MEMBER_RENEWAL.parse(text).ok()?).ok()
+    time::Duration::try_from(MEMBER_RENEW_BEFORE_RANGE.parse(text).ok()?).ok()
 }
 
 /// Where a member's data is unless the configuration says otherwise.

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use super::difference::Kind;
 use crate::core::membership::member::{ClusterAndMemberId, DataDirState, MemberServiceState, is_damaged_token};
 use crate::core::membership::object_id::TerraformObjectId;
-use crate::etcd::installation::{HandOver, OtherInstallation};
+use crate::etcd::other_installation::{OtherInstallation, UnfinishedAdoption};
 use crate::etcd::reconnect::ObservedReconnect;
 use crate::etcd::release::Sha256Sum;
-use crate::etcd::restoring::Order;
+use crate::etcd::restore::RestoreInstructions;
 use crate::etcd::version::Version;
-use crate::etcd::{restoring, wal, yaml};
+use crate::etcd::{restore, wal, yaml};
 use crate::fleet::members::certificates;
-use crate::fleet::members::etcd_client::Lent;
-use crate::fleet::members::leaving::was_left_running;
-use crate::fleet::servers::{mounted, ports};
+use crate::fleet::members::etcd_client::BorrowedCertificate;
+use crate::fleet::members::removal_outcome::was_left_running;
+use crate::fleet::servers::{mounts, ports};
 use crate::host::{Output, ServiceState, missing_mount, remote_text, tmpfiles};
 
 /// After several restarts, a process may end once more until it is so many seconds old.
@@ -26,7 +26,7 @@ pub(crate) struct ObservedMemberServer {
     /// The peer URLs that it was issued for, in the form of `initial-cluster`.
     pub permit_peers: Option<String>,
     /// The snapshot that it is to start with.
-    pub restore: Option<Order>,
+    pub restore: Option<RestoreInstructions>,
     /// The token of the cluster that its data was made for from a snapshot.
     pub restored: Option<String>,
     /// The token that is written down.
@@ -56,7 +56,7 @@ pub(crate) struct ObservedMemberServer {
     pub scheduled: ObservedSnapshotSchedule,
     /// Whether it was to be adopted from its foreign service, and that has not come to its end yet.
     pub adopting: bool,
-    pub hand_over: HandOver,
+    pub hand_over: UnfinishedAdoption,
     /// Whether a member on this server was adopted, this one or an earlier one.
     pub was_adopted: bool,
     pub installation: OtherInstallation,
@@ -117,7 +117,7 @@ pub(crate) struct ObservedMemberServer {
     /// Certificates in PEM, by file name without ending.
     pub certificates: BTreeMap<String, String>,
     /// A certificate to talk to etcd with, where it was asked for.
-    pub lent: Option<Lent>,
+    pub lent: Option<BorrowedCertificate>,
 }
 
 /// A process of the member's service, told from its next one.
@@ -172,7 +172,7 @@ impl ObservedMemberServer {
 
     /// The data directory in its configuration file.
     pub(crate) fn configured_data_dir(&self) -> Option<String> {
-        let options = yaml::options(self.configuration.as_deref()?).ok()?;
+        let options = yaml::parse_options(self.configuration.as_deref()?).ok()?;
         Some(options.get("data-dir")?.as_str()?.to_owned())
     }
 
@@ -198,7 +198,7 @@ impl ObservedMemberServer {
     /// The minor version of etcd that a member which does not run ran last.
     pub(super) fn last_minor(&self) -> Option<u64> {
         let last = Version::parse(self.last.as_deref()?).ok()?;
-        Some(last.number().1)
+        Some(last.major_minor().1)
     }
 
     /// The file that the process was started from, if that is not `wanted`. One that was replaced since is it still.
@@ -284,8 +284,8 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
     let mut seen = ObservedMemberServer {
         permit: text("permit"),
         permit_peers: text("permit-peers"),
-        restore: Order::read(|key| output.value(&format!("restore.{key}")).map(str::to_owned)),
-        restored: restoring::made_for(output).map(str::to_owned),
+        restore: RestoreInstructions::parse(|key| output.value(&format!("restore.{key}")).map(str::to_owned)),
+        restored: restore::restored_for_token(output).map(str::to_owned),
         token: text("token"),
         token_is_whole: output.value("token-incomplete").is_none(),
         ids: output.value("log-head").and_then(|head| {
@@ -295,7 +295,7 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
             })
         }),
         unmounted: missing_mount::parse(output),
-        disk_inside: mounted::disk_inside(output),
+        disk_inside: mounts::mount_point_inside_data(output),
         object: output.value("object").and_then(TerraformObjectId::parse),
         data: match output.value("data") {
             Some("member") => DataDirState::MemberData,
@@ -314,12 +314,12 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         scheduled: ObservedSnapshotSchedule::from_output(output),
         leader_timer_fault: timer_fault(ServiceState::leader_timer(output)),
         lacks_etcdctl: output.value("lacks-etcdctl").is_some(),
-        reconnect: ObservedReconnect::read(output),
+        reconnect: ObservedReconnect::from_output(output),
         adopting: output.value("adopting").is_some(),
-        hand_over: HandOver::from_output(output),
+        hand_over: UnfinishedAdoption::from_output(output),
         was_adopted: output.value("former-data").is_some(),
         installation: OtherInstallation {
-            package: output.value("package").is_some(),
+            has_package: output.value("package").is_some(),
             data_dir: text("former-data").filter(|folder| former.is_loaded() && !folder.is_empty()),
         },
         foreign_service: former.is_loaded().then(|| ForeignService {
@@ -335,7 +335,7 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         running: None,
         last: text("last").filter(|version| !version.is_empty()),
         data_id: output.value("log-head").and_then(wal::member_id_from_hex),
-        port_taken: ports::read(output).into_iter().next(),
+        port_taken: ports::parse_ports_in_use(output).into_iter().next(),
         is_undialled: output.value("undialled").is_some(),
         files: output
             .values("file")
@@ -356,8 +356,8 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         script: output.value("binary-script").is_some(),
         loose: text("binary-loose").filter(|loose| !loose.is_empty()),
         configuration: output.multiline_value("config").map(str::to_owned),
-        certificates: certificates::read(output),
-        lent: Lent::from_output(output),
+        certificates: certificates::all_reported_pems(output),
+        lent: BorrowedCertificate::from_output(output),
     };
     // A process of another place is told by that, and may be about to become etcd.
     if seen

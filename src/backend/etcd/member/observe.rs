@@ -5,14 +5,14 @@ use std::time::Duration;
 use super::model::MemberModel;
 use super::observation::{ObservedMemberServer, Process, parse_observation};
 use super::parts::PARTS;
-use crate::etcd::config::CONFIG_VALUE;
-use crate::etcd::layout::{Layout, other_binaries_dir};
-use crate::etcd::restoring::MADE_FOR;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::etcd::layout::{Layout, fallback_binaries_dir};
+use crate::etcd::restore::RESTORED_FOR_FUNCTIONS;
 use crate::etcd::version::Version;
-use crate::etcd::wal::{self, HAS_LOG, REPORT_WAL_HEAD_FUNCTION};
-use crate::etcd::{command, program};
+use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_WAL_HEAD_FUNCTION};
+use crate::etcd::{binary, etcdctl_wrapper};
 use crate::fleet::members::certificates;
-use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, TOKEN};
+use crate::fleet::scripts::{AWAIT_START_FUNCTIONS, LEND_CERTIFICATE_FUNCTION, PERMIT_FUNCTION, TOKEN_FUNCTIONS};
 use crate::fleet::servers::ports;
 use crate::host::{
     ETCD_PACKAGE_CHECK_FUNCTION, Fragment, Host, MOUNT_FUNCTIONS, PATH_CHECK_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError,
@@ -28,17 +28,17 @@ const OBSERVE: Fragment = Fragment::commands(
         ETCD_PACKAGE_CHECK_FUNCTION,
         PATH_CHECK_FUNCTIONS,
         PRIVILEGE_FUNCTIONS,
-        command::SCRIPT,
-        CONFIG_VALUE,
-        program::SCRIPT,
-        MADE_FOR,
-        HAS_LOG,
+        etcdctl_wrapper::WRAPPER_LINK_FUNCTIONS,
+        READ_CONFIG_FUNCTIONS,
+        binary::BINARY_VERSION_FUNCTIONS,
+        RESTORED_FOR_FUNCTIONS,
+        HAS_WAL_FUNCTION,
         REPORT_WAL_HEAD_FUNCTION,
-        certificates::SCRIPT,
-        AWAIT_START,
-        PERMIT,
-        TOKEN,
-        ports::SCRIPT,
+        certificates::REPORT_CERTIFICATES_FUNCTION,
+        AWAIT_START_FUNCTIONS,
+        PERMIT_FUNCTION,
+        TOKEN_FUNCTIONS,
+        ports::REPORT_PORTS_FUNCTION,
     ],
 );
 
@@ -104,15 +104,15 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .set(
             "other_place",
             version
-                .map(|version| other_binaries_dir(&version).to_string())
+                .map(|version| fallback_binaries_dir(&version).to_string())
                 .unwrap_or_default(),
         )
         .set("obstacles", if look.checks_blockers { "yes" } else { "" })
         .set("cluster", &member.cluster.name)
         .set("data", layout.data_dir().as_str())
         .set("unit", layout.unit_name())
-        .set("user", layout.user())
-        .set("head", wal::HEAD.to_string())
+        .set("user", layout.user_name())
+        .set("head", wal::HEAD_LEN.to_string())
         .set("read_log", if look.data_id { "yes" } else { "" })
         .set("former", former.unwrap_or_default())
         .set("ports", ports)
@@ -121,7 +121,7 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .set("sum_can_wait", if look.sum_can_wait { "yes" } else { "" })
         .set("files", files.join(" "))
         .set("with_key", if look.key { "yes" } else { "no" })
-        .include(LEND)
+        .include(LEND_CERTIFICATE_FUNCTION)
         .include(OBSERVE)
 }
 

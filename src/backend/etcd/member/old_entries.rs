@@ -5,8 +5,8 @@ use super::errors::MemberApplyError;
 use super::file::DesiredFile;
 use super::observation::ObservedMemberServer;
 use super::parts::unit::guard_file;
-use crate::etcd::version::{Minor, Version};
-use crate::fleet::servers::each::root_file;
+use crate::etcd::version::{MinorVersion, Version};
+use crate::fleet::servers::parallel::root_only_file;
 use crate::host::{Fragment, Host, PRIVILEGE_FUNCTIONS, Script};
 
 const OLD_ENTRIES: Fragment = Fragment::commands(include_str!("old_entries.sh"), &[PRIVILEGE_FUNCTIONS]);
@@ -20,7 +20,7 @@ impl MemberApply<'_> {
         host: &Host,
         seen: &ObservedMemberServer,
     ) -> Result<bool, MemberApplyError> {
-        if self.version.minor() < Minor::V3_7 {
+        if self.version.minor() < MinorVersion::V3_7 {
             return Ok(false);
         }
         let runs = match &seen.last {
@@ -28,12 +28,12 @@ impl MemberApply<'_> {
             None => Box::pin(self.running_version()).await,
         };
         // Where nothing says which version it is, the log does.
-        if runs.is_some_and(|runs| Version::parse(&runs).map(|runs| runs.minor()) != Ok(Minor::V3_6)) {
+        if runs.is_some_and(|runs| Version::parse(&runs).map(|runs| runs.minor()) != Ok(MinorVersion::V3_6)) {
             return Ok(false);
         }
         let script = Script::new("looking for old entries in the member's log")
             .timeout(self.remaining())
-            .set("user", self.layout.user())
+            .set("user", self.layout.user_name())
             .set("data", self.layout.data_dir().as_str())
             .include(OLD_ENTRIES);
         Ok(host.run_checked(&script).await?.value("old-entries").is_some())
@@ -48,7 +48,7 @@ impl MemberApply<'_> {
         let before = seen.configuration.as_deref().unwrap_or_default();
         let lines = before.lines().filter(|line| !line.starts_with("snapshot-count:"));
         let file = DesiredFile {
-            path: self.layout.snapshot_file().to_string(),
+            path: self.layout.raft_snapshot_config_file().to_string(),
             mode: 0o640,
             contents: lines
                 .chain(["snapshot-count: 1"])
@@ -56,12 +56,12 @@ impl MemberApply<'_> {
                 .collect::<String>()
                 .into(),
         };
-        let pending = root_file(self.layout.restart_pending().to_string(), "");
+        let pending = root_only_file(self.layout.restart_pending_marker().to_string(), "");
         let script = Script::new("having the member write a raft snapshot")
             .timeout(self.remaining())
             .set("unit", self.layout.unit_name())
             .set("data", self.layout.data_dir().as_str())
-            .set("pending", self.layout.restart_pending().as_str())
+            .set("pending", self.layout.restart_pending_marker().as_str())
             .write_file(&pending);
         let script = file.put(guard_file(self.layout).put(script, self.layout), self.layout);
         host.run_checked(&script.line(include_str!("snapshot.sh"))).await?;

@@ -11,7 +11,7 @@ use crate::core::membership::identity::{ClusterId, MemberId, initial_cluster_id,
 use crate::etcd::api::Status;
 use crate::etcd::reconnect::ObservedReconnect;
 use crate::etcd::release::Arch;
-use crate::fleet::members::claim::InCluster;
+use crate::fleet::members::ownership_claim::ClaimInEtcd;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 
 pub(crate) struct Up {
@@ -76,12 +76,12 @@ impl MemberApply<'_> {
             Some(status) => Some(status.member_id),
             None => self.well(etcd_client, false).await.ok().map(|now| now.member_id),
         };
-        let in_cluster = InCluster {
+        let in_cluster = ClaimInEtcd {
             cluster: &self.member.cluster.name,
             server: &self.member.server,
         };
-        if let (Some(id), Ok(api)) = (id, etcd_client.to(&self.member.server, QUERY_TIMEOUT).await) {
-            in_cluster.record_owner(&api, id, self.claim.object()).await;
+        if let (Some(id), Ok(api)) = (id, etcd_client.member_api(&self.member.server, QUERY_TIMEOUT).await) {
+            in_cluster.record_owner(&api, id, self.claim.object_id()).await;
         }
     }
 }

@@ -9,10 +9,10 @@ use super::observation::ObservedMemberServer;
 use super::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
 use crate::core::membership::member::{ClusterAndMemberId, DataDirState, MemberServiceState, OwnershipEvidence};
-use crate::etcd::metrics::active_peers;
-use crate::etcd::restoring;
+use crate::etcd::metrics::active_peers_by_member;
+use crate::etcd::restore;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::each::root_file;
+use crate::fleet::servers::parallel::root_only_file;
 use crate::host::{Host, MOUNT_FUNCTIONS, Script};
 
 /// How long the member's previous machine may take to answer. It is usually gone.
@@ -53,13 +53,16 @@ impl MemberApply<'_> {
                 member_runs_elsewhere,
             });
         };
-        let others = survey.healthy.keys().filter_map(|id| survey.names.get(id).cloned());
+        let others = survey
+            .healthy_statuses
+            .keys()
+            .filter_map(|id| survey.servers_by_member_id.get(id).cloned());
         let others: Vec<String> = others.collect();
-        let connected = active_peers(&self.etcd_client()?.metrics_by_server(&others, QUERY_TIMEOUT).await);
+        let connected = active_peers_by_member(&self.etcd_client()?.metrics_by_server(&others, QUERY_TIMEOUT).await);
         Ok(OwnershipEvidence {
-            cluster_id: survey.healthy.values().next().map(|status| status.cluster_id),
+            cluster_id: survey.healthy_statuses.values().next().map(|status| status.cluster_id),
             member_runs_elsewhere: member_runs_elsewhere
-                || survey.leader == id
+                || survey.leader_id == id
                 || connected.values().any(|peers| peers.contains(&id)),
         })
     }
@@ -92,7 +95,7 @@ impl MemberApply<'_> {
         let mut script = Script::new("writing the cluster's token again")
             .timeout(self.remaining())
             .set("data", layout.data_dir().as_str())
-            .set("user", layout.user())
+            .set("user", layout.user_name())
             .set("directory", layout.etc_dir().as_str())
             .set("pki", layout.pki_dir().as_str())
             .set("unit", layout.unit_name())
@@ -104,20 +107,20 @@ impl MemberApply<'_> {
             let program = binary::executable(self.member, self.version, seen)?;
             let folder = program.as_str().rsplit_once('/').map_or("", |(folder, _)| folder);
             script = script
-                .set("tool", format!("{folder}/{}", restoring::tool(self.version)))
-                .include(restoring::DATABASE_STATUS)
+                .set("tool", format!("{folder}/{}", restore::restore_tool_name(self.version)))
+                .include(restore::DATABASE_STATUS_FUNCTION)
                 .line("tell_database_status");
         }
         if has_quorum {
-            script = script.write_file(&root_file(layout.bootstrapped_marker().to_string(), token));
+            script = script.write_file(&root_only_file(layout.bootstrapped_marker().to_string(), token));
         }
-        let script = script.write_file(&root_file(format!("{}/token", layout.etc_dir()), token));
+        let script = script.write_file(&root_only_file(format!("{}/token", layout.etc_dir()), token));
         let output = host.run_checked(&script).await?;
         let ids = seen.ids.filter(|_| seen.data == DataDirState::MemberData);
         Ok(ids.map(|ids| Accepted {
             ids,
             unconfirmed,
-            revision: restoring::database_revision(&output),
+            revision: restore::database_revision(&output),
         }))
     }
 }

@@ -33,12 +33,12 @@ use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember};
 use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
 use crate::etcd::release::Arch;
-use crate::fleet::members::comparison;
+use crate::fleet::members::data_comparison;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
-use crate::fleet::members::leaving::try_to_hand_over;
 use crate::fleet::members::observe_service;
-use crate::fleet::members::survey::{Survey, survey_as};
-use crate::fleet::members::turn::{TurnError, take_lock};
+use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
+use crate::fleet::members::survey::{Survey, survey_for_member};
+use crate::fleet::members::turn::{TurnError, take_cluster_lock};
 use crate::host::Host;
 
 /// The server's observed state, compared with the desired state.
@@ -88,7 +88,7 @@ impl MemberApply<'_> {
             server: self.member.server.clone(),
             member: self.desired(),
         };
-        let (session, limits) = (self.session(), self.connections.limits(self.deadline)?);
+        let (session, limits) = (self.session(), self.connections.call_limits(self.deadline)?);
         let outcome = {
             // In a box: with all that is awaited in it, it is too large to lie in the caller's.
             let mut run = Box::pin(member::etcd::reconcile_member(&backend, &session, &desired, &limits));
@@ -114,7 +114,7 @@ impl MemberApply<'_> {
             ReconcileMemberError::EarlierRestartFailed(failed) => MemberApplyError::Halted { server, failed },
             ReconcileMemberError::TurnTimedOut(_) => MemberApplyError::Turn {
                 server,
-                source: TurnError::late(&self.session()),
+                source: TurnError::timed_out(&self.session()),
             },
             ReconcileMemberError::Interrupted { is_running } => MemberApplyError::Stopped { runs: is_running },
             ReconcileMemberError::StepFailed(error) => error,
@@ -127,7 +127,7 @@ impl MemberApply<'_> {
         let Some(authorities) = &self.member.cluster.certificate_authorities else {
             return Ok(());
         };
-        if self.keys.for_this_run(authorities).is_ok() {
+        if self.keys.issue_provider_certificate(authorities).is_ok() {
             return Ok(());
         }
         let look = ObserveOptions {
@@ -136,7 +136,8 @@ impl MemberApply<'_> {
         };
         let seen = observe::observe(host, self.member, self.layout, look).await?;
         let (connections, cluster) = (self.connections, &self.member.cluster);
-        if let Some(etcd_client) = EtcdClient::borrow(connections, cluster, self.topology, seen.lent) {
+        if let Some(etcd_client) = EtcdClient::with_borrowed_certificate(connections, cluster, self.topology, seen.lent)
+        {
             self.etcd_client.get_or_init(|| etcd_client);
         }
         Ok(())
@@ -185,8 +186,8 @@ impl EtcdAdmin for Reached<'_, '_> {
     async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, MemberApplyError> {
         let etcd_client = self.member.etcd_client()?;
         let (own, id) = (own.unwrap_or_default(), self.member.member.id());
-        let survey = survey_as(etcd_client, own, id, self.member.topology).await;
-        match survey.is_none() && etcd_client.is_in_doubt() {
+        let survey = survey_for_member(etcd_client, own, id, self.member.topology).await;
+        match survey.is_none() && etcd_client.is_member_list_in_doubt() {
             true => Err(MemberApplyError::InDoubt {
                 server: self.member.member.server.clone(),
             }),
@@ -195,7 +196,7 @@ impl EtcdAdmin for Reached<'_, '_> {
     }
 
     fn member_list(&self, survey: &Survey) -> MemberList {
-        survey.list.clone()
+        survey.member_list.clone()
     }
 
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, MemberApplyError> {
@@ -203,17 +204,17 @@ impl EtcdAdmin for Reached<'_, '_> {
             server: self.member.member.server.clone(),
             source,
         };
-        take_lock(survey, limits.deadline, Distribution::Etcd)
+        take_cluster_lock(survey, limits.deadline, Distribution::Etcd)
             .await
             .map_err(refused)
     }
 
     async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
-        comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
+        data_comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
     }
 
     async fn move_leader(&self, survey: &Survey) {
-        try_to_hand_over(self.member.etcd_client().ok(), survey).await;
+        try_to_transfer_leadership(self.member.etcd_client().ok(), survey).await;
     }
 }
 
@@ -272,7 +273,13 @@ impl Backend for Reached<'_, '_> {
             permit_matches_peer_urls: match &observed.permit_peers {
                 // The machine was set back to a time before the founding.
                 _ if self.member.had_quorum => false,
-                _ if observed.restore.as_ref().is_some_and(|order| order.alone) => true,
+                _ if observed
+                    .restore
+                    .as_ref()
+                    .is_some_and(|order| order.starts_as_only_member) =>
+                {
+                    true
+                }
                 Some(peers) => *peers == self.member.topology.initial_cluster_with_names(),
                 // An earlier version of the provider issued it.
                 None => self.member.member.servers_are_initial_members(),
@@ -312,7 +319,7 @@ impl Backend for Reached<'_, '_> {
 
     async fn claim_ownership(&self, now: Option<&TerraformObjectId>) -> Result<bool, MemberApplyError> {
         let folder = self.member.layout.etc_dir().as_str();
-        Ok(self.member.claim.take(self.host, folder, now).await?)
+        Ok(self.member.claim.take_ownership(self.host, folder, now).await?)
     }
 
     async fn record_owner_in_cluster(&self, status: Option<&Status>) {
@@ -321,7 +328,10 @@ impl Backend for Reached<'_, '_> {
 
     async fn restore_owner(&self, before: Option<&TerraformObjectId>) {
         let folder = self.member.layout.etc_dir().as_str();
-        self.member.claim.give_back(self.host, folder, before).await;
+        self.member
+            .claim
+            .restore_previous_owner(self.host, folder, before)
+            .await;
     }
 
     fn persistent_drift_error(&self, sight: &ObservationWithPlan) -> MemberApplyError {
@@ -402,7 +412,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn exited_with_stale_log(&self) -> bool {
-        observe_service::log(self.host, &self.member.layout.unit_name())
+        observe_service::read_start_log(self.host, &self.member.layout.unit_name())
             .await
             .damage
             == Some(DataDamage::OlderThanAcknowledged)
@@ -463,7 +473,7 @@ impl member::etcd::Backend for Reached<'_, '_> {
 
     async fn current_minor_version(&self, sight: &ObservationWithPlan) -> Result<Option<u64>, MemberApplyError> {
         let version = self.member.present_version(self.host, &sight.observed).await?;
-        Ok(version.map(|version| version.number().1))
+        Ok(version.map(|version| version.major_minor().1))
     }
 
     async fn query_versions(&self, from: Option<u64>) -> Result<ClusterVersions, MemberApplyError> {

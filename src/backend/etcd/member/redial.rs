@@ -25,7 +25,7 @@ impl MemberApply<'_> {
         let age = parse_age(&host.run_checked(&look).await?);
         // Until etcd reads the new file, it would connect to the old address again.
         let wait = RESOLVER_CACHE_DELAY.saturating_sub(age);
-        if self.connections.pause(wait).await.is_err() {
+        if self.connections.sleep_unless_stopped(wait).await.is_err() {
             return Err(MemberApplyError::Stopped { runs: true });
         }
         let peers = dialled(&self.member.server, self.topology);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::backend::etcd::member::RESTART;
 use crate::config::model::cluster::ClusterModel;
-use crate::fleet::scripts::START;
+use crate::fleet::scripts::START_MEMBER_SCRIPT;
 use crate::host::{Host, RunError, Script};
 
 pub(crate) async fn restart(host: &Host, cluster: &ClusterModel, within: Duration) -> Result<(), RunError> {
@@ -13,6 +13,6 @@ pub(crate) async fn restart(host: &Host, cluster: &ClusterModel, within: Duratio
         .set("cluster", &cluster.name)
         .set("token", cluster.token())
         .include(RESTART)
-        .include(START);
+        .include(START_MEMBER_SCRIPT);
     host.run_checked(&script).await.map(drop)
 }

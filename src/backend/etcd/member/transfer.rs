@@ -1,9 +1,9 @@
 //! The transfer of the leader's database to a member that joins, or that was away for long.
 
-use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::host::{Fragment, Host, Script};
 
-const TRANSFER: Fragment = Fragment::commands(include_str!("transfer.sh"), &[CONFIG_VALUE]);
+const TRANSFER: Fragment = Fragment::commands(include_str!("transfer.sh"), &[READ_CONFIG_FUNCTIONS]);
 
 /// The bytes that have arrived, if a transfer is running.
 pub(crate) async fn arrived(host: &Host, cluster: &str) -> Option<u64> {

@@ -19,15 +19,15 @@ use crate::core::membership::remedy::Remedy;
 use crate::core::reconcile::member::PeerConnectivity;
 use crate::core::topology::{DialResult, timing};
 use crate::etcd::api::{ApiError, Member, Status};
-use crate::etcd::config::CONFIG_VALUE;
-use crate::etcd::metrics::active_peers;
-use crate::etcd::wal::HAS_LOG;
-use crate::fleet::members::closed;
-use crate::fleet::members::down::not_well;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::etcd::metrics::active_peers_by_member;
+use crate::etcd::wal::HAS_WAL_FUNCTION;
+use crate::fleet::members::closed_ports;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
+use crate::fleet::members::member_states::unhealthy_members_paragraph;
 use crate::fleet::members::observe_service;
-use crate::fleet::scripts::AWAIT_START;
-use crate::fleet::servers::each::{on_each, root_file};
+use crate::fleet::scripts::AWAIT_START_FUNCTIONS;
+use crate::fleet::servers::parallel::{root_only_file, run_on_each_server};
 use crate::fleet::servers::round_trips;
 use crate::host::{ClockOffset, Fragment, Host, Output, PRIVILEGE_FUNCTIONS, Script};
 
@@ -35,7 +35,10 @@ use crate::host::{ClockOffset, Fragment, Host, Output, PRIVILEGE_FUNCTIONS, Scri
 const HEALTH: Duration = Duration::from_secs(5);
 /// How long a server may take to say whether its founder has started: ten seconds of it to wait for that. One that is cut off says nothing.
 const STARTS: Duration = Duration::from_secs(15);
-const STARTED: Fragment = Fragment::commands(include_str!("started.sh"), &[CONFIG_VALUE, HAS_LOG, AWAIT_START]);
+const STARTED: Fragment = Fragment::commands(
+    include_str!("started.sh"),
+    &[READ_CONFIG_FUNCTIONS, HAS_WAL_FUNCTION, AWAIT_START_FUNCTIONS],
+);
 
 #[derive(Default)]
 pub(crate) struct Verified {
@@ -76,7 +79,7 @@ impl MemberApply<'_> {
         let founders = self.member.remaining_initial_members();
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| founders.contains(name) && *name != self.member.server);
-        let started = on_each(self.connections, &others, HEALTH, false, |_, host| async move {
+        let started = run_on_each_server(self.connections, &others, HEALTH, false, |_, host| async move {
             let script = Script::new("checking whether the initial member has started")
                 .set("cluster", &self.member.cluster.name)
                 .set("unit", self.layout.unit_name())
@@ -92,7 +95,7 @@ impl MemberApply<'_> {
 
     /// The member's status, if it answers and knows a leader.
     async fn status_with_leader(&self, etcd_client: &EtcdClient<'_>) -> Result<Status, EtcdClientError> {
-        let api = etcd_client.to(&self.member.server, HEALTH).await?;
+        let api = etcd_client.member_api(&self.member.server, HEALTH).await?;
         match api.status(HEALTH).await? {
             status if status.has_leader() => Ok(status),
             _ => Err(EtcdClientError::Api(ApiError::NoLeader {
@@ -106,7 +109,7 @@ impl MemberApply<'_> {
         let status = self.status_with_leader(etcd_client).await?;
         if caught_up && !status.is_learner {
             // A linearizable read waits until the member has applied what the leader has committed.
-            let api = etcd_client.to(&self.member.server, HEALTH).await?;
+            let api = etcd_client.member_api(&self.member.server, HEALTH).await?;
             api.confirm_quorum(HEALTH).await?;
         }
         Ok(status)
@@ -141,8 +144,8 @@ impl MemberApply<'_> {
         let (log, all) = tokio::join!(self.log(host), self.who_is_down());
         let advice = match all.has_quorum() {
             Some(false) => {
-                let way = all.way_to_quorum(Distribution::Etcd, &self.member.cluster.name, None);
-                format!("The cluster has no quorum.{}\n{way}", not_well(&all.down))
+                let way = all.advice_to_regain_quorum(Distribution::Etcd, &self.member.cluster.name, None);
+                format!("The cluster has no quorum.{}\n{way}", unhealthy_members_paragraph(&all.down_members))
             }
             _ => "Usually a peer port is blocked. Check that the servers reach each other on their peer ports, and apply again.".to_owned(),
         };
@@ -173,7 +176,7 @@ impl MemberApply<'_> {
             |last| last.servers_to_query,
         );
         let missing = |servers_to_query, what| Ok(PeerConnectivity::Missing(Lacks { servers_to_query, what }));
-        let api = match etcd_client.to(&self.member.server, HEALTH).await {
+        let api = match etcd_client.member_api(&self.member.server, HEALTH).await {
             Ok(api) => api,
             Err(last) if first => return Err(self.no_health(host, Duration::ZERO, last).await),
             Err(last) => return missing(servers_to_query, Missing::NoMemberList(last)),
@@ -199,7 +202,7 @@ impl MemberApply<'_> {
             .values()
             .cloned()
             .partition(|name| in_scope(name) && !self.unreached(name));
-        let reached = pairs::connected_peers_by_name(&active_peers(&metrics), &names);
+        let reached = pairs::connected_peers_by_name(&active_peers_by_member(&metrics), &names);
         let mut lacking = pairs::disconnected_pairs(&servers_to_query, &reached);
         let moving = self.still_to_move(&members, &names);
         lacking.retain(|(from, to)| !moving.contains(to) || !reached.contains_key(from));
@@ -208,14 +211,16 @@ impl MemberApply<'_> {
                 &self.member.server,
                 &servers_to_query.iter().cloned().collect::<BTreeSet<_>>() - &moving,
             );
-            let closed = closed::around(etcd_client, own, &others).await.into_iter();
+            let closed = closed_ports::find_closed_ports_of_member(etcd_client, own, &others)
+                .await
+                .into_iter();
             // Another member may listen at its new address only after its own restart, which checks that.
-            let closed = closed.filter(|one| one.to.name == *own || one.outcome != DialResult::Refused);
-            lacking.extend(closed.map(|one| (one.from, one.to.name)));
+            let closed = closed.filter(|one| one.target.name == *own || one.outcome != DialResult::Refused);
+            lacking.extend(closed.map(|one| (one.source_server, one.target.name)));
         }
         if lacking.is_empty() {
             let own = metrics.get(&self.member.server);
-            let fsyncs = own.and_then(|own| own.fsyncs(None)).map(FsyncStats::from);
+            let fsyncs = own.and_then(|own| own.fsync_stats(None)).map(FsyncStats::from);
             return Ok(PeerConnectivity::Connected(Verified {
                 outside,
                 remarks: self.remarks(looked.as_ref(), fsyncs),
@@ -249,12 +254,12 @@ impl MemberApply<'_> {
             .set("token", token)
             .line("if [ \"$(cat \"$etc/token\" 2>/dev/null)\" != \"$token\" ]; then exit 0; fi")
             .include(PRIVILEGE_FUNCTIONS)
-            .write_file(&root_file(self.layout.bootstrapped_marker().to_string(), token))
+            .write_file(&root_only_file(self.layout.bootstrapped_marker().to_string(), token))
             .line("tell marked yes");
         let mut asked = self.member.cluster.servers.clone();
         let session = self.connections.session(token);
         asked.retain(|name, _| servers.contains(name) && session.once_per_run.reserve_bootstrap_marker(name));
-        let marked = on_each(self.connections, &asked, HEALTH, false, |_, host| {
+        let marked = run_on_each_server(self.connections, &asked, HEALTH, false, |_, host| {
             let script = &script;
             async move { host.run_checked(script).await }
         });
@@ -288,7 +293,7 @@ impl MemberApply<'_> {
         let ports: Vec<String> = self.topology.peer_ports().iter().map(u16::to_string).collect();
         let script =
             Script::new("checking the server's clock and connections").line("tell date_first \"$(date +%s.%N)\"");
-        let script = round_trips::append(script)
+        let script = round_trips::add_report_function(script)
             .set("ports", ports.join(" "))
             .line("report_round_trips \"$ports\"\ntell date_last \"$(date +%s.%N)\"");
         let output = timeout(HEALTH, host.run_checked(&script)).await.ok()?.ok()?;
@@ -298,7 +303,9 @@ impl MemberApply<'_> {
     fn remarks(&self, looked: Option<&(Output, SystemTime)>, fsyncs: Option<FsyncStats>) -> Vec<HealthWarning> {
         let clock = looked.and_then(|(output, received)| ClockOffset::from_two_readings(output, *received));
         // On a new connection, one lost packet would multiply the mean.
-        let measured = looked.map(|(output, _)| round_trips::least(output)).unwrap_or_default();
+        let measured = looked
+            .map(|(output, _)| round_trips::parse_minimum_ms(output))
+            .unwrap_or_default();
         let peers = self.topology.servers().keys().filter_map(|peer| {
             let dialled = self
                 .topology
@@ -321,7 +328,7 @@ impl MemberApply<'_> {
 
     fn unreached(&self, name: &str) -> bool {
         let server = self.member.cluster.servers.get(name);
-        server.is_some_and(|server| self.connections.is_unreached(server))
+        server.is_some_and(|server| self.connections.was_recently_unreachable(server))
     }
 
     pub(super) fn describe_pair(&self, from: &str, to: &str, asked: bool) -> String {
@@ -339,11 +346,11 @@ impl MemberApply<'_> {
 
     /// The member's log, and what can be done if its data is damaged.
     pub(crate) async fn log(&self, host: &Host) -> String {
-        let found = observe_service::log(host, &self.layout.unit_name()).await;
+        let found = observe_service::read_start_log(host, &self.layout.unit_name()).await;
         let Some(damage) = found.damage else {
-            return found.lines;
+            return found.excerpt;
         };
-        format!("{}{}", found.lines, self.advice(&damage).await)
+        format!("{}{}", found.excerpt, self.advice(&damage).await)
     }
 
     /// How to repair damaged data, and whether that is safe now.
@@ -351,7 +358,7 @@ impl MemberApply<'_> {
         let server = self.member.server.clone();
         let remedy = match self.existed {
             true => Remedy::ReplaceMember {
-                resource_type: Distribution::Etcd.block(),
+                resource_type: Distribution::Etcd.member_resource_type(),
                 server,
             },
             false => Remedy::MoveDataAsideByHand {
@@ -361,7 +368,7 @@ impl MemberApply<'_> {
             },
         };
         let standings = self.who_is_down().await;
-        standings.advice(
+        standings.data_repair_advice(
             (Distribution::Etcd, &self.member.cluster.name),
             (&self.member.server, damage),
             remedy,

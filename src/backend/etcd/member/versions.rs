@@ -10,9 +10,9 @@ use super::observation::ObservedMemberServer;
 use crate::core::membership::member::{ClusterVersions, MemberVersionReport};
 use crate::core::topology::Topology;
 use crate::etcd::api::Status;
+use crate::etcd::binary;
 use crate::etcd::layout::Layout;
-use crate::etcd::program;
-use crate::etcd::version::{Minor, Version};
+use crate::etcd::version::{MinorVersion, Version};
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::host::{Fragment, Host, PRIVILEGE_FUNCTIONS, RunError, Script};
@@ -42,9 +42,9 @@ pub(crate) enum OldApi {
 pub(crate) fn version_report(is_changing_member: bool, status: &Status) -> Option<MemberVersionReport> {
     Some(MemberVersionReport {
         is_changing_member,
-        running_minor: Version::parse(&status.version).ok()?.number().1,
+        running_minor: Version::parse(&status.version).ok()?.major_minor().1,
         storage_minor: status.storage_minor,
-        downgrade_target: status.downgrade_minor,
+        downgrade_target: status.downgrade_target_minor,
     })
 }
 
@@ -52,7 +52,7 @@ impl Examined<'_> {
     fn script(&self, title: &'static str) -> Script {
         Script::new(title)
             .timeout(READING)
-            .set("user", self.layout.user())
+            .set("user", self.layout.user_name())
             .set("data", self.layout.data_dir().as_str())
             .include(PRIVILEGE_FUNCTIONS)
     }
@@ -87,7 +87,9 @@ impl Examined<'_> {
     /// `has_snapshot`: the member has just written a raft snapshot, which alone counts then.
     pub(crate) async fn old_api(&self, has_snapshot: bool) -> Result<OldApi, RunError> {
         let script = self.script("looking for data of etcd's v2 API");
-        let script = script.set("unit", self.layout.unit_name()).include(program::SCRIPT);
+        let script = script
+            .set("unit", self.layout.unit_name())
+            .include(binary::BINARY_VERSION_FUNCTIONS);
         let output = self.host.run_checked(&script.include(OLD_API)).await?;
         let [requests, keys] = ["v2-requests", "v2-keys"].map(|name| output.value(name).is_some());
         Ok(match (requests && !has_snapshot, keys) {
@@ -102,10 +104,10 @@ impl Examined<'_> {
         let Some(etcd_client) = self.etcd_client else {
             return false;
         };
-        let Ok(api) = etcd_client.to(self.server, QUERY_TIMEOUT).await else {
+        let Ok(api) = etcd_client.member_api(self.server, QUERY_TIMEOUT).await else {
             return false;
         };
-        let listing = api.page("/v2/keys/", QUERY_TIMEOUT).await.unwrap_or_default();
+        let listing = api.get_http_page("/v2/keys/", QUERY_TIMEOUT).await.unwrap_or_default();
         serde_json::from_str::<serde_json::Value>(&listing).is_ok_and(|listing| listing["node"]["nodes"].is_array())
     }
 }
@@ -136,7 +138,7 @@ impl MemberApply<'_> {
         }
         let script = Script::new("asking the member's binary for its version")
             .set("unit", self.layout.unit_name())
-            .include(program::SCRIPT)
+            .include(binary::BINARY_VERSION_FUNCTIONS)
             .line("main=$(service_value MainPID \"$unit\")")
             .line("if [ \"${main:-0}\" != 0 ]; then tell version \"$(version_of_process \"$main\")\"; fi");
         let output = host.run_checked(&script).await?;
@@ -153,11 +155,11 @@ impl MemberApply<'_> {
         seen: &ObservedMemberServer,
         has_snapshot: bool,
     ) -> Result<bool, MemberApplyError> {
-        if self.version.minor() != Minor::V3_6 {
+        if self.version.minor() != MinorVersion::V3_6 {
             return Ok(false);
         }
         let present = self.present_version(host, seen).await?.map(|version| version.minor());
-        if !has_snapshot && present != Some(Minor::V3_5) {
+        if !has_snapshot && present != Some(MinorVersion::V3_5) {
             return Ok(false);
         }
         match Box::pin(self.examined(host).old_api(has_snapshot)).await? {
@@ -176,7 +178,7 @@ impl MemberApply<'_> {
         let Some((_, api, _)) = answers.iter().find(|(.., status)| status.storage_minor.is_some()) else {
             return Ok(());
         };
-        let target = format!("3.{}", self.version.number().1);
+        let target = format!("3.{}", self.version.major_minor().1);
         let requests = match begins {
             true => vec![
                 DowngradeOptions::Validate(target.clone()),

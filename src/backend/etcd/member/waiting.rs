@@ -8,23 +8,23 @@ use crate::core::membership::damage::DataDamage;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member_state::MemberState;
 use crate::core::membership::quorum;
-use crate::fleet::members::down::{Down, MemberStates, lines, who_is_down};
+use crate::fleet::members::member_states::{DownMember, MemberStates, format_as_lines, observe_member_states};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
-use crate::fleet::servers::clock::FarOff;
+use crate::fleet::servers::clock::SevereClockSkew;
 use crate::host::Host;
 
 impl MemberApply<'_> {
     pub(super) async fn who_is_down(&self) -> MemberStates {
         let unit = self.layout.unit_name();
-        who_is_down(self.etcd_client().ok(), self.connections, &self.member.cluster, &unit).await
+        observe_member_states(self.etcd_client().ok(), self.connections, &self.member.cluster, &unit).await
     }
 
     /// Refuses a server whose clock would have the run wait in vain. A member that answers accepts this run's certificate.
     pub(super) async fn check_clock(&self, host: &Host) -> Result<(), MemberApplyError> {
         let server = &self.member.server;
         if self.member.cluster.tls_enabled()
-            && let Some(far_off) = FarOff::on(host, server).await
+            && let Some(far_off) = SevereClockSkew::detect(host, server).await
             && self.etcd_client()?.query_status(server, QUERY_TIMEOUT).await.is_err()
         {
             return Err(MemberApplyError::Clock(far_off));
@@ -52,7 +52,7 @@ impl MemberApply<'_> {
         }
         let down = match lost {
             true => Vec::new(),
-            false => self.who_is_down().await.down,
+            false => self.who_is_down().await.down_members,
         };
         MemberApplyError::Refused { server, refusal, down }
     }
@@ -62,16 +62,16 @@ impl MemberApply<'_> {
         if *refusal == MemberRefusal::NoClusterToJoin && self.is_all_data_gone().await {
             return true;
         }
-        let down = self.who_is_down().await.down;
-        tracing::info!(server = self.member.server, %refusal, down = lines(&down), "waiting for other members");
-        !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
+        let down = self.who_is_down().await.down_members;
+        tracing::info!(server = self.member.server, %refusal, down = format_as_lines(&down), "waiting for other members");
+        !down.is_empty() && down.iter().all(|one| one.will_stay_down(coming))
     }
 
     /// The other members that can't start, if no quorum can come about without them. Those of `mending` may still start.
-    pub(super) async fn blocking_quorum(&self, mending: &BTreeSet<String>) -> Vec<Down> {
+    pub(super) async fn blocking_quorum(&self, mending: &BTreeSet<String>) -> Vec<DownMember> {
         let all = self.who_is_down().await;
-        let (voters, has_none) = (all.voters().0, all.has_quorum() == Some(false));
-        let mut stuck = all.down;
+        let (voters, has_none) = (all.voter_counts().0, all.has_quorum() == Some(false));
+        let mut stuck = all.down_members;
         stuck.retain(|one| {
             matches!(one.state, MemberState::CannotStart(_))
                 && one.server != self.member.server
@@ -85,7 +85,7 @@ impl MemberApply<'_> {
 
     /// Stale connections could keep the members unhealthy for minutes.
     pub(super) async fn end_stale_connections(&self) {
-        stale_connections::end(
+        stale_connections::close_in_cluster(
             self.connections,
             &self.member.cluster,
             self.topology,

@@ -1,7 +1,7 @@
 //! Snapshots that a server takes of its member by itself, as the status shows them.
 
 use crate::core::topology::ClusterName;
-use crate::etcd::snapshot::name::Name;
+use crate::etcd::snapshot::name::SnapshotName;
 use crate::host::{Output, ServiceState};
 
 /// The observed state of a server's scheduled snapshots.
@@ -31,11 +31,11 @@ impl ScheduledSnapshotsStatus {
         let file = |line: &str| {
             let (size, path) = line.split_once(' ')?;
             let name = path.strip_prefix(&directory)?.strip_prefix('/')?;
-            let name = Name::parse(cluster.as_str(), name)?;
+            let name = SnapshotName::parse(cluster.as_str(), name)?;
             Some(Newest {
                 path: path.to_owned(),
                 size: size.parse().ok()?,
-                taken_at: name.time(),
+                taken_at: name.taken_at_rfc3339(),
                 revision: name.revision,
             })
         };
@@ -59,14 +59,14 @@ impl ScheduledSnapshotsStatus {
             .map(|why| format!("old snapshots could not be deleted from the bucket: {why}"));
         let uncopied = uncopied.map(|why| format!("the last snapshot was not copied to the bucket: {why}"));
         let copied = output.value("snapshots.copied");
-        let copied = copied.and_then(|name| Name::parse(cluster.as_str(), name));
+        let copied = copied.and_then(|name| SnapshotName::parse(cluster.as_str(), name));
         let timer = ServiceState::snapshot_timer(output);
         let idle = (!timer.is_active()).then(|| "the snapshot timer is not running".to_owned());
         Some(Self {
             directory,
             count,
             newest,
-            copied: copied.map(|name| name.time()),
+            copied: copied.map(|name| name.taken_at_rfc3339()),
             error: idle.or(failed).or(uncopied).or(undeleted),
         })
     }

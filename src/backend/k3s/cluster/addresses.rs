@@ -9,8 +9,8 @@ use crate::backend::k3s::observe::observe;
 use crate::core::membership::k3s::addresses::MemberPresence;
 use crate::core::topology::{DialResult, ServerName};
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::dialling;
-use crate::fleet::servers::each::on_each;
+use crate::fleet::servers::dialing;
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Output, Script};
 
 /// A server answers itself at once, unless its firewall drops the packet.
@@ -24,7 +24,7 @@ impl Decoded {
         within: Duration,
     ) -> BTreeMap<String, MemberPresence> {
         let cluster = &self.cluster;
-        let observed = on_each(connections, &cluster.servers, within, false, |_, host| async move {
+        let observed = run_on_each_server(connections, &cluster.servers, within, false, |_, host| async move {
             let seen = observe(&host, cluster).await?;
             let is_own = seen.holding.cluster_id.as_deref() == Some(cluster.id());
             let node_ip = seen.option("node-ip").filter(|_| is_own);
@@ -58,7 +58,7 @@ impl Decoded {
         };
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| new(name).is_some());
-        let tried = on_each(connections, &servers, within, false, |name, host| async move {
+        let tried = run_on_each_server(connections, &servers, within, false, |name, host| async move {
             let script = Script::new("trying the member address")
                 .set("member", new(name).map(|address| address.to_string()).unwrap_or_default())
                 .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; lent=")
@@ -78,13 +78,13 @@ impl Decoded {
 pub(super) fn dial_itself(script: Script) -> Script {
     let script = script
         .line(r#"itself=; if [ -n "$(ip -4 -o address show dev lo to "$member/32" 2>/dev/null)" ]; then itself="itself $member 9"; fi"#);
-    dialling::append_with(script, &[], "$itself", SECONDS, 1)
+    dialing::add_dial_steps_with_extra_targets(script, &[], "$itself", SECONDS, 1)
 }
 
 /// Reads the answer of [`dial_itself`].
 pub(super) fn is_blocked(output: &Output) -> bool {
     matches!(
-        dialling::outcomes(output, SECONDS).get("itself"),
+        dialing::parse_dial_results(output, SECONDS).get("itself"),
         Some(DialResult::TimedOut(_))
     )
 }

@@ -13,12 +13,14 @@ use crate::core::membership::k3s::{DatastoreState, is_bootstrapped};
 use crate::core::membership::server_location::{LocatedServer, MachineIdentity};
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::core::topology::{ClusterName, translation};
-use crate::etcd::wal::HAS_LOG;
+use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::survey::{Survey, survey_as};
-use crate::fleet::scripts::TOKEN;
+use crate::fleet::members::survey::{Survey, survey_for_member};
+use crate::fleet::scripts::TOKEN_FUNCTIONS;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::{Each, on_each, stamp, with_causes};
+use crate::fleet::servers::parallel::{
+    ResultsByServer, file_name_timestamp, run_on_each_server, with_classified_failures,
+};
 use crate::fleet::servers::{cleanup_report, server_location};
 use crate::host::{Fragment, MOUNT_FUNCTIONS, Script, ServiceState, missing_mount};
 
@@ -27,11 +29,11 @@ const CLEANUP_SCRIPT: Fragment = Fragment::commands(
     &[
         missing_mount::SHELL_FUNCTIONS,
         MOUNT_FUNCTIONS,
-        HAS_LOG,
-        TOKEN,
+        HAS_WAL_FUNCTION,
+        TOKEN_FUNCTIONS,
         REMOVE,
         super::UNTRANSLATE,
-        crate::etcd::reconnect::REMOVE,
+        crate::etcd::reconnect::REMOVE_FUNCTION,
     ],
 );
 
@@ -57,8 +59,8 @@ impl Before {
     pub(crate) async fn survey(&self, connections: &Connections, through: &Decoded) -> Option<Survey> {
         let tls = etcd_client::borrowed(connections, &through.cluster, "").await?;
         let etcd_client = EtcdClient::new(connections, &through.etcd, &through.topology, Some(tls));
-        let etcd_client = etcd_client.by_address(self.decoded.translation.as_ref()?);
-        survey_as(&etcd_client, "", None, &through.topology).await
+        let etcd_client = etcd_client.with_address_translation(self.decoded.translation.as_ref()?);
+        survey_for_member(&etcd_client, "", None, &through.topology).await
     }
 }
 
@@ -66,10 +68,10 @@ impl Before {
 pub(crate) fn places(
     decoded: &Decoded,
     before: Option<&Before>,
-    observed: &Each<Observation>,
+    observed: &ResultsByServer<Observation>,
 ) -> BTreeMap<String, LocatedServer> {
     let moved = |name: &str| before.is_none_or(|before| !before.decoded.cluster.servers.contains_key(name));
-    server_location::servers(&decoded.topology, moved, |name| {
+    server_location::located_servers(&decoded.topology, moved, |name| {
         let seen = observed.get(name)?.as_ref().ok()?;
         let mut machine = seen.machine.clone();
         let holds = seen.holding.is_running || seen.holding.data == DatastoreState::EtcdData;
@@ -87,7 +89,7 @@ pub(crate) async fn query_bootstrapped(connections: &Connections, cluster: &K3sC
     if session.observations.is_bootstrapped() == Some(true) {
         return Some(true);
     }
-    let observed = on_each(connections, &cluster.servers, READ, false, |_, host| async move {
+    let observed = run_on_each_server(connections, &cluster.servers, READ, false, |_, host| async move {
         observe::observe(&host, cluster).await
     });
     is_bootstrapped(&observe::to_decision_input(&observed.await))
@@ -102,14 +104,14 @@ pub(crate) struct InUse {
 
 /// The servers on which another program than k3s uses the translation. All servers are asked first: one that is cleared would lose its peers.
 pub(crate) async fn in_use(connections: &Connections, cluster: &K3sClusterModel, within: Duration) -> Option<InUse> {
-    let service = cluster.service();
+    let service = cluster.service_name();
     if service == "k3s.service" || cluster.datastore.is_some() {
         return None;
     }
     let script = &Script::new("looking for the service on the translation")
         .set("unit", service)
         .line("tell unit.ActiveState \"$(service_value ActiveState \"$unit\")\"");
-    let asked = on_each(connections, &cluster.servers, within, false, |_, host| async move {
+    let asked = run_on_each_server(connections, &cluster.servers, within, false, |_, host| async move {
         host.run_checked(script).await
     })
     .await;
@@ -157,14 +159,14 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
             .set("cluster", &self.cluster.name)
             .set("id", self.cluster.id())
             .set("table", table.unwrap_or_default())
-            .set("stamp", stamp())
+            .set("stamp", file_name_timestamp())
             .set("data", data)
             .include(CLEANUP_SCRIPT);
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
-        let done = on_each(self.connections, &servers, self.within, false, |_, host| async move {
-            Ok(cleanup_report::read(&host.run_checked(script).await?))
+        let done = run_on_each_server(self.connections, &servers, self.within, false, |_, host| async move {
+            Ok(cleanup_report::parse_cleanup_report(&host.run_checked(script).await?))
         });
-        with_causes(done.await)
+        with_classified_failures(done.await)
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::{Decoded, addresses};
 use crate::backend::k3s::observe::{self, Observation};
-use crate::fleet::links::{self, Down, Linking, linked};
-use crate::fleet::scripts::STOPPED;
+use crate::fleet::links::{self, FailedLink, LinkReconciler, servers_with_links};
+use crate::fleet::scripts::REPORT_STOPPED_UNITS_SCRIPT;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, RunError};
 
@@ -15,11 +15,11 @@ impl Decoded {
         &'a self,
         connections: &'a Connections,
         before: Option<&Self>,
-        within: Duration,
-    ) -> Option<Linking<'a>> {
+        timeout: Duration,
+    ) -> Option<LinkReconciler<'a>> {
         let kept = before.and_then(|before| {
             let traffic = before.translation.as_ref()?.link_traffic();
-            Some(links::way_in::links_needed_for_cleanup(
+            Some(links::ssh_access::links_needed_for_cleanup(
                 connections,
                 &before.etcd,
                 &before.topology,
@@ -27,36 +27,41 @@ impl Decoded {
                 &self.etcd,
             ))
         });
-        Some(Linking {
-            kept: kept.unwrap_or_default(),
+        Some(LinkReconciler {
+            links_of_leaving_servers: kept.unwrap_or_default(),
             connections,
             cluster: &self.etcd,
             topology: &self.topology,
             traffic: self.translation.as_ref()?.link_traffic(),
-            rotation: self.cluster.link_key_rotation.as_deref(),
-            before: before.map_or_else(BTreeSet::new, |before| linked(&before.topology)),
-            within,
+            key_rotation: self.cluster.link_key_rotation.as_deref(),
+            previously_linked_servers: before.map_or_else(BTreeSet::new, |before| servers_with_links(&before.topology)),
+            timeout,
         })
     }
 
     /// Makes the links. If one does not come up, all are put back as they were. Returns those that did not.
-    pub(super) async fn link(&self, connections: &Connections, before: Option<&Self>, within: Duration) -> Vec<Down> {
+    pub(super) async fn link(
+        &self,
+        connections: &Connections,
+        before: Option<&Self>,
+        within: Duration,
+    ) -> Vec<FailedLink> {
         let Some(linking) = self.linking(connections, before, within) else {
             return Vec::new();
         };
-        let down = linking.make().await;
+        let down = linking.reconcile().await;
         if down.is_empty() {
             return down;
         }
         linking
-            .unmake(|name| before.is_none_or(|before| !before.cluster.servers.contains_key(name)))
+            .remove_from_servers(|name| before.is_none_or(|before| !before.cluster.servers.contains_key(name)))
             .await;
         if let Some(previous) = before.and_then(|before| before.linking(connections, Some(self), within)) {
-            Linking {
-                kept: links::way_in::HeldLinks::new(),
+            LinkReconciler {
+                links_of_leaving_servers: links::ssh_access::RetainedLinks::new(),
                 ..previous
             }
-            .make()
+            .reconcile()
             .await;
         }
         down
@@ -71,13 +76,13 @@ impl Decoded {
         remaining: &BTreeSet<String>,
     ) {
         if let Some(linking) = self.linking(connections, Some(before), within) {
-            linking.end_kept(remaining).await;
+            linking.close_links_of_removed_servers(remaining).await;
         }
     }
 
     pub(crate) async fn unlink(&self, connections: &Connections, within: Duration, on: impl Fn(&str) -> bool) {
         if let Some(linking) = self.linking(connections, None, within) {
-            linking.unmake(on).await;
+            linking.remove_from_servers(on).await;
         }
     }
 
@@ -90,8 +95,8 @@ impl Decoded {
                     "units",
                     links::unit_names_for_server(&self.topology, all.link_traffic(), server).join(" "),
                 )
-                .include(STOPPED);
-            script = links::observe_keys(script, &self.topology, all.link_traffic());
+                .include(REPORT_STOPPED_UNITS_SCRIPT);
+            script = links::add_observe_steps(script, &self.topology, all.link_traffic());
         }
         if let Some(address) = self.extra_address(server) {
             script = addresses::dial_itself(script.set("member", address.to_string()));

@@ -7,14 +7,14 @@ use crate::backend::k3s::observe::Observation;
 use crate::core::membership::server_location::LocatedServer;
 use crate::fleet::servers::address_check::MemberIdentifier;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::Each;
+use crate::fleet::servers::parallel::ResultsByServer;
 
 /// Identifies the members that answer at an address. `places` are the servers of the map, with the machines that answered.
 pub(super) fn member_identifier<'a>(
     connections: &'a Connections,
     decoded: &'a Decoded,
     places: &BTreeMap<String, LocatedServer>,
-    observed: &'a Each<Observation>,
+    observed: &'a ResultsByServer<Observation>,
 ) -> Option<MemberIdentifier<'a>> {
     let seen = || {
         observed
@@ -31,10 +31,10 @@ pub(super) fn member_identifier<'a>(
         servers: &decoded.cluster.servers,
         topology: &decoded.topology,
         peer_ca_pem,
-        names: seen()
+        servers_by_certificate_name: seen()
             .filter_map(|(name, seen)| Some((seen.option("node-name")?, name.clone())))
             .collect(),
-        reached: seen()
+        is_running_by_reachable_server: seen()
             .map(|(name, seen)| (name.clone(), seen.holding.is_running && is_own(name)))
             .collect(),
     })

@@ -17,7 +17,7 @@ use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::topology::timing::{K3S_ELECTION_TIMEOUT_MS, peer_idle_timeout_ms};
 use crate::core::topology::{AddressTranslation, ServerName, Topology};
-use crate::etcd::reconnect::{Reconnect, Watched};
+use crate::etcd::reconnect::{DesiredReconnect, WatchedConnections};
 use crate::host::Fragment;
 
 const UNTRANSLATE: Fragment = Fragment::functions(include_str!("untranslate.sh"), &[]);
@@ -44,7 +44,7 @@ impl Decoded {
     }
 
     /// The service that closes silent connections. k3s runs as root, so only the member addresses tell its connections from those of other programs.
-    pub(crate) fn reconnect(&self) -> Reconnect {
+    pub(crate) fn reconnect(&self) -> DesiredReconnect {
         let translation = self
             .translation
             .as_ref()
@@ -54,9 +54,9 @@ impl Decoded {
                 .member_addresses()
                 .values()
                 .map(|address| (*address, PEERS).into());
-            Watched::to_addresses(peers, peer_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS))
+            WatchedConnections::to_addresses(peers, peer_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS))
         });
-        Reconnect {
+        DesiredReconnect {
             name: unit::instance(&self.cluster.name),
             watched,
         }

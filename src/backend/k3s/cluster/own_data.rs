@@ -3,11 +3,11 @@
 use super::reconcile::K3sClusterBackend;
 use crate::backend::k3s::observe::{self, Observation};
 use crate::core::membership::k3s::data_ownership::servers_with_recognized_data;
-use crate::fleet::servers::each::{Each, on_each};
+use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 
 impl K3sClusterBackend<'_> {
     /// Notes the ID that these servers are about to get. One whose previous machine still runs k3s gets none: two processes would be one member.
-    pub(super) async fn recognise(&self, staying: &mut Each<Observation>) {
+    pub(super) async fn recognise(&self, staying: &mut ResultsByServer<Observation>) {
         let (Some(before), cluster) = (self.before, &self.decoded.cluster) else {
             return;
         };
@@ -20,7 +20,7 @@ impl K3sClusterBackend<'_> {
         let mut previous = before.decoded.cluster.servers.clone();
         previous.retain(|name, _| own.contains(name.as_str()));
         let (connections, within) = (self.previous.connections, self.previous.within);
-        let observed = on_each(connections, &previous, within, false, |_, host| async move {
+        let observed = run_on_each_server(connections, &previous, within, false, |_, host| async move {
             observe::observe(&host, cluster).await
         });
         for (name, there) in observed.await {

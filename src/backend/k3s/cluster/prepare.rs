@@ -4,7 +4,7 @@ use super::{Decoded, UNTRANSLATE};
 use crate::backend::k3s::{directory, unit};
 use crate::core::topology::translation::nft_table_name;
 use crate::core::topology::{ClusterName, ServerName};
-use crate::fleet::servers::each::root_file;
+use crate::fleet::servers::parallel::root_only_file;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script};
 
 /// The parts that not every server gets.
@@ -25,16 +25,16 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, parts:
         .set("etc", &etc)
         .include(PRIVILEGE_FUNCTIONS)
         .line("umask 022; mkdir -p \"$etc\"; only_roots \"$etc\"")
-        .write_file(&root_file(format!("{etc}/id"), cluster.id()))
+        .write_file(&root_only_file(format!("{etc}/id"), cluster.id()))
         // Records which of the cluster's servers this machine is.
-        .write_file(&root_file(format!("{etc}/server"), server));
+        .write_file(&root_only_file(format!("{etc}/server"), server));
     if let (Some(all), Ok(name), Ok(of)) = (
         decoded.rules().filter(|_| parts.rules),
         ServerName::parse(server),
         ClusterName::parse(&cluster.name),
     ) {
         script = script.line("former=$(cat \"$etc/address\" 2>/dev/null || true)");
-        for file in unit::translation(&of, &name, all, cluster.service()) {
+        for file in unit::translation(&of, &name, all, cluster.service_name()) {
             script = script.write_file(&file);
         }
         script = script
@@ -57,7 +57,7 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, parts:
             .line(r#"if [ -f "$etc/rules.nft" ]; then untranslate; remove_files "$etc/address" "$etc/translation" "$etc/rules.nft"; fi"#);
     }
     if parts.reconnect {
-        script = decoded.reconnect().put(script);
+        script = decoded.reconnect().add_apply_steps(script);
     }
     // An import reads the first mark, and the guard the second.
     for (is_due, mark) in [
@@ -65,13 +65,13 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, parts:
         (parts.agent_token, "had-agent-token"),
     ] {
         if is_due {
-            script = script.write_file(&root_file(format!("{etc}/{mark}"), "yes"));
+            script = script.write_file(&root_only_file(format!("{etc}/{mark}"), "yes"));
         }
     }
     if parts.permit {
         script = script
             .line("remove_files \"$etc/founded\"")
-            .write_file(&root_file(format!("{etc}/founding-permit"), cluster.id()));
+            .write_file(&root_only_file(format!("{etc}/founding-permit"), cluster.id()));
     }
     host.run_checked(&script).await.map(drop)
 }

@@ -15,8 +15,8 @@ use super::prepare::{Parts, prepare};
 use crate::backend::k3s::etcd_client::end_stale_connections;
 use crate::backend::k3s::observe::{self, Observation};
 use crate::config::distribution::Distribution as Program;
-use crate::config::model::k3s::{DATA, K3sClusterModel};
-use crate::config::model::server::relocated;
+use crate::config::model::k3s::{DEFAULT_DATA_DIR, K3sClusterModel};
+use crate::config::model::server::servers_with_new_ssh_route;
 use crate::core::membership::bootstrap::ServerContents;
 use crate::core::membership::k3s::DatastoreState;
 use crate::core::membership::member_list::MemberList;
@@ -32,13 +32,13 @@ use crate::core::reconcile::ports::EtcdAdmin;
 use crate::core::topology::routes::{self, ChangedRoute};
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
-use crate::fleet::links::Down;
-use crate::fleet::members::list_changes::until_listed;
+use crate::fleet::links::FailedLink;
+use crate::fleet::members::list_changes::change_list_until_confirmed;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::members::turn::take_lock;
+use crate::fleet::members::turn::take_cluster_lock;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::{Each, on_each, with_causes};
-use crate::fleet::servers::new_paths::NewPaths;
+use crate::fleet::servers::new_paths::NewPathTester;
+use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server, with_classified_failures};
 
 pub(crate) struct K3sClusterBackend<'a> {
     pub previous: K3sClusterCleanup<'a>,
@@ -58,23 +58,26 @@ pub(crate) enum FailedCheck {
     InUse(InUse),
     /// These servers can't reach the member addresses that they are to get.
     Blocked(BTreeMap<String, Ipv4Addr>),
-    LinksDown(Vec<Down>),
+    LinksDown(Vec<FailedLink>),
 }
 
 pub(crate) struct FleetObservations {
-    staying: Each<Observation>,
-    leaving: Each<Observation>,
+    staying: ResultsByServer<Observation>,
+    leaving: ResultsByServer<Observation>,
 }
 
 /// `places` have the machines with the names of their members.
-fn observed(all: &Each<Observation>, places: &BTreeMap<String, LocatedServer>) -> cluster::ObservationsByServer {
+fn observed(
+    all: &ResultsByServer<Observation>,
+    places: &BTreeMap<String, LocatedServer>,
+) -> cluster::ObservationsByServer {
     let observed = |name: &String, seen: &Observation| ObservedClusterServer {
         contents: ServerContents {
             member_data_dir: matches!(
                 seen.holding.data,
                 DatastoreState::EtcdData | DatastoreState::RemovedMemberData
             )
-            .then(|| DATA.to_owned()),
+            .then(|| DEFAULT_DATA_DIR.to_owned()),
             ..ServerContents::default()
         },
         member_is_running: seen.holding.is_running,
@@ -100,7 +103,7 @@ impl K3sClusterBackend<'_> {
                 None => ClusterKind::K3sWithoutEtcd,
             },
             token: self.decoded.cluster.id().to_owned(),
-            servers: self.places(&Each::new()),
+            servers: self.places(&ResultsByServer::new()),
             prior_state: self.before.map(|before| cluster::PriorClusterState {
                 servers: before.decoded.cluster.servers.keys().cloned().collect(),
                 initial_members: BTreeSet::new(),
@@ -112,7 +115,9 @@ impl K3sClusterBackend<'_> {
             servers_with_new_peer_port: BTreeSet::new(),
             changes_peer_addresses: !self.routes().is_empty(),
             servers_with_new_ssh_address: (self.before.iter())
-                .flat_map(|before| relocated(&before.decoded.cluster.servers, &self.decoded.cluster.servers))
+                .flat_map(|before| {
+                    servers_with_new_ssh_route(&before.decoded.cluster.servers, &self.decoded.cluster.servers)
+                })
                 .collect(),
             readdressed_k3s_servers: self.renewed.clone(),
         }
@@ -166,7 +171,7 @@ impl K3sClusterBackend<'_> {
         self.previous.connections
     }
 
-    fn places(&self, observed: &Each<Observation>) -> BTreeMap<String, LocatedServer> {
+    fn places(&self, observed: &ResultsByServer<Observation>) -> BTreeMap<String, LocatedServer> {
         places(self.decoded, self.before, observed)
     }
 
@@ -202,8 +207,8 @@ impl K3sClusterBackend<'_> {
         (!down.is_empty()).then_some(FailedCheck::LinksDown(down))
     }
 
-    async fn observe_all(&self, of: &K3sClusterModel) -> Each<Observation> {
-        on_each(
+    async fn observe_all(&self, of: &K3sClusterModel) -> ResultsByServer<Observation> {
+        run_on_each_server(
             self.connections(),
             &of.servers,
             self.previous.within,
@@ -251,7 +256,7 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
 
     /// k3s lists its members by address, so a name in a peer URL identifies no server.
     fn member_list(&self, survey: &Survey) -> MemberList {
-        let mut list = survey.list.clone();
+        let mut list = survey.member_list.clone();
         list.entries
             .iter_mut()
             .filter(|one| !one.server_is_in_state)
@@ -260,7 +265,7 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
     }
 
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, String> {
-        let lock = take_lock(survey, limits.deadline, Program::K3s).await;
+        let lock = take_cluster_lock(survey, limits.deadline, Program::K3s).await;
         lock.map_err(|error| error.to_string())
     }
 }
@@ -306,7 +311,7 @@ impl Backend for K3sClusterBackend<'_> {
             &look.staying,
         );
         match answering.zip(self.moved.as_ref()) {
-            Some((answering, moved)) => answering.by_others(moved).await,
+            Some((answering, moved)) => answering.find_misdirected_addresses(moved).await,
             None => BTreeMap::new(),
         }
     }
@@ -320,19 +325,19 @@ impl Backend for K3sClusterBackend<'_> {
 
     async fn probe_new_paths(&self, look: &FleetObservations, _: &BTreeSet<String>) -> Vec<NewPathTest> {
         let places = self.places(&look.staying);
-        let new_paths = NewPaths {
+        let new_paths = NewPathTester {
             connections: self.connections(),
             servers: &self.decoded.cluster.servers,
             topology: &self.decoded.topology,
-            interfaces: cluster::interface_addresses(&observed(&look.staying, &places)),
+            interface_addresses: cluster::interface_addresses(&observed(&look.staying, &places)),
             member_identifier: member_identifier(self.connections(), self.decoded, &places, &look.staying),
-            within: self.previous.within,
+            timeout: self.previous.within,
         };
         // A new machine has no member that could lose a path.
         let has_member = |name: &String| !matches!(look.staying.get(name), Some(Ok(seen)) if !seen.holding.is_running);
         let mut routes = self.routes();
         routes.retain(|route| has_member(&route.from) && has_member(&route.to));
-        new_paths.test(&routes).await
+        new_paths.test_routes(&routes).await
     }
 
     async fn preflight(&self, _: &FleetObservations, _: &BTreeSet<String>) -> PreflightMeasurements {
@@ -342,11 +347,13 @@ impl Backend for K3sClusterBackend<'_> {
     async fn remove_old_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
         let (connections, deadline) = (self.connections(), Instant::now() + self.previous.within);
         let stored = self.before.and_then(|before| before.decoded.translation.as_ref());
-        let close_stale = || end_stale_connections(connections, &self.decoded.cluster, stored, &survey.names);
+        let close_stale =
+            || end_stale_connections(connections, &self.decoded.cluster, stored, &survey.servers_by_member_id);
         close_stale().await;
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
         let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
-        let outcome = until_listed(connections, deadline, &survey.voters, gone, remove, close_stale).await;
+        let outcome =
+            change_list_until_confirmed(connections, deadline, &survey.voter_apis, gone, remove, close_stale).await;
         outcome.map_err(|unlisted| unlisted.removal_error_message())
     }
 
@@ -369,7 +376,7 @@ impl Backend for K3sClusterBackend<'_> {
         let without_rules = &self.without_rules();
         let agent_token = self.decoded.cluster.agent_token_id.is_some()
             || self.lock_observations().values().any(|seen| seen.had_agent_token);
-        let written = on_each(
+        let written = run_on_each_server(
             self.connections(),
             &self.decoded.cluster.servers,
             self.previous.within,
@@ -384,6 +391,6 @@ impl Backend for K3sClusterBackend<'_> {
                 prepare(&host, self.decoded, name, parts).await
             },
         );
-        with_causes(written.await)
+        with_classified_failures(written.await)
     }
 }

@@ -19,11 +19,11 @@ use crate::core::membership::quorum;
 use crate::core::reconcile::member::ReconcileMemberError;
 use crate::core::reconcile::session::Session;
 use crate::core::topology::{AddressTranslation, Topology};
-use crate::fleet::members::claim::Claim;
-use crate::fleet::members::down::{Down, who_is_down};
+use crate::fleet::members::member_states::{DownMember, observe_member_states};
+use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::members::turn::TurnError;
-use crate::fleet::servers::clock::FarOff;
+use crate::fleet::servers::clock::SevereClockSkew;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::{Host, Secret, manual_commands};
 
@@ -41,7 +41,7 @@ pub(crate) struct K3sServerApply<'a> {
     pub size: ClusterSize,
     pub deadline: Instant,
     /// The object that is to have it.
-    pub claim: &'a Claim,
+    pub claim: &'a OwnershipClaim,
     /// The version that it has run, as its state has it.
     pub previous: Option<&'a str>,
     /// Its program and the SHA-256 that this is to have: the configuration's, or what the last apply left.
@@ -82,7 +82,7 @@ impl K3sServerApply<'_> {
                 .map(|((_, other), (_, own))| (other.outbound_only, other.network != own.network))
         };
         let mut ways: Vec<String> = survey
-            .list
+            .member_list
             .healthy_servers()
             .into_iter()
             .filter(|name| *name != self.server.server)
@@ -138,7 +138,7 @@ impl K3sServerApply<'_> {
     /// Refuses a server whose clock would have the run wait in vain. k3s issues its own certificates, and older ones may be valid there.
     pub(super) async fn check_clock(&self, host: &Host, seen: &Installed) -> Result<(), K3sApplyError> {
         let name = &self.server.server;
-        let Some(far_off) = FarOff::on(host, name).await else {
+        let Some(far_off) = SevereClockSkew::detect(host, name).await else {
             return Ok(());
         };
         let tls = etcd_client::borrowed(self.connections, &self.server.cluster, name).await;
@@ -167,12 +167,12 @@ impl K3sServerApply<'_> {
     }
 
     /// The other members that take no part in the cluster.
-    pub(super) async fn others_down(&self) -> Vec<Down> {
+    pub(super) async fn others_down(&self) -> Vec<DownMember> {
         let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await;
         let etcd_client = self.etcd_client(tls.as_ref());
-        let mut down = who_is_down(etcd_client.as_ref(), self.connections, self.etcd, "k3s.service")
+        let mut down = observe_member_states(etcd_client.as_ref(), self.connections, self.etcd, "k3s.service")
             .await
-            .down;
+            .down_members;
         down.retain(|one| one.server != self.server.server);
         down
     }
@@ -180,7 +180,7 @@ impl K3sServerApply<'_> {
     pub(crate) async fn explain(&self, obstacle: ReconcileMemberError<K3sApplyError>) -> K3sApplyError {
         let server = self.server.server.clone();
         let code = obstacle.code();
-        let not_now = |why: String, down: Vec<Down>| K3sApplyError::NotNow {
+        let not_now = |why: String, down: Vec<DownMember>| K3sApplyError::NotNow {
             server: self.server.server.clone(),
             why,
             down,
@@ -188,10 +188,10 @@ impl K3sServerApply<'_> {
         };
         match obstacle {
             ReconcileMemberError::StepFailed(error) => error,
-            ReconcileMemberError::Interrupted { .. } => ConnectionError::Stopped.into(),
+            ReconcileMemberError::Interrupted { .. } => ConnectionError::Interrupted.into(),
             ReconcileMemberError::TurnTimedOut(_) => K3sApplyError::Turn {
                 server,
-                source: TurnError::late(&self.session()),
+                source: TurnError::timed_out(&self.session()),
             },
             ReconcileMemberError::EarlierRestartFailed(failed) => {
                 let why = format!(
@@ -237,7 +237,7 @@ impl K3sServerApply<'_> {
 }
 
 /// The text of a refusal. Some advice for `etcd_member` does not hold for k3s.
-fn reason(refusal: &MemberRefusal, down: &[Down]) -> String {
+fn reason(refusal: &MemberRefusal, down: &[DownMember]) -> String {
     let names: Vec<&str> = down.iter().map(|one| one.server.as_str()).collect();
     let names = if names.is_empty() {
         "the other servers".to_owned()

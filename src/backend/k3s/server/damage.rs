@@ -25,7 +25,7 @@ impl K3sServerApply<'_> {
 
     /// The way out, if damaged data has ended k3s.
     pub(super) async fn way_out(&self, host: &Host) -> Option<String> {
-        let damage = observe_service::log(host, "k3s.service").await.damage?;
+        let damage = observe_service::read_start_log(host, "k3s.service").await.damage?;
         let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await;
         Some(self.advice(tls.as_ref(), &damage).await)
     }
@@ -36,21 +36,21 @@ impl K3sServerApply<'_> {
         };
         let names = (self.etcd, self.server.cluster.name.as_str());
         let of_cluster = cluster_health_checks(self.connections, names, &etcd_client);
-        of_cluster.replacing(&self.server.server, damage).await
+        of_cluster.data_repair_advice(&self.server.server, damage).await
     }
 }
 
 pub(crate) fn cluster_health_checks<'a>(
     connections: &'a Connections,
-    (cluster, name): (&'a ClusterModel, &'a str),
+    (cluster, configured_name): (&'a ClusterModel, &'a str),
     etcd_client: &'a EtcdClient<'a>,
 ) -> ClusterHealthChecks<'a> {
     ClusterHealthChecks {
         connections,
         cluster,
-        name,
+        configured_name,
         etcd_client,
-        unit: "k3s.service".to_owned(),
+        unit_name: "k3s.service".to_owned(),
         distribution: Distribution::K3s,
     }
 }

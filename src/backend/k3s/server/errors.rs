@@ -8,10 +8,10 @@ use crate::core::membership::k3s::versions::VersionRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::reconcile::member::ReconcileMemberError;
 use crate::core::reconcile::turn::TurnTimeout;
-use crate::fleet::members::down::{Down, not_well};
 use crate::fleet::members::etcd_client::EtcdClientError;
+use crate::fleet::members::member_states::{DownMember, unhealthy_members_paragraph};
 use crate::fleet::members::turn::TurnError;
-use crate::fleet::servers::clock::{Code, FarOff};
+use crate::fleet::servers::clock::{ClockRefusalCode, SevereClockSkew};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
 
@@ -65,12 +65,12 @@ pub(crate) enum K3sApplyError {
         /// The explanation, the repair, and whether that is safe now.
         advice: String,
     },
-    #[error("server {server} was not changed: {why}.{}", not_well(.down))]
+    #[error("server {server} was not changed: {why}.{}", unhealthy_members_paragraph(.down))]
     NotNow {
         server: String,
         why: String,
         /// The members that it waits for.
-        down: Vec<Down>,
+        down: Vec<DownMember>,
         /// The code of the obstacle, unless a step failed.
         code: Option<&'static str>,
     },
@@ -91,9 +91,9 @@ pub(crate) enum K3sApplyError {
     },
     /// The clock of its server is far off.
     #[error("k3s was not changed: {0}. Then apply again")]
-    Clock(FarOff),
+    Clock(SevereClockSkew),
     /// It was not its turn.
-    #[error("server {server} was not changed: {source}{}", .source.advice())]
+    #[error("server {server} was not changed: {source}{}", .source.longer_timeout_advice())]
     Turn { server: String, source: TurnError },
     /// The service failed, or did not become ready.
     #[error("k3s on server {server} {what}. The last lines of its log:\n{log}")]
@@ -147,13 +147,13 @@ impl K3sApplyError {
             Self::Lacks { need, .. } => return need.into(),
             Self::Token(mismatch) => return mismatch.into(),
             Self::NotNow { code: Some(code), .. } | Self::Differs { code, .. } => return code,
-            Self::Clock(_) => return Code::ServerClockFarOff.into(),
+            Self::Clock(_) => return ClockRefusalCode::ServerClockFarOff.into(),
             Self::Copied { .. } => ReconcileMemberError::Refused(MemberRefusal::CopiedData, None),
             Self::Turn {
-                source: TurnError::Late(_) | TurnError::Behind(_),
+                source: TurnError::TimedOut(_) | TurnError::BlockedByUnhealthyMember(_),
                 ..
             } => ReconcileMemberError::TurnTimedOut(TurnTimeout),
-            Self::Connections(ConnectionError::Stopped) | Self::Unreached(ConnectionError::Stopped) => {
+            Self::Connections(ConnectionError::Interrupted) | Self::Unreached(ConnectionError::Interrupted) => {
                 ReconcileMemberError::Interrupted { is_running: false }
             }
             other => ReconcileMemberError::StepFailed(other),

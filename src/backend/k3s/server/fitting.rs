@@ -11,7 +11,7 @@ use crate::core::membership::k3s::requirements::{StartRequirement, requirements_
 use crate::core::membership::k3s::tokens;
 use crate::core::membership::k3s::versions::{VersionRefusal, first_incompatible_server};
 use crate::fleet::members::survey::Survey;
-use crate::fleet::servers::each::{on_each, root_file};
+use crate::fleet::servers::parallel::{root_only_file, run_on_each_server};
 use crate::host::{Host, Script, Secret};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -73,7 +73,7 @@ impl K3sServerApply<'_> {
             "if ip link show dev flannel.1 >/dev/null 2>&1 && ! {{ {TRY_WIREGUARD}; }}; then tell lacks yes; fi"
         ));
         let (servers, within) = (&self.server.cluster.servers, std::time::Duration::from_secs(30));
-        let told = on_each(self.connections, servers, within, false, |_, host| async move {
+        let told = run_on_each_server(self.connections, servers, within, false, |_, host| async move {
             host.run_checked(script).await
         });
         let lacking = told
@@ -99,7 +99,7 @@ impl K3sServerApply<'_> {
                 &install::to_be_restarted(&cluster.name)
                     .set("given", TOKEN)
                     .line("write_text \"$etc/former-token\" \"$(cat \"$given\")\"")
-                    .write_file(&root_file(TOKEN.to_owned(), token)),
+                    .write_file(&root_only_file(TOKEN.to_owned(), token)),
             )
             .await?;
         }
@@ -160,7 +160,7 @@ impl K3sServerApply<'_> {
     /// Before a join: k3s' network policy controller exits if the Node has the address of a previous machine. And once k3s finalizes a deleted
     /// Node, it removes the member that the Node names by then.
     pub(super) async fn delete_stale_node(&self, survey: &Survey) -> Result<(), K3sApplyError> {
-        let (node, answering) = (self.server.node(), survey.list.healthy_servers());
+        let (node, answering) = (self.server.node(), survey.member_list.healthy_servers());
         let has_member = survey
             .members
             .iter()
@@ -188,7 +188,7 @@ impl K3sServerApply<'_> {
                 return Ok(());
             };
             // An API server may still be starting, and a finalizer waits for k3s' lease.
-            if self.remaining() < RETRY_PAUSE * 2 || self.connections.pause(RETRY_PAUSE).await.is_err() {
+            if self.remaining() < RETRY_PAUSE * 2 || self.connections.sleep_unless_stopped(RETRY_PAUSE).await.is_err() {
                 return Err(self.not_now(format!(
                     "a server joins only if Kubernetes has no outdated Node of its name, and `kubectl` could not confirm that for {node}. Check with \
                      `k3s kubectl get node {node}` on a running server, and apply again. The last error was: {why}"

@@ -9,15 +9,15 @@ use super::flannel;
 use super::model::{AGENT_TOKEN, CONFIGURATION, K3sServerModel, TOKEN};
 use crate::ambient::clock;
 use crate::backend::k3s::{INSTALLED, PROBES, PROGRAM, TRUST, directory, unit};
-use crate::config::model::k3s::DATA;
+use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::k3s::certificate_renewal::{ExpiringCertificates, find_expiring_certificates};
 use crate::core::membership::k3s::flannel::NetworkInterfaces;
 use crate::core::membership::object_id::TerraformObjectId;
-use crate::etcd::certificates::{ended, parse};
+use crate::etcd::certificates::{expired_by_purpose, parse};
 use crate::etcd::wal;
-use crate::etcd::wal::{HAS_LOG, REPORT_WAL_HEAD_FUNCTION};
-use crate::fleet::scripts::AWAIT_START;
-use crate::fleet::servers::each::stamp;
+use crate::etcd::wal::{HAS_WAL_FUNCTION, REPORT_WAL_HEAD_FUNCTION};
+use crate::fleet::scripts::AWAIT_START_FUNCTIONS;
+use crate::fleet::servers::parallel::file_name_timestamp;
 use crate::host::{
     FileSpec, Fragment, Host, Output, PATH_CHECK_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, Secret, ServiceState,
 };
@@ -27,7 +27,7 @@ pub(super) const RESOLVE_BINARY_PATH_FUNCTION: Fragment =
 const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("look.sh"),
     &[
-        AWAIT_START,
+        AWAIT_START_FUNCTIONS,
         PRIVILEGE_FUNCTIONS,
         REPORT_WAL_HEAD_FUNCTION,
         PROBES,
@@ -36,8 +36,8 @@ const OBSERVE_SCRIPT: Fragment = Fragment::commands(
         TRUST,
     ],
 );
-const MOVE_OLD_CAS_ASIDE_SCRIPT: Fragment = Fragment::commands(include_str!("old_authorities.sh"), &[HAS_LOG]);
-const STOP_JOINING: Fragment = Fragment::commands(include_str!("stop_joining.sh"), &[HAS_LOG]);
+const MOVE_OLD_CAS_ASIDE_SCRIPT: Fragment = Fragment::commands(include_str!("old_authorities.sh"), &[HAS_WAL_FUNCTION]);
+const STOP_JOINING: Fragment = Fragment::commands(include_str!("stop_joining.sh"), &[HAS_WAL_FUNCTION]);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Installed {
@@ -139,7 +139,7 @@ pub(crate) async fn observe_installation(
     let script = Script::new("looking for k3s")
         .set("cluster", &server.cluster.name)
         .set("wanted", wanted)
-        .set("head", wal::HEAD.to_string())
+        .set("head", wal::HEAD_LEN.to_string())
         .include(OBSERVE_SCRIPT);
     Ok(installed(
         &host.run_checked(&flannel::add_observe_steps(script, server)).await?,
@@ -163,7 +163,7 @@ fn installed(output: &Output) -> Installed {
     let restarted_with = output.value("restarted-with").and_then(|time| time.parse().ok());
     Installed {
         expiring: find_expiring_certificates(ends, restarted_with, clock::now().unix_timestamp()),
-        ended: ended(certificates, clock::now()),
+        ended: expired_by_purpose(certificates, clock::now()),
         runs_without_wal: output.value("wal-deleted").is_some(),
         has_data: output.value("log-head").is_some(),
         data_id: output.value("log-head").and_then(wal::member_id_from_hex),
@@ -223,7 +223,7 @@ pub(super) enum Permit {
 pub(super) fn stop_joining(cluster: &str) -> Script {
     Script::new("keeping k3s from joining by itself")
         .set("etc", directory(cluster))
-        .set("data", format!("{DATA}/server/db/etcd"))
+        .set("data", format!("{DEFAULT_DATA_DIR}/server/db/etcd"))
         .include(STOP_JOINING)
 }
 
@@ -295,7 +295,7 @@ pub(super) fn start(
         // If a power cut has emptied the file, k3s' own copy has the token that its data is encrypted with.
         script = script
             .set("given", TOKEN)
-            .set("stored", format!("{DATA}/server/token"))
+            .set("stored", format!("{DEFAULT_DATA_DIR}/server/token"))
             .line(r#"if [ -f "$given" ] && [ ! -s "$given" ] && [ -s "$stored" ]; then write_text "$given" "$(cat "$stored")"; fi"#);
     }
     if let Some(object) = object {
@@ -334,7 +334,9 @@ pub(super) fn start(
         .line("services_reload\nservice_reset k3s.service")
         .line("service_enable k3s.service\nservice_do stop k3s.service 2>/dev/null || true");
     if let Permit::Join(_) = permit {
-        script = script.set("stamp", stamp()).include(MOVE_OLD_CAS_ASIDE_SCRIPT);
+        script = script
+            .set("stamp", file_name_timestamp())
+            .include(MOVE_OLD_CAS_ASIDE_SCRIPT);
     }
     flannel::delete_outdated(script, configuration, seen.configuration.as_deref())
         .line("service_begin start k3s.service")

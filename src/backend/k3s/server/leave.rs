@@ -1,4 +1,4 @@
-//! The steps of leaving that only a k3s server has. [`crate::fleet::members::leave`] has the others.
+//! The steps of leaving that only a k3s server has. [`crate::fleet::members::member_removal`] has the others.
 
 use async_trait::async_trait;
 
@@ -9,17 +9,17 @@ use crate::backend::k3s::peers::{Object, delete_object};
 use crate::backend::k3s::{REMOVE, etcd_client, observe};
 use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::k3s::DATA;
+use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::k3s::DatastoreState;
 use crate::core::membership::leaving::LeaveDecision;
 use crate::core::topology::{AddressTranslation, Topology};
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::leave::{Leaver, Occupant, Steps};
-use crate::fleet::members::leaving::{Departed, StepError};
+use crate::fleet::members::member_removal::{LeavingMember, OtherServerUsage, RemovalSteps};
+use crate::fleet::members::removal_outcome::{RemovalOutcome, RemovalStepError};
 use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::stamp;
-use crate::fleet::servers::mounted;
+use crate::fleet::servers::mounts;
+use crate::fleet::servers::parallel::file_name_timestamp;
 use crate::host::{Host, MOUNT_FUNCTIONS, RunError, Script};
 
 pub(crate) struct Leave<'a> {
@@ -33,19 +33,19 @@ pub(crate) struct Leave<'a> {
 }
 
 #[async_trait]
-impl Steps for Leave<'_> {
-    fn leaver(&self) -> Leaver<'_> {
+impl RemovalSteps for Leave<'_> {
+    fn leaving_member(&self) -> LeavingMember<'_> {
         let (cluster, server) = (&self.server.cluster, &self.server.server);
-        Leaver {
+        LeavingMember {
             distribution: Distribution::K3s,
             connections: self.connections,
             cluster: self.etcd,
-            name: &cluster.name,
+            configured_cluster_name: &cluster.name,
             topology: self.topology,
             server,
-            id: None,
+            member_id: None,
             resource_key: server_resource_key(cluster.id(), server),
-            unit: "k3s.service".to_owned(),
+            unit_name: "k3s.service".to_owned(),
             has_etcd: self.translation.is_some(),
         }
     }
@@ -54,42 +54,42 @@ impl Steps for Leave<'_> {
     async fn etcd_client<'s>(&'s self, _: Option<&Host>) -> Option<EtcdClient<'s>> {
         let all = self.translation?;
         let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await?;
-        Some(EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls)).by_address(all))
+        Some(EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls)).with_address_translation(all))
     }
 
-    async fn occupant(&self, host: &Host) -> Result<Occupant, RunError> {
+    async fn observe_other_server(&self, host: &Host) -> Result<OtherServerUsage, RunError> {
         let seen = observe::observe(host, &self.server.cluster).await?;
         // Without data of its own, one counts once it is ready.
         let ready = self.translation.is_some() || seen.holding.has_bootstrapped_marker;
         let has_data = seen.holding.data != DatastoreState::Empty || seen.holding.unmounted_mount_point.is_some();
         let holds = (seen.holding.is_running && ready) || (has_data && !seen.resting);
-        Ok(Occupant {
-            needed: holds && !seen.left_running,
-            resting: seen.resting,
+        Ok(OtherServerUsage {
+            has_owned_member: holds && !seen.left_running,
+            has_stopped_member: seen.resting,
         })
     }
 
     /// Mounts below k3s' folders are no obstacle yet: its pods have volumes there while it runs.
-    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), StepError> {
+    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError> {
         // The member of a broken server has to leave all the same.
         let seen = observe::observe(host, &self.server.cluster).await.ok();
         if let Some(point) = seen.and_then(|seen| seen.holding.unmounted_mount_point) {
-            return Err(StepError::Unmounted(point));
+            return Err(RemovalStepError::DataDiskUnmounted(point));
         }
         let script = Script::new("looking for mounts in the data")
-            .set("db", format!("{DATA}/server/db"))
+            .set("db", format!("{DEFAULT_DATA_DIR}/server/db"))
             .include(MOUNT_FUNCTIONS)
             .line("has_disk_in \"$db\" || :");
         let disk = match must_rename {
             true => host.run_checked(&script).await.ok(),
             false => None,
         };
-        let disk = disk.as_ref().and_then(mounted::disk_inside);
-        disk.map_or(Ok(()), |point| Err(StepError::DiskInData(point)))
+        let disk = disk.as_ref().and_then(mounts::mount_point_inside_data);
+        disk.map_or(Ok(()), |point| Err(RemovalStepError::MountPointInsideData(point)))
     }
 
     async fn disconnect_member(&self, survey: &Survey) {
-        if survey.list.own_entry().is_some_and(|own| !own.is_healthy) {
+        if survey.member_list.own_entry().is_some_and(|own| !own.is_healthy) {
             self.close_stale_connections(Some(survey), None).await;
         }
     }
@@ -102,15 +102,17 @@ impl Steps for Leave<'_> {
     }
 
     async fn close_stale_connections(&self, survey: Option<&Survey>, _: Option<&EtcdClient<'_>>) {
-        let names = survey.map(|survey| survey.names.clone()).unwrap_or_default();
+        let names = survey
+            .map(|survey| survey.servers_by_member_id.clone())
+            .unwrap_or_default();
         etcd_client::end_stale_connections(self.connections, &self.server.cluster, self.translation, &names).await;
     }
 
-    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<Departed, RunError> {
+    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
         let mode = self.server.on_destroy.as_deref().unwrap_or("keep_data");
         let script = Script::new("taking k3s off the server")
             .set("cluster", &self.server.cluster.name)
-            .set("stamp", stamp())
+            .set("stamp", file_name_timestamp())
             .set("mode", mode)
             .include(REMOVE);
         let script = match how {
@@ -125,9 +127,9 @@ impl Steps for Leave<'_> {
         };
         let output = host.run_checked(&script).await?;
         if output.value("runs").is_some() {
-            return Ok(Departed::Runs);
+            return Ok(RemovalOutcome::LeftRunning);
         }
-        Ok(Departed::from_output(&output))
+        Ok(RemovalOutcome::from_output(&output))
     }
 
     /// Deletes the node from Kubernetes, since nothing else does. If that fails, the server still leaves.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-pub(crate) use crate::config::schema::k3s::{Install, K3sServerModel};
+pub(crate) use crate::config::schema::k3s::{InstallModel, K3sServerModel};
 use crate::core::membership::k3s::shared_options::SharedOptions;
 use crate::core::topology::{AddressTranslation, Server, ServerName, Topology};
 use crate::etcd::yaml;
@@ -242,7 +242,7 @@ pub(crate) fn changed_options(before: &str, after: &str) -> Vec<String> {
 }
 
 fn read(configuration: &str) -> BTreeMap<String, Vec<String>> {
-    let options = yaml::options(configuration).unwrap_or_default();
+    let options = yaml::parse_options(configuration).unwrap_or_default();
     let text = |value: &serde_json::Value| match value {
         serde_json::Value::String(text) => text.clone(),
         other => other.to_string(),

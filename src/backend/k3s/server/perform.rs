@@ -31,14 +31,14 @@ use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember};
 use crate::core::reconcile::session::BinaryFetchGuard;
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
-use crate::etcd::metrics::active_peers;
-use crate::fleet::members::claim::InCluster;
-use crate::fleet::members::closed;
-use crate::fleet::members::comparison;
+use crate::etcd::metrics::active_peers_by_member;
+use crate::fleet::members::closed_ports;
+use crate::fleet::members::data_comparison;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::leaving::try_to_hand_over;
-use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_as};
-use crate::fleet::members::turn::take_lock;
+use crate::fleet::members::ownership_claim::ClaimInEtcd;
+use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_for_member};
+use crate::fleet::members::turn::take_cluster_lock;
 use crate::host::{Host, Script, Secret};
 
 /// The pause after a survey in which the server's member did not answer. Each survey connects to all members.
@@ -93,7 +93,7 @@ impl K3sServerApply<'_> {
                 ..DesiredMember::default()
             },
         };
-        let limits = self.connections.limits(self.deadline)?;
+        let limits = self.connections.call_limits(self.deadline)?;
         let unverified = match Box::pin(reconcile_member(&backend, &session, &desired, &limits)).await {
             Ok(up) => up.verification.unwrap_or_default(),
             Err(obstacle) => return Err(self.explain(obstacle).await),
@@ -133,7 +133,7 @@ impl<'b> Reached<'_, 'b> {
         let program = program?;
         let is_new = seen.runs() && seen.binary.as_ref() != Some(&program.path);
         while is_new && self.fetching.others_are_fetching() && self.up.remaining() > AGAIN {
-            self.up.connections.pause(AGAIN).await?;
+            self.up.connections.sleep_unless_stopped(AGAIN).await?;
         }
         Ok(program)
     }
@@ -168,35 +168,38 @@ impl EtcdAdmin for Reached<'_, '_> {
         let Some(etcd_client) = self.etcd_client().await else {
             return Ok(None);
         };
-        let survey = survey_as(&etcd_client, own.unwrap_or_default(), None, self.up.topology).await;
+        let survey = survey_for_member(&etcd_client, own.unwrap_or_default(), None, self.up.topology).await;
         let mut last = self.last();
-        last.in_doubt = etcd_client.is_in_doubt();
+        last.in_doubt = etcd_client.is_member_list_in_doubt();
         if let Some(survey) = &survey {
-            (last.names, last.healthy_servers) = (survey.names.clone(), survey.list.healthy_servers());
+            (last.names, last.healthy_servers) = (
+                survey.servers_by_member_id.clone(),
+                survey.member_list.healthy_servers(),
+            );
         }
         Ok(survey)
     }
 
     /// The version of etcd follows that of k3s, which has rules of its own.
     fn member_list(&self, survey: &Survey) -> MemberList {
-        let mut list = survey.list.clone();
+        let mut list = survey.member_list.clone();
         list.entries.iter_mut().for_each(|one| one.minor_version = None);
         list
     }
 
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, K3sApplyError> {
         let server = self.name().to_owned();
-        take_lock(survey, limits.deadline, Distribution::K3s)
+        take_cluster_lock(survey, limits.deadline, Distribution::K3s)
             .await
             .map_err(|source| K3sApplyError::Turn { server, source })
     }
 
     async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
-        comparison::compare_surveyed_voters(survey, Distribution::K3s).await
+        data_comparison::compare_surveyed_voters(survey, Distribution::K3s).await
     }
 
     async fn move_leader(&self, survey: &Survey) {
-        try_to_hand_over(self.etcd_client().await.as_ref(), survey).await;
+        try_to_transfer_leadership(self.etcd_client().await.as_ref(), survey).await;
     }
 }
 
@@ -216,14 +219,17 @@ impl RemoveMember for Reached<'_, '_> {
 #[async_trait]
 impl Fleet for Reached<'_, '_> {
     async fn close_stale_connections(&self, survey: Option<&Survey>) {
-        let names = survey.map_or_else(|| self.last().names.clone(), |survey| survey.names.clone());
+        let names = survey.map_or_else(
+            || self.last().names.clone(),
+            |survey| survey.servers_by_member_id.clone(),
+        );
         self.up.end_stale_connections(&names).await;
     }
 
     async fn missing_members_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
         tracing::info!(server = self.name(), ?refusal, "waiting for other servers");
         let down = self.up.others_down().await;
-        !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
+        !down.is_empty() && down.iter().all(|one| one.will_stay_down(coming))
     }
 }
 
@@ -283,23 +289,28 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn claim_ownership(&self, now: Option<&TerraformObjectId>) -> Result<bool, K3sApplyError> {
-        Ok(self.up.claim.take(self.host, &self.folder(), now).await?)
+        Ok(self.up.claim.take_ownership(self.host, &self.folder(), now).await?)
     }
 
     async fn record_owner_in_cluster(&self, _: Option<&ReportedRole>) {
         if let Ok(Some(survey)) = self.survey(Some(self.name())).await
-            && let Some(id) = survey.list.own_id
+            && let Some(id) = survey.member_list.own_id
         {
-            let in_cluster = InCluster {
+            let in_cluster = ClaimInEtcd {
                 cluster: &self.up.server.cluster.name,
                 server: self.name(),
             };
-            in_cluster.record_owner(&survey.api, id, self.up.claim.object()).await;
+            in_cluster
+                .record_owner(&survey.api, id, self.up.claim.object_id())
+                .await;
         }
     }
 
     async fn restore_owner(&self, before: Option<&TerraformObjectId>) {
-        self.up.claim.give_back(self.host, &self.folder(), before).await;
+        self.up
+            .claim
+            .restore_previous_owner(self.host, &self.folder(), before)
+            .await;
     }
 
     fn was_interrupted_while_running(&self, _: &K3sApplyError) -> bool {
@@ -315,7 +326,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     fn detect_copied_data(&self, seen: &Installed, survey: Option<&Survey>) -> Option<DataDamage> {
-        survey?.damage((self.name(), seen.runs()), seen.data_id)
+        survey?.detect_own_data_damage((self.name(), seen.runs()), seen.data_id)
     }
 
     fn persistent_drift_error(&self, _: &Installed) -> K3sApplyError {
@@ -367,10 +378,10 @@ impl Backend for Reached<'_, '_> {
     /// A k3s that is ready has caught up.
     async fn query_status(&self, _: bool) -> Result<Result<ReportedRole, ()>, K3sApplyError> {
         let survey = self.survey(Some(self.name())).await?;
-        match survey.and_then(|survey| survey.list.own_entry().cloned()) {
+        match survey.and_then(|survey| survey.member_list.own_entry().cloned()) {
             Some(own) if own.is_voter && own.is_healthy => Ok(Ok(ReportedRole::Voter)),
             Some(own) if !own.is_voter && own.has_started => Ok(Ok(ReportedRole::Learner)),
-            _ => Ok(self.up.connections.pause(AGAIN).await.map(Err)?),
+            _ => Ok(self.up.connections.sleep_unless_stopped(AGAIN).await.map(Err)?),
         }
     }
 
@@ -411,8 +422,9 @@ impl Backend for Reached<'_, '_> {
         _: Option<Vec<String>>,
     ) -> Result<PeerConnectivity<Vec<String>, Vec<String>>, K3sApplyError> {
         let servers: Vec<String> = self.last().healthy_servers.iter().cloned().collect();
-        let connected =
-            active_peers(&etcd_client::metrics_of(self.up.connections, &self.up.server.cluster, &servers).await);
+        let connected = active_peers_by_member(
+            &etcd_client::metrics_of(self.up.connections, &self.up.server.cluster, &servers).await,
+        );
         let reached = pairs::connected_peers_by_name(&connected, &self.last().names);
         let missing = pairs::disconnected_pairs(&servers, &reached)
             .into_iter()
@@ -434,7 +446,7 @@ impl Backend for Reached<'_, '_> {
         {
             let others = servers.iter().filter(|name| is_direct(name)).cloned().collect();
             missing.extend(
-                closed::around(&etcd_client, self.name(), &others)
+                closed_ports::find_closed_ports_of_member(&etcd_client, self.name(), &others)
                     .await
                     .iter()
                     .map(ToString::to_string),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::errors::K3sApplyError;
 use super::install::{Installed, RESOLVE_BINARY_PATH_FUNCTION, observe_installation, version_text};
-use super::model::{Install, K3sServerModel, installed_at};
+use super::model::{InstallModel, K3sServerModel, installed_at};
 use super::release;
 use crate::host::shell::quote;
 use crate::host::{DOWNLOAD_FUNCTION, Fragment, Host, RunError, Script, Upload};
@@ -63,10 +63,10 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
         host.run_checked(&script.line(command)).await
     };
     let path = match install {
-        Install {
+        InstallModel {
             host_path: Some(path), ..
         } => path.clone(),
-        Install {
+        InstallModel {
             upload: Some(local), ..
         } => {
             let sum = local_sum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
@@ -82,7 +82,7 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
             host.upload(&upload).await.map_err(|error| failed(error.to_string()))?;
             to
         }
-        Install {
+        InstallModel {
             url: Some(url),
             sha256: Some(sum),
             ..
@@ -152,7 +152,7 @@ async fn make_place(host: &Host, usual: &str) -> Result<String, RunError> {
 }
 
 /// Compares the SHA-256 of a program with the one that the configuration gives.
-fn check_checksum(install: &Install, path: &str, found: Option<&str>) -> Result<(), String> {
+fn check_checksum(install: &InstallModel, path: &str, found: Option<&str>) -> Result<(), String> {
     match (&install.sha256, found) {
         (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(format!(
             "{path} has the SHA-256 {found}, but `sha256` is {wanted}. This step changed nothing on this server. Check that the file is the build that you want. \

@@ -7,14 +7,14 @@ use super::apply_context::K3sServerApply;
 use super::errors::K3sApplyError;
 use super::install::{self, Installed, Permit, Tokens};
 use crate::backend::k3s::{directory, etcd_client};
-use crate::config::model::k3s::DATA;
+use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::etcd::api::{ApiError, Member, TlsMaterial};
-use crate::etcd::wal::HAS_LOG;
+use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
-use crate::fleet::members::list_changes::{Unlisted, until_listed};
+use crate::fleet::members::list_changes::{UnconfirmedListChange, change_list_until_confirmed};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::ConnectionError;
-use crate::fleet::servers::each::{on_each, root_file, stamp};
+use crate::fleet::servers::parallel::{file_name_timestamp, root_only_file, run_on_each_server};
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, Secret, ServiceState};
 
 const AGAIN: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ impl<'a> K3sServerApply<'a> {
     /// The client for the cluster's etcd, with this certificate.
     pub(crate) fn etcd_client(&self, tls: Option<&TlsMaterial>) -> Option<EtcdClient<'a>> {
         let etcd_client = EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls?.clone()));
-        Some(etcd_client.by_address(self.translation?))
+        Some(etcd_client.with_address_translation(self.translation?))
     }
 
     /// Takes the right to found from a server. Returns whether it was still there.
@@ -45,7 +45,7 @@ impl<'a> K3sServerApply<'a> {
         token: Option<&Secret>,
         permit: &Permit,
     ) -> Result<(), K3sApplyError> {
-        let object = self.claim.file(&directory(&self.server.cluster.name));
+        let object = self.claim.file_to_install(&directory(&self.server.cluster.name));
         let tokens = Tokens {
             server: token,
             agent: self.agent_token,
@@ -76,7 +76,7 @@ impl<'a> K3sServerApply<'a> {
             .set("etc", &etc)
             .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
             .include(PRIVILEGE_FUNCTIONS)
-            .write_file(&root_file(format!("{etc}/founded"), self.server.cluster.id()));
+            .write_file(&root_only_file(format!("{etc}/founded"), self.server.cluster.id()));
         let settle = if self.server.has_agent() { "10" } else { "0" };
         loop {
             let output = host
@@ -108,7 +108,7 @@ impl<'a> K3sServerApply<'a> {
                     log: lines.join("\n"),
                 });
             }
-            self.connections.pause(AGAIN / 4).await?;
+            self.connections.sleep_unless_stopped(AGAIN / 4).await?;
         }
     }
 
@@ -119,13 +119,14 @@ impl<'a> K3sServerApply<'a> {
         done: impl Fn(&[Member]) -> bool,
         ask: impl Fn() -> F,
     ) -> Result<(), K3sApplyError> {
-        let outcome = until_listed(self.connections, self.deadline, &survey.voters, done, ask, || {
-            self.end_stale_connections(&survey.names)
-        })
-        .await;
+        let outcome =
+            change_list_until_confirmed(self.connections, self.deadline, &survey.voter_apis, done, ask, || {
+                self.end_stale_connections(&survey.servers_by_member_id)
+            })
+            .await;
         outcome.map_err(|unlisted| match unlisted {
-            Unlisted::Interrupted => ConnectionError::Stopped.into(),
-            Unlisted::TimedOut(last) => K3sApplyError::Membership {
+            UnconfirmedListChange::Interrupted => ConnectionError::Interrupted.into(),
+            UnconfirmedListChange::TimedOut(last) => K3sApplyError::Membership {
                 server: self.server.server.clone(),
                 what,
                 last: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
@@ -142,7 +143,7 @@ impl<'a> K3sServerApply<'a> {
     /// The error for the servers whose private address is on no interface that is up and has a carrier, if there are any.
     pub(super) async fn unplugged(&self) -> Option<K3sApplyError> {
         let servers = &self.server.cluster.servers;
-        let asked = on_each(
+        let asked = run_on_each_server(
             self.connections,
             servers,
             QUERY_TIMEOUT,
@@ -165,8 +166,11 @@ impl<'a> K3sServerApply<'a> {
     /// Keeps the data of a server aside that was taken out of the cluster.
     pub(super) async fn set_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("moving the removed member's data aside")
-            .set("db", format!("{DATA}/server/db"))
-            .set("aside", format!("{DATA}/server/db.removed-{}", stamp()))
+            .set("db", format!("{DEFAULT_DATA_DIR}/server/db"))
+            .set(
+                "aside",
+                format!("{DEFAULT_DATA_DIR}/server/db.removed-{}", file_name_timestamp()),
+            )
             .set("etc", directory(&self.server.cluster.name))
             .line("service_do stop k3s.service 2>/dev/null || true")
             // It joins by a permit that it is given when it is to.
@@ -179,9 +183,9 @@ impl<'a> K3sServerApply<'a> {
     /// Sets aside the leftovers on a server that lost its data, such as the old member's name.
     pub(super) async fn forget(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("clearing what the old member left")
-            .set("etcd", format!("{DATA}/server/db/etcd"))
-            .set("aside", format!("{DATA}/server/db/etcd.removed-{}", stamp()))
-            .include(HAS_LOG)
+            .set("etcd", format!("{DEFAULT_DATA_DIR}/server/db/etcd"))
+            .set("aside", format!("{DEFAULT_DATA_DIR}/server/db/etcd.removed-{}", file_name_timestamp()))
+            .include(HAS_WAL_FUNCTION)
             .line("has_log \"$etcd\" || service_do stop k3s.service 2>/dev/null || true")
             .line("if [ -d \"$etcd\" ] && ! has_log \"$etcd\"; then mv -T \"$etcd\" \"$aside\"; sync_names \"$aside\"; fi");
         host.run_checked(&script).await?;

@@ -17,7 +17,7 @@ attributes! {
         // Only some actions have it, and each describes it.
         servers: Vec<String>,
         /// How long the whole action may take, from `1s` to `7d`. Default: `10m`.
-        timeout: String [check(timeouts::check)],
+        timeout: String [check(timeouts::check_timeout)],
     }
 }
 

@@ -16,9 +16,9 @@ use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
 use crate::etcd::version::Version;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::leaving::try_to_hand_over;
-use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_as};
-use crate::fleet::members::turn::take_lock;
+use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_for_member};
+use crate::fleet::members::turn::take_cluster_lock;
 use crate::plugin::block::ProgressReporter;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -44,21 +44,21 @@ impl EtcdAdmin for Members<'_> {
 
     async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
         let topology = &self.invocation.topology;
-        Ok(survey_as(&self.etcd_client, own.unwrap_or_default(), None, topology).await)
+        Ok(survey_for_member(&self.etcd_client, own.unwrap_or_default(), None, topology).await)
     }
 
     fn member_list(&self, survey: &Survey) -> MemberList {
-        survey.list.clone()
+        survey.member_list.clone()
     }
 
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, Diagnostic> {
-        take_lock(survey, limits.deadline, Distribution::Etcd)
+        take_cluster_lock(survey, limits.deadline, Distribution::Etcd)
             .await
             .map_err(|error| self.invocation.busy(&error))
     }
 
     async fn move_leader(&self, survey: &Survey) {
-        try_to_hand_over(Some(&self.etcd_client), survey).await;
+        try_to_transfer_leadership(Some(&self.etcd_client), survey).await;
     }
 }
 
@@ -70,7 +70,7 @@ impl Members<'_> {
         id: u64,
     ) -> Result<(), Diagnostic> {
         let (invocation, etcd_client) = (self.invocation, &self.etcd_client);
-        let (from, name) = (server_name_or_id(seen, seen.leader), server_name_or_id(seen, id));
+        let (from, name) = (server_name_or_id(seen, seen.leader_id), server_name_or_id(seen, id));
         let failed = |why: String| {
             invocation.trouble(
                 "did not get a new leader",
@@ -79,19 +79,19 @@ impl Members<'_> {
         };
         // Only the leader accepts the request.
         let leading = etcd_client
-            .to(&from, QUERY_TIMEOUT)
+            .member_api(&from, QUERY_TIMEOUT)
             .await
             .map_err(|error| failed(error.to_string()))?;
         // The request may time out and still succeed. So only the status counts.
         let asked = leading.move_leader(id, QUERY_TIMEOUT).await;
         let successor = etcd_client
-            .to(&name, QUERY_TIMEOUT)
+            .member_api(&name, QUERY_TIMEOUT)
             .await
             .map_err(|error| failed(error.to_string()))?;
         let until = invocation.deadline.min(Instant::now() + SHOWS);
         loop {
             let status = successor.status(QUERY_TIMEOUT).await;
-            if status.as_ref().is_ok_and(|status| status.leader == id) {
+            if status.as_ref().is_ok_and(|status| status.leader_id == id) {
                 return Ok(());
             }
             if let Err(error) = &asked
@@ -102,7 +102,10 @@ impl Members<'_> {
             if Instant::now() >= until {
                 return Err(failed("the new leader has not taken over yet".to_owned()));
             }
-            let waited = invocation.connections.pause(Duration::from_millis(100)).await;
+            let waited = invocation
+                .connections
+                .sleep_unless_stopped(Duration::from_millis(100))
+                .await;
             waited.map_err(|_| invocation.stopped())?;
         }
     }
@@ -112,7 +115,7 @@ impl Members<'_> {
 pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<SurveyedMember> {
     let says = |status: &Status| {
         Some(VersionAndProgress {
-            version: Version::parse(&status.version).ok()?.triple(),
+            version: Version::parse(&status.version).ok()?.major_minor_patch(),
             applied_index: status.raft_applied_index,
             committed_index: status.raft_index,
         })
@@ -121,12 +124,16 @@ pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<SurveyedMember>
         id: member.id,
         name: server_name_or_id(survey, member.id),
         is_voter: !member.is_learner,
-        status: survey.healthy.get(&member.id).and_then(says),
+        status: survey.healthy_statuses.get(&member.id).and_then(says),
     };
     survey.members.iter().map(one).collect()
 }
 
 /// The name of a member's server; its ID where it is on none.
 pub(in crate::blocks::action) fn server_name_or_id(survey: &Survey, id: u64) -> String {
-    survey.names.get(&id).cloned().unwrap_or_else(|| format!("{id:x}"))
+    survey
+        .servers_by_member_id
+        .get(&id)
+        .cloned()
+        .unwrap_or_else(|| format!("{id:x}"))
 }

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use crate::backend::etcd::member::reboot::{observe_before_reboot, reboot};
 use crate::blocks::action::invocation::Invocation;
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::core::membership::reboot::{
     MachineRebootInfo, RebootRefusal, check_is_not_only_relay, check_machine_may_reboot,
 };
@@ -49,7 +49,7 @@ impl Reboots<'_> {
         while !invocation.remaining().is_zero() {
             invocation
                 .connections
-                .pause(AGAIN)
+                .sleep_unless_stopped(AGAIN)
                 .await
                 .map_err(|_| invocation.stopped())?;
             match timeout(
@@ -110,6 +110,6 @@ impl Reboots<'_> {
         );
         self.invocation
             .trouble("was not rebooted completely", detail)
-            .with_default_code(Some(Code::ActionRebootFailed.into()))
+            .with_default_code(Some(RefusalCode::ActionRebootFailed.into()))
     }
 }

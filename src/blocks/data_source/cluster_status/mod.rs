@@ -15,7 +15,7 @@ use futures::future::join_all;
 
 use crate::backend::etcd::status as look;
 use crate::config::model::cluster::{self as model, ClusterModel};
-use crate::config::model::flows::{LINK, PEER, between};
+use crate::config::model::firewall_flows::{LINK_SERVICE, PEER_SERVICE, flows_between_servers};
 use crate::config::model::mocked::without_mocked_ports;
 use crate::config::schema::timeouts;
 use crate::fleet::servers::connections::Connections;
@@ -59,9 +59,9 @@ impl DataSource for ClusterStatus {
 
     async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
         let mut diagnostics = Diagnostics::new();
-        let topology = model::topology_in(&config, STATUS.cluster(), &mut diagnostics);
+        let topology = model::topology_of_cluster_argument(&config, STATUS.cluster(), &mut diagnostics);
         let cluster = from_value::<ClusterModel>(config.get(STATUS.cluster()));
-        let within = timeouts::read(&config, STATUS.timeout(), TIMEOUT);
+        let within = timeouts::parse_or_default(&config, STATUS.timeout(), TIMEOUT);
         let (topology, cluster, within) = match (topology, cluster, within) {
             (Some(topology), Ok(cluster), Ok(within)) => (topology, cluster, within),
             (_, Err(error), _) => {
@@ -88,7 +88,7 @@ impl DataSource for ClusterStatus {
         look::compare(&cluster.name, &mut looks).await;
         let measured = self.connections.session(cluster.token()).measurements.round_trips_ms();
         let servers = config.known(STATUS.cluster().servers());
-        let flows = servers.and_then(|servers| between(servers, &[PEER, LINK]).ok());
+        let flows = servers.and_then(|servers| flows_between_servers(servers, &[PEER_SERVICE, LINK_SERVICE]).ok());
         let mut state = report::report(config, &topology, &looks, &measured);
         state.set(STATUS.peer_flows(), flows);
         DataSourceResponse { state, diagnostics }

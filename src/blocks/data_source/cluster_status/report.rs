@@ -69,10 +69,10 @@ pub(super) fn report(
     let mut health = evaluate_health(&judged, &pairs, &seen.elsewhere());
     let differs = looks.values().find_map(|look| look.differs.clone());
     health.problems.extend(differs.map(health::HealthProblem::DataDiffers));
-    let followed = looks.values().filter_map(|look| Some(look.status.as_ref()?.leader));
+    let followed = looks.values().filter_map(|look| Some(look.status.as_ref()?.leader_id));
     let leader = seen
         .agreed
-        .map(|status| status.leader)
+        .map(|status| status.leader_id)
         .into_iter()
         .chain(followed)
         .find_map(|id| seen.names.get(&id));
@@ -122,7 +122,7 @@ pub(super) fn report(
     state.set(STATUS.members(), Value::Map(members.collect()));
     let each: Vec<Value> = pairs.iter().map(|pair| seen.pair_status(pair)).collect();
     state.set(STATUS.links(), each);
-    state.set(STATUS.relays(), links::value(topology));
+    state.set(STATUS.relays(), links::links_attribute_value(topology));
     let diagram = seen.diagram(&judged, &pairs);
     state.set(STATUS.diagram_mermaid(), diagram.to_mermaid());
     state.set(STATUS.diagram_svg(), diagram.to_svg());
@@ -218,7 +218,10 @@ impl<'a> ObservedCluster<'a> {
             .or_else(|| look.status_error.clone())
             .or_else(no_quorum);
         let unhealthy_reason = unhealthy_reason.or_else(|| no_leader.map(|_| "it has no leader".to_owned()));
-        let apart = member_id.is_some() && self.agreed.is_some_and(|agreed| look.has_quorum_without(agreed.leader));
+        let apart = member_id.is_some()
+            && self
+                .agreed
+                .is_some_and(|agreed| look.has_quorum_without(agreed.leader_id));
         let unhealthy_reason =
             unhealthy_reason.or_else(|| apart.then(|| "it has a separate quorum (split brain)".to_owned()));
         let certificates = FILES.iter().filter_map(|(file, _, purpose)| {
@@ -234,12 +237,12 @@ impl<'a> ObservedCluster<'a> {
             unreachable_reason: look.unreached.clone(),
             inactive_service_state: Some(look.server.service.clone()).filter(|_| look.unreached.is_none() && !active),
             log_command: manual_commands::show_log(&unit_name(self.topology.cluster_name())),
-            stop_command: Distribution::Etcd.stop(self.topology.cluster_name().as_str()),
+            stop_command: Distribution::Etcd.stop_member_command(self.topology.cluster_name().as_str()),
             unhealthy_reason,
             writes_are_stalled: look.writes_stall,
             member_id,
             role: self.members.map(listed),
-            leader_id: look.status.as_ref().map(|status| status.leader),
+            leader_id: look.status.as_ref().map(|status| status.leader_id),
             ports_in_use: look.server.ports_taken.clone(),
             election_timeout_ms: look.server.election_timeout_ms,
             fsyncs: look.fsyncs,
@@ -247,7 +250,7 @@ impl<'a> ObservedCluster<'a> {
             db_size_and_quota: look
                 .metrics
                 .as_ref()
-                .and_then(|metrics| metrics.db_size.zip(metrics.quota)),
+                .and_then(|metrics| metrics.db_size.zip(metrics.quota_bytes)),
             clock_offset_ms: look.server.clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
             days_to_certificate_expiry: certificates.collect(),
             scheduled_snapshot_error: look.server.snapshots.as_ref().and_then(|look| look.error.clone()),
@@ -281,7 +284,7 @@ impl<'a> ObservedCluster<'a> {
         };
         let is_connected = here.and_then(|look| look.metrics.as_ref()).map(|metrics| {
             let id = self.id(to);
-            let active = metrics.active_ids().into_iter().any(|active| Some(active) == id);
+            let active = metrics.active_peer_ids().into_iter().any(|active| Some(active) == id);
             active || heard() == Some(true)
         });
         let configured = peer_address(peer, viewer).ok().and_then(|address| address.ip());
@@ -394,8 +397,8 @@ impl<'a> ObservedCluster<'a> {
             leader_changes: metrics.and_then(|metrics| metrics.leader_changes).map(large),
             db_size: counter(&|status| status.db_size),
             db_size_in_use: counter(&|status| status.db_size_in_use),
-            quota: metrics.and_then(|metrics| metrics.quota).map(large),
-            wal_fsync_ms: steady::disk(judged.fsyncs, metrics.and_then(|metrics| metrics.fsyncs(None))),
+            quota: metrics.and_then(|metrics| metrics.quota_bytes).map(large),
+            wal_fsync_ms: steady::disk(judged.fsyncs, metrics.and_then(|metrics| metrics.fsync_stats(None))),
             alarms,
             certificate_expiry: expiry(look),
             clock_offset_ms: clock.map(|clock| steady::clock(clock.ms)),
@@ -412,7 +415,7 @@ impl<'a> ObservedCluster<'a> {
         let metrics = from.and_then(|from| self.observations.get(from)?.metrics.as_ref());
         let id = to.and_then(|to| self.id(to)).map(|id| format!("{id:x}"));
         let lost = metrics.map(|metrics| {
-            let lost = metrics.disconnected_peers.iter();
+            let lost = metrics.disconnects_by_peer.iter();
             lost.filter(|((_, remote), _)| Some(remote) == id.as_ref())
                 .fold(0, |all: u64, (_, count)| all.saturating_add(*count))
         });
@@ -494,7 +497,7 @@ impl<'a> ObservedCluster<'a> {
         let linked = servers.get(to)?.is_reached_by_link_from(&servers.get(from)?.network);
         let kernel = look.server.round_trips.get(&self.dialled(from, to, port)?);
         let kernel = kernel.filter(|_| !linked);
-        let probed = || look.metrics.as_ref()?.round_trips.get(&id?)?.mean();
+        let probed = || look.metrics.as_ref()?.round_trips.get(&id?)?.mean_seconds();
         let probed = || {
             probed()
                 .filter(|seconds| *seconds > 0.0)

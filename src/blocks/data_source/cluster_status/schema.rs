@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::model::flows::{FlowObject, flows_type};
+use crate::config::model::firewall_flows::{FlowObject, flows_type};
 use crate::config::schema::cluster::{AUTHORITY, CLUSTER, ClusterModel, inputs_with_ca_attributes};
-use crate::config::schema::member::{Certificates, MEMBER};
+use crate::config::schema::member::{MEMBER, PerCertificateValues};
 use crate::config::schema::timeouts;
 use crate::plugin::declare::attributes;
 use crate::plugin::schema::Schema;
@@ -23,7 +23,7 @@ attributes! {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
         cluster: ClusterModel [required, nested(inputs_with_ca_attributes(vec![AUTHORITY.certificate().as_optional_input()]))],
         /// How long each server and its member may take to respond, from `1s` to `7d`. All servers are queried in parallel. Default: `10s`.
-        timeout: String [check(timeouts::check)],
+        timeout: String [check(timeouts::check_timeout)],
         /// Whether to show values that change with use: `raft_index`, `raft_applied_index`, `db_size`, `db_size_in_use`, and connections from non-members
         /// in `rejected`. Default: false, so that each read of a healthy cluster gives the same result.
         counters: bool,
@@ -105,7 +105,7 @@ attributes! {
         /// The member's alarms: `NOSPACE` or `CORRUPT`.
         alarms: Vec<String> [computed],
         /// When the member's certificates expire, in RFC 3339. Null without TLS.
-        certificate_expiry: Certificates [computed, nested(MEMBER.certificate_expiry().attributes())],
+        certificate_expiry: PerCertificateValues [computed, nested(MEMBER.certificate_expiry().attributes())],
         /// The server's clock minus the clock of the machine that runs Terraform, in ms, in steps of 500.
         clock_offset_ms: i64 [computed],
         /// The uncertainty of `clock_offset_ms`: half a round trip, in ms, in steps of 500.

@@ -53,7 +53,7 @@ fn fake_observation(number: &str, clock: &str) -> StatusObservation {
     output.elapsed = Duration::from_millis(10);
     StatusObservation {
         server: look::read(&output, &topology(), 2380, SystemTime::now()),
-        fsyncs: metrics.fsyncs(None).map(FsyncStats::from),
+        fsyncs: metrics.fsync_stats(None).map(FsyncStats::from),
         metrics: Some(metrics),
         ..StatusObservation::default()
     }
@@ -141,17 +141,17 @@ fn of_three(answers: [(u64, usize); 3]) -> Value {
         is_learner: false,
     };
     let members: Vec<Member> = (1..).zip(servers).map(member).collect();
-    let looks = members.iter().zip(answers).map(|(own, (leader, listed))| {
+    let looks = members.iter().zip(answers).map(|(own, (leader_id, listed))| {
         let status = Status {
             member_id: own.id,
             cluster_id: 7,
-            leader,
+            leader_id,
             raft_term: 2,
             raft_index: 9,
             raft_applied_index: 9,
             revision: 1,
             storage_minor: None,
-            downgrade_minor: None,
+            downgrade_target_minor: None,
             version: "3.6.0".to_owned(),
             db_size: None,
             db_size_in_use: None,
@@ -160,7 +160,7 @@ fn of_three(answers: [(u64, usize); 3]) -> Value {
         };
         let look = StatusObservation {
             status: Some(status),
-            confirmed: leader != 0,
+            confirmed: leader_id != 0,
             members: Some(members[..listed].to_vec()),
             ..fake_observation("25", "1700000000.000000000")
         };

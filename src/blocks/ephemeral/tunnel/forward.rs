@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::listener::{Listener, Stream};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::Topology;
-use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Tunnel;
@@ -57,13 +57,16 @@ impl Forward {
     pub(super) async fn wait_for_healthy_member(&self) -> Result<(), String> {
         let deadline = Instant::now() + self.within;
         loop {
-            let last = match borrow(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT).await {
-                Err(why) => why,
-                Ok(etcd_client) => match self.check_member_health(&etcd_client).await {
-                    Ok(()) => return Ok(()),
+            let last =
+                match client_with_borrowed_certificate(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT)
+                    .await
+                {
                     Err(why) => why,
-                },
-            };
+                    Ok(etcd_client) => match self.check_member_health(&etcd_client).await {
+                        Ok(()) => return Ok(()),
+                        Err(why) => why,
+                    },
+                };
             if Instant::now() >= deadline {
                 return Err(last);
             }
@@ -113,7 +116,10 @@ impl Forward {
         let watching = async {
             loop {
                 // If no member answers any more, the borrowed certificate may have been replaced.
-                if let Ok(etcd_client) = borrow(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT).await {
+                if let Ok(etcd_client) =
+                    client_with_borrowed_certificate(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT)
+                        .await
+                {
                     loop {
                         sleep(AGAIN).await;
                         if self.check_member_health(&etcd_client).await.is_err() {

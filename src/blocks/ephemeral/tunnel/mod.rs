@@ -36,7 +36,7 @@ attributes! {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(inputs_for_client_blocks())],
         /// How long to wait for a healthy member, when the tunnel opens and for each connection, from `1s` to `7d`. Default: `30s`.
-        timeout: String [check(timeouts::check)],
+        timeout: String [check(timeouts::check_timeout)],
         /// Whether to listen on a Unix socket instead of a port on 127.0.0.1. Only the user who runs Terraform can use the socket, while every user of the
         /// machine can connect to the port. Default: false.
         unix_socket: bool,
@@ -78,11 +78,11 @@ impl Tunnel {
         let Some(topology) = topology else {
             return Err(diagnostics);
         };
-        let within = timeouts::read(&config, TUNNEL.timeout(), TIMEOUT)?;
+        let within = timeouts::parse_or_default(&config, TUNNEL.timeout(), TIMEOUT)?;
         let tls = cluster
             .certificate_authorities
             .as_ref()
-            .map(|all| all.client.trusted().to_owned());
+            .map(|all| all.client.trusted_pem().to_owned());
         let forward = Arc::new(Forward::new(Arc::clone(&self.connections), cluster, topology, within));
         let ended = CancellationToken::new();
         let guard = ended.clone().drop_guard();
@@ -157,7 +157,7 @@ impl EphemeralResource for Tunnel {
     }
 
     fn deferral(&self, _config: &Value) -> Option<Deferral> {
-        self.connections.defers()
+        self.connections.deferral()
     }
 
     async fn open(&self, context: &Context, config: Value) -> OpenResponse {

@@ -9,21 +9,21 @@ use futures::future::join_all;
 
 use super::given::Given;
 use super::{ImportedCluster, ImportedMember, hindered, refused};
+use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster::{self as model, ClusterModel};
-use crate::config::model::keys::Keys;
 use crate::config::model::server::ServerModel;
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{CLUSTER, TLS};
-use crate::config::ssh_settings::ShownKeys;
+use crate::config::ssh_settings::PresentedHostKeys;
 use crate::core::topology::{ClusterName, Domain};
-use crate::etcd::api::{Api, Member, Status, TlsMaterial};
+use crate::etcd::api::{Member, MemberApi, Status, TlsMaterial};
 use crate::etcd::certificates::PrivateKeyPem;
-use crate::etcd::foreign::ForeignMember;
+use crate::etcd::foreign_member::ForeignMember;
 use crate::etcd::version::Version;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
-use crate::fleet::members::foreign::{self, ObservedForeignService};
+use crate::fleet::members::foreign_service::{self, ObservedForeignService};
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::on_each;
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::Secret;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
@@ -35,7 +35,7 @@ const READ: Duration = Duration::from_secs(20);
 
 /// The observed state of the member on one server.
 struct ObservedForeignServer {
-    keys: ShownKeys,
+    keys: PresentedHostKeys,
     service: ObservedForeignService,
     foreign_member: ForeignMember,
     version: Version,
@@ -43,7 +43,7 @@ struct ObservedForeignServer {
 
 /// A member's status, and the client that got it.
 struct MemberResponse {
-    api: Api,
+    api: MemberApi,
     status: Status,
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn read_foreign_cluster(
     service: &str,
 ) -> Result<ImportedCluster, Diagnostics> {
     let name = given.cluster.as_str();
-    let cluster_error = |problem: String| hindered(Code::AdoptionClusterUnfit, name, &problem);
+    let cluster_error = |problem: String| hindered(RefusalCode::AdoptionClusterUnsuitable, name, &problem);
     if service == format!("etcd-{name}.service") {
         return Err(cluster_error(format!(
             "The provider's own service for this cluster would also be called {service}. Give the cluster a different name in Terraform, both in the \
@@ -70,8 +70,8 @@ pub(super) async fn read_foreign_cluster(
         models.insert(key.clone(), model);
     }
     let seen = on_servers(connections, name, &models, service).await?;
-    let tls = seen.values().any(|one| one.foreign_member.tls);
-    if seen.values().any(|one| one.foreign_member.tls != tls) {
+    let tls = seen.values().any(|one| one.foreign_member.uses_tls);
+    if seen.values().any(|one| one.foreign_member.uses_tls != tls) {
         return Err(cluster_error(
             "Some members use TLS, and others don't. First configure all members the same way, with the tool that manages the cluster now. Then import \
              again.".to_owned(),
@@ -86,7 +86,7 @@ pub(super) async fn read_foreign_cluster(
     let ignores_common_names = seen.values().any(|one| tls && !one.foreign_member.client_cert_auth);
     let no_user = || {
         hindered(
-            Code::AdoptionAccessControl,
+            RefusalCode::AdoptionAuthEnabled,
             name,
             if ignores_common_names {
                 BY_PASSWORD
@@ -107,7 +107,7 @@ pub(super) async fn read_foreign_cluster(
     let id = answers.values().next().map_or(0, |answer| answer.status.cluster_id);
     let token = format!("adopted-{id:x}");
     for (server, one) in &seen {
-        if let Some(other) = one.service.token.as_ref().filter(|other| **other != token) {
+        if let Some(other) = one.service.cluster_token.as_ref().filter(|other| **other != token) {
             return Err(cluster_error(format!(
                 "Server {server} belongs to a cluster of the same name with the token {other:?}. Give this cluster a different name."
             )));
@@ -134,9 +134,9 @@ async fn on_servers(
     models: &BTreeMap<String, ServerModel>,
     service: &str,
 ) -> Result<BTreeMap<String, ObservedForeignServer>, Diagnostics> {
-    let looked = on_each(connections, models, READ, false, |_, host| async move {
-        let sight = foreign::observe_foreign_service(&host, name, service, None).await?;
-        Ok((ShownKeys::with_machine(&host).await?, sight))
+    let looked = run_on_each_server(connections, models, READ, false, |_, host| async move {
+        let sight = foreign_service::observe_foreign_service(&host, name, service, None).await?;
+        Ok((PresentedHostKeys::with_machine_revision(&host).await?, sight))
     })
     .await;
     let mut seen = BTreeMap::new();
@@ -146,12 +146,12 @@ async fn on_servers(
         match outcome {
             Err(error) => {
                 let errors = refuse(&format!("it could not be queried: {error}"));
-                diagnostics.append(errors.with_default_code(Code::ImportUnreached.into()));
+                diagnostics.append(errors.with_default_code(RefusalCode::ImportUnreachable.into()));
             }
-            Ok((keys, sight)) => match sight.member(service, &models[&server]) {
+            Ok((keys, sight)) => match sight.adoptable_member(service, &models[&server]) {
                 Err(refusal) => {
-                    let code = refusal.code.unwrap_or(Code::AdoptionMemberUnfit.into());
-                    diagnostics.append(refuse(&refusal.why).with_default_code(code));
+                    let code = refusal.code.unwrap_or(RefusalCode::AdoptionMemberUnsuitable.into());
+                    diagnostics.append(refuse(&refusal.reasons).with_default_code(code));
                 }
                 Ok((foreign_member, version)) => {
                     let one = ObservedForeignServer {
@@ -176,12 +176,12 @@ fn describe(given: &Given, service: &str, seen: &BTreeMap<String, ObservedForeig
     let mut servers = given.servers.clone();
     for (server, one) in seen {
         let mut with_key = servers.entry(server).clone();
-        one.keys.pin(&mut with_key);
+        one.keys.pin_in_state(&mut with_key);
         servers.set_entry(server, with_key);
     }
     let domain = ClusterName::parse(&given.cluster).map(|name| Domain::default_for_cluster(&name).to_string());
     let first = seen.values().next().map(|one| &one.foreign_member);
-    let tls = if first.is_some_and(|foreign_member| foreign_member.tls) {
+    let tls = if first.is_some_and(|foreign_member| foreign_member.uses_tls) {
         Value::Null
     } else {
         object!(TLS { enabled: false })
@@ -191,8 +191,8 @@ fn describe(given: &Given, service: &str, seen: &BTreeMap<String, ObservedForeig
         servers,
         tls,
         domain: domain.ok(),
-        heartbeat_interval: first.map(|foreign_member| i64::from(foreign_member.heartbeat_interval)),
-        election_timeout: first.map(|foreign_member| i64::from(foreign_member.election_timeout)),
+        heartbeat_interval: first.map(|foreign_member| i64::from(foreign_member.heartbeat_interval_ms)),
+        election_timeout: first.map(|foreign_member| i64::from(foreign_member.election_timeout_ms)),
         founders: Vec::new(),
         certificate_authorities: Value::Null,
         adopted_from: service
@@ -214,18 +214,18 @@ async fn query_members(
         diagnostics.append(refused(name, "These servers can't form a cluster."));
         return Err(diagnostics);
     };
-    let keys = Keys {
+    let keys = CaKeys {
         client: connections.ca_keys(name).client_private_key.map(PrivateKeyPem::new),
-        ..Keys::default()
+        ..CaKeys::default()
     };
     let tls = match (&model.certificate_authorities, &keys.client) {
         (None, _) => None,
         (Some(authorities), Some(_)) => {
-            let material = keys.for_this_run(authorities);
+            let material = keys.issue_provider_certificate(authorities);
             Some(material.map_err(|error| refused(name, &error.to_string()))?)
         }
         (Some(authorities), None) => borrowed.map(|(cert_pem, key_pem)| TlsMaterial {
-            ca_pem: authorities.client.trusted().to_owned(),
+            ca_pem: authorities.client.trusted_pem().to_owned(),
             cert_pem,
             key_pem,
         }),
@@ -242,13 +242,13 @@ async fn query_members(
     for (server, outcome) in model.servers.keys().zip(join_all(asked).await) {
         match outcome {
             Ok((server, answer)) => drop(answers.insert(server, answer)),
-            Err(EtcdClientError::Api(error)) if error.needs_user() => return Err(no_user()),
+            Err(EtcdClientError::Api(error)) if error.is_auth_failure() => return Err(no_user()),
             Err(error) => {
                 let problem = format!(
                     "The member on server {server} does not answer: {error}. All members have to be healthy. Repair that member, and import \
                         again."
                 );
-                diagnostics.append(hindered(Code::AdoptionMemberUnresponsive, name, &problem));
+                diagnostics.append(hindered(RefusalCode::AdoptionMemberUnresponsive, name, &problem));
             }
         }
     }
@@ -264,7 +264,7 @@ async fn listed(
     answers: &BTreeMap<String, MemberResponse>,
     no_user: impl Fn() -> Diagnostics,
 ) -> Result<Vec<Member>, Diagnostics> {
-    let unfit = |problem: &str| hindered(Code::AdoptionClusterUnfit, name, problem);
+    let unfit = |problem: &str| hindered(RefusalCode::AdoptionClusterUnsuitable, name, problem);
     let Some(answer) = answers.values().find(|answer| !answer.status.is_learner) else {
         return Err(unfit(
             "The cluster has no voting member among these servers. List the servers of all members in `servers` of the import.",
@@ -275,7 +275,7 @@ async fn listed(
         Err(error) => Err(error),
     };
     asked.map_err(|error| {
-        if error.needs_user() {
+        if error.is_auth_failure() {
             no_user()
         } else {
             unfit(&format!("The cluster has no quorum, or does not return its member list: {error}. Repair the cluster, and import again."))
@@ -351,7 +351,7 @@ fn to_imported_member(
     members: &[Member],
 ) -> Result<ImportedMember, String> {
     let name = ClusterName::parse(cluster).map_err(|error| error.to_string())?;
-    let data_dir = one.service.data.imported(&name);
+    let data_dir = one.service.data_dir.data_dir_for_import(&name);
     let data_dir = data_dir.map_err(|why| format!("Server {server}: {why}."))?;
     let listed = members
         .iter()
@@ -362,7 +362,7 @@ fn to_imported_member(
         version: Some(one.version.to_string()),
         data_dir: Some(data_dir),
         config: one.foreign_member.config,
-        dropped_options: one.foreign_member.dropped,
+        dropped_options: one.foreign_member.dropped_options,
         member_id: status.map(|status| format!("{:x}", status.member_id)),
         cluster_id: status.map(|status| format!("{:x}", status.cluster_id)),
         peer_url: listed.map(|member| member.peer_urls.join(",")),

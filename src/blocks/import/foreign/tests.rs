@@ -4,13 +4,13 @@ fn status(member_id: u64) -> Status {
     Status {
         member_id,
         cluster_id: 0xc,
-        leader: 1,
+        leader_id: 1,
         raft_term: 2,
         raft_index: 9,
         raft_applied_index: 9,
         revision: 1,
         storage_minor: None,
-        downgrade_minor: None,
+        downgrade_target_minor: None,
         version: "3.6.16".into(),
         db_size: Some(0),
         db_size_in_use: Some(0),
@@ -57,7 +57,10 @@ fn unhealthy_and_unlisted_members_are_named() {
         ..status(2)
     };
     assert!(problems_text([status(1), learner], &members[..2]).contains("server b1 is a learner"));
-    let alone = Status { leader: 0, ..status(2) };
+    let alone = Status {
+        leader_id: 0,
+        ..status(2)
+    };
     assert!(problems_text([status(1), alone], &members[..2]).contains("server b1 has no leader"));
     let full = Status {
         errors: vec!["NOSPACE".into()],
@@ -75,7 +78,7 @@ fn unhealthy_and_unlisted_members_are_named() {
 fn a_missing_user_is_distinguished_from_a_missing_quorum() {
     use crate::etcd::api::ApiError;
     let (member, call) = (|| "a1".to_owned(), || "status".to_owned());
-    let not_root = ApiError::NotRoot {
+    let not_root = ApiError::PermissionDenied {
         member: member(),
         call: call(),
         message: "etcdserver: user name is empty".to_owned(),
@@ -84,6 +87,6 @@ fn a_missing_user_is_distinguished_from_a_missing_quorum() {
         member: member(),
         detail: "permission denied".to_owned(),
     };
-    assert!(not_root.needs_user());
-    assert!(!unreachable.needs_user() && !ApiError::NoLeader { member: member() }.needs_user());
+    assert!(not_root.is_auth_failure());
+    assert!(!unreachable.is_auth_failure() && !ApiError::NoLeader { member: member() }.is_auth_failure());
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::{ObservedForeignServer, READ};
 use crate::blocks::import::hindered;
 use crate::config::model::server::ServerModel;
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
-use crate::etcd::certificates::{count, parse};
-use crate::fleet::scripts::PROCESS_FILE;
+use crate::etcd::certificates::{count_certificates, parse};
+use crate::fleet::scripts::PROCESS_FILE_FUNCTION;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::on_each;
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Script, Secret};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
@@ -37,16 +37,16 @@ pub(super) async fn read_certificates(
     models: &BTreeMap<String, ServerModel>,
     seen: &BTreeMap<String, ObservedForeignServer>,
 ) -> Result<Trust, Diagnostics> {
-    let read = on_each(connections, models, READ, false, |server, host| {
+    let read = run_on_each_server(connections, models, READ, false, |server, host| {
         let files = seen[server].foreign_member.certificates.clone();
         async move {
             let script = Script::new("reading the CA certificates")
                 .set("peer", &files.peer_ca_file)
                 .set("client", &files.client_ca_file)
-                .set("certificate", &files.certificate)
-                .set("key", &files.key)
-                .set("main", seen[server].service.process.as_deref().unwrap_or("0"))
-                .include(PROCESS_FILE)
+                .set("certificate", &files.cert_file)
+                .set("key", &files.key_file)
+                .set("main", seen[server].service.process_id.as_deref().unwrap_or("0"))
+                .include(PROCESS_FILE_FUNCTION)
                 .line("tell_process_file peer \"$peer\"; tell_process_file client \"$client\"")
                 .line("tell_process_file certificate \"$certificate\"; tell_process_file key \"$key\"");
             let output = host.run_checked(&script).await?;
@@ -62,7 +62,7 @@ pub(super) async fn read_certificates(
     for (server, files) in read {
         let files = files.map_err(|error| {
             let problem = format!("Server {server} could not be queried: {error}.");
-            hindered(Code::ImportUnreached, name, &problem)
+            hindered(RefusalCode::ImportUnreachable, name, &problem)
         })?;
         let ([peer, client, certificate, key], unreadable) = files;
         if !unreadable.is_empty() {
@@ -70,7 +70,7 @@ pub(super) async fn read_certificates(
                 "Server {server}: the user that the member runs as can't read {}. Give that user or one of its groups read access, and import again.",
                 unreadable.join(", ")
             );
-            return Err(hindered(Code::AdoptionMemberUnfit, name, &problem));
+            return Err(hindered(RefusalCode::AdoptionMemberUnsuitable, name, &problem));
         }
         for (what, file, all) in [("peers", peer, 0), ("clients", client, 1)] {
             let Some((fingerprint, text)) = file.as_deref().and_then(parse_single_ca) else {
@@ -78,7 +78,7 @@ pub(super) async fn read_certificates(
                     "Server {server}: the member's trusted-ca-file for {what} has to contain exactly one CA certificate. The file is missing, has \
                      several certificates, or has a certificate that is not a CA's. Correct that file first, and import again."
                 );
-                return Err(hindered(Code::AdoptionUnsupportedCa, name, &problem));
+                return Err(hindered(RefusalCode::AdoptionUnsupportedCa, name, &problem));
             };
             authorities[all].entry(fingerprint).or_insert(text);
         }
@@ -93,7 +93,7 @@ pub(super) async fn read_certificates(
                 members' CA files (`peer-trusted-ca-file` for peers, `trusted-ca-file` for clients) with `openssl x509 -noout -fingerprint -in FILE`. \
                 With the tool that manages the cluster now, give all members the same CA and certificates from that CA. Then import again."
             );
-            return Err(hindered(Code::AdoptionUnsupportedCa, name, &problem));
+            return Err(hindered(RefusalCode::AdoptionUnsupportedCa, name, &problem));
         };
         let authority = object!(AUTHORITY {
             certificate: certificate.as_str(),
@@ -109,7 +109,7 @@ pub(super) async fn read_certificates(
 /// The one authority in a file, and what it is told by.
 fn parse_single_ca(text: &str) -> Option<(String, String)> {
     let info = parse(text).ok()?;
-    let one = count(text) == 1;
+    let one = count_certificates(text) == 1;
     (one && info.is_ca).then(|| (info.fingerprint, text.to_owned()))
 }
 

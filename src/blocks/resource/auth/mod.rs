@@ -9,10 +9,10 @@ use crate::blocks::access::updating::{self, Cause};
 use crate::blocks::access::{
     AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
 };
-use crate::config::model::reference::remember_cluster;
+use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::schema::access::AUTH;
 use crate::core::access;
-use crate::etcd::api::Api;
+use crate::etcd::api::MemberApi;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -48,7 +48,12 @@ impl AuthResource {
         Ok(Some((state.clone(), private)))
     }
 
-    async fn switch_on(&self, cluster: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>) -> Result<(), AccessError> {
+    async fn switch_on(
+        &self,
+        cluster: &Cluster<'_>,
+        api: &MemberApi,
+        claim: &mut Claim<'_>,
+    ) -> Result<(), AccessError> {
         let enabled = is_enabled(api).await?;
         claim.take(api, enabled).await?;
         if enabled {
@@ -62,8 +67,8 @@ impl AuthResource {
                 without.join(", ")
             )));
         }
-        let role = api.role(access::ROOT, READ).await?.is_some();
-        let user = api.user(access::ROOT, READ).await?;
+        let role = api.role_permissions(access::ROOT, READ).await?.is_some();
+        let user = api.user_roles(access::ROOT, READ).await?;
         perform(api, access::calls_to_enable_auth(enabled, role, user.as_ref()), None).await?;
         // As root: that is what everything from now on depends on.
         Ok(api.confirm_quorum(READ).await?)
@@ -87,7 +92,7 @@ impl AuthResource {
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
         let only_claim = Cause::from_plan(&request.prior, &request.planned, &request.private) == Cause::Claim;
-        let work = async |cluster: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| match only_claim {
+        let work = async |cluster: &Cluster<'_>, api: &MemberApi, claim: &mut Claim<'_>| match only_claim {
             true => Ok(claim.take(api, true).await?),
             false => self.switch_on(cluster, api, claim).await,
         };
@@ -118,7 +123,7 @@ impl Resource for AuthResource {
             version: 0,
             description: "Enables authentication and role-based access control (RBAC) on a cluster while this resource exists. A client may then do \
                 only what the roles of its user allow.",
-            attributes: remember_cluster(AUTH.attributes()),
+            attributes: with_remembered_cluster(AUTH.attributes()),
         }
     }
 

@@ -9,8 +9,8 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::ambient::clock;
 use crate::blocks::client_certificate::{issue, model};
-use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::model::reference::remember_cluster;
+use crate::config::model::cluster_reference::with_remembered_cluster;
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::certificate::{CERTIFICATE, resource_attributes};
 use crate::etcd::certificates::parse;
 use crate::fleet::servers::connections::Connections;
@@ -120,7 +120,7 @@ impl Resource for ClientCertificateResource {
             version: 0,
             description: "A certificate for a client of etcd, with its private key. Both are stored in the state. To keep them out of the state, use \
                 the ephemeral resource of the same name.",
-            attributes: remember_cluster(resource_attributes()),
+            attributes: with_remembered_cluster(resource_attributes()),
         }
     }
 
@@ -133,7 +133,9 @@ impl Resource for ClientCertificateResource {
         let due = is_due(&request.state, &request.state, clock::now());
         ReadResponse {
             state: request.state,
-            private: PrivateState::default().with_if(due, Note::Due).write(),
+            private: PrivateState::default()
+                .with_flag_set_to(due, PrivateFlag::RenewalDue)
+                .encode(),
             diagnostics: Diagnostics::new(),
         }
     }
@@ -142,7 +144,10 @@ impl Resource for ClientCertificateResource {
         let (prior, mut planned) = (&request.prior, request.planned);
         let renews_earlier = planned.get(CERTIFICATE.renew_before()).is_unknown()
             || model::renew_before(&planned).ok() > model::renew_before(prior).ok();
-        if is_another(prior, &planned) || renews_earlier || PrivateState::read(&request.private).has(Note::Due) {
+        if is_another(prior, &planned)
+            || renews_earlier
+            || PrivateState::decode(&request.private).has_flag(PrivateFlag::RenewalDue)
+        {
             for name in ISSUED {
                 planned.set(name, Value::Unknown);
             }

@@ -4,7 +4,7 @@ use super::refusals::ClusterRefusal;
 use super::{ClusterResource, to_model};
 use crate::backend::etcd::cluster::cleanup::Before;
 use crate::blocks::ownership::bootstrapped::{is_lost, observed_bootstrapped};
-use crate::config::model::bootstrap_phase::phase;
+use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::model::cluster as model;
 use crate::config::schema::cluster::CLUSTER;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -20,7 +20,7 @@ impl ClusterResource {
                 let before = Before {
                     cluster: to_model(prior).ok()?,
                     topology: model::topology(prior, &Path::root(), &mut Diagnostics::new())?,
-                    phase: phase(prior),
+                    phase: phase_from_state(prior),
                 };
                 before.query_bootstrapped(&self.connections).await
             }
@@ -66,7 +66,7 @@ pub(super) fn before(prior: &Value) -> Result<Option<Before>, Diagnostics> {
         (Ok(cluster), Some(topology)) => Ok(Some(Before {
             cluster,
             topology,
-            phase: phase(prior),
+            phase: phase_from_state(prior),
         })),
         (Err(error), _) => Err(Diagnostic::error("The state of the cluster can't be read", error.to_string()).into()),
         (_, None) => Err(diagnostics),

@@ -6,11 +6,11 @@ use time::OffsetDateTime;
 
 use super::warnings::Warning;
 use crate::ambient::clock;
-use crate::config::model::ca_checks::{self, KINDS};
+use crate::config::model::ca_checks::{self, CA_FIELDS};
 use crate::config::model::cluster::CaModel;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
 use crate::core::topology::ClusterName;
-use crate::etcd::certificates::{Ca, CaPurpose, count, have_ended, parse};
+use crate::etcd::certificates::{Ca, CaPurpose, are_all_expired, count_certificates, parse};
 use crate::input::normalize_whitespace;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
@@ -35,7 +35,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         return;
     }
     let now = clock::now();
-    diagnostics.append(ca_checks::check(prior, planned, now));
+    diagnostics.append(ca_checks::check_cas(prior, planned, now));
     let mut prior = prior.clone();
     repair(&mut prior);
     let before = prior.get(CLUSTER.certificate_authorities());
@@ -44,7 +44,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
             Value::String(certificate) => steady(normalize_whitespace(certificate).into(), Value::Null),
             _ => Value::Unknown,
         };
-        let authorities = KINDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
+        let authorities = CA_FIELDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
         planned.set(CLUSTER.certificate_authorities(), Value::from_fields(authorities));
         planned.set(CLUSTER.rotation(), Value::Null);
         return;
@@ -53,7 +53,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
     let rotation = match prior.known(CLUSTER.rotation()) {
         // Members reject its certificates already, so there is nothing to wait for.
         Some(TRUSTING)
-            if KINDS
+            if CA_FIELDS
                 .iter()
                 .any(|(kind, _)| ended(*kind) && !is_steady(before.get(kind))) =>
         {
@@ -62,7 +62,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         rotation => rotation,
     };
     let asked = tls.get(TLS.ca_rotation()) != prior.get(CLUSTER.tls().ca_rotation());
-    let authorities = KINDS.map(|(kind, attribute)| {
+    let authorities = CA_FIELDS.map(|(kind, attribute)| {
         let before = before.get(kind);
         let after = match rotation {
             None => {
@@ -87,7 +87,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
     let restarts_all = authorities
         .iter()
         .any(|(kind, after)| ended(*kind) && after != before.get(kind));
-    let given = KINDS.iter().any(|(_, attribute)| tls.get(attribute).is_unknown());
+    let given = CA_FIELDS.iter().any(|(_, attribute)| tls.get(attribute).is_unknown());
     let rotation = match rotation {
         None if given => Value::Unknown,
         None if begins() => TRUSTING.into(),
@@ -110,7 +110,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
 /// A state may have U+FFFD where the files of its authorities had carriage returns. No member can read such a certificate, so a rotation to it has
 /// not reached its second step.
 pub(super) fn repair(state: &mut Value) {
-    for (kind, _) in KINDS {
+    for (kind, _) in CA_FIELDS {
         let mut all = state.get(CLUSTER.certificate_authorities()).clone();
         let mut authority = all.get(kind).clone();
         for text in [
@@ -178,7 +178,7 @@ fn is_steady(authority: &Value) -> bool {
 fn has_ended(authority: &Value, now: OffsetDateTime) -> bool {
     authority
         .known(AUTHORITY.certificate())
-        .is_some_and(|certificate| have_ended(certificate, now))
+        .is_some_and(|certificate| are_all_expired(certificate, now))
 }
 
 /// All steps in one, for an authority that has ended.
@@ -193,7 +193,7 @@ fn at_once(after: Value) -> Value {
 /// Whether it is the same certificate, even if the text differs: a file may have comments or another end.
 fn is_same(before: Option<&str>, given: &str) -> bool {
     let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
-    let one = count(given) < 2;
+    let one = count_certificates(given) < 2;
     before.is_some_and(|before| {
         normalize_whitespace(before) == normalize_whitespace(given)
             || (one && fingerprint(before).is_some_and(|of| Some(of) == fingerprint(given)))
@@ -231,8 +231,8 @@ pub(super) fn complete(planned: &mut Value, name: &ClusterName) -> Result<(), St
     if planned.get(CLUSTER.certificate_authorities()).is_null() {
         return Ok(());
     }
-    let peer = completed(planned, KINDS[0], CaPurpose::Peers, name)?;
-    let client = completed(planned, KINDS[1], CaPurpose::Clients, name)?;
+    let peer = completed(planned, CA_FIELDS[0], CaPurpose::Peers, name)?;
+    let client = completed(planned, CA_FIELDS[1], CaPurpose::Clients, name)?;
     let rotates = peer.next_certificate.is_some() || client.next_certificate.is_some();
     let value = |authority: &CaModel| to_value(authority).map_err(|error| error.to_string());
     let authorities = object!(AUTHORITIES {

@@ -18,8 +18,8 @@ use crate::core::membership::intent::RunIntent::{
 };
 use crate::core::membership::intent::{ClusterExistence, RequestedOperations};
 use crate::core::reconcile::session;
-use crate::fleet::servers::blind;
-use crate::fleet::{command, links};
+use crate::fleet::servers::unreachable;
+use crate::fleet::{links, terraform_command};
 use crate::plugin::block::{PlanRequest, PlanResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
@@ -61,7 +61,7 @@ impl ClusterResource {
         let (recovery, of_recovery) = recovering::refine(prior, &mut planned, config);
         of_values.append(of_recovery);
         if intent != Destroy {
-            match rolling_back::refine(&self.connections.stores(), prior, &mut planned).await {
+            match rolling_back::refine(&self.connections.snapshot_stores(), prior, &mut planned).await {
                 Ok(Some((restore, warnings))) => {
                     snapshot = Some(restore);
                     of_values.append(warnings);
@@ -89,7 +89,7 @@ impl ClusterResource {
         PlanResponse {
             requires_replace,
             planned,
-            private: ClusterPrivateState::planned(
+            private: ClusterPrivateState::encode_for_plan(
                 &request.private,
                 prior.is_null() && self.connections.allows_unreachable(),
             ),
@@ -100,7 +100,7 @@ impl ClusterResource {
     fn intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> RunIntent {
         let recovery = recovering::pending_recovery(prior, planned);
         let asked = RequestedOperations {
-            destroy: command::is_destroy(),
+            destroy: terraform_command::is_destroy(),
             recovery: recovery.is_some(),
             rollback: recovery.is_some_and(|recovery| recovery.rolls_back()),
             restore_from_snapshot: !planned.get(CLUSTER.restore()).is_null(),
@@ -143,7 +143,7 @@ impl ClusterResource {
             (NEW,              async { self.check_lost_token_not_reused(prior, planned) }.boxed()),
             (ALL,              async { self.check_ca_keys(planned) }.boxed()),
             (ALL,              async { self.check_logins(prior, planned) }.boxed()),
-            (ALL,              async { links::check_plan(connections, prior, planned) }.boxed()),
+            (ALL,              async { links::check_plan_keeps_ssh_access(connections, prior, planned) }.boxed()),
             (&[UpdateExisting, Adopt], async { older::check_plan(connections, prior, planned).into_iter().collect() }.boxed()),
             (ALL,              ready(conflicts).boxed()),
             (BOOTSTRAPPED_INTENTS,          async { renaming::refuse(connections, known, planned).await.into_iter().collect() }.boxed()),
@@ -199,15 +199,15 @@ impl ClusterResource {
             (AUTHORITIES.client(), keys.client_private_key),
         ]
         .into_iter()
-        .filter_map(|(kind, keys)| ca_checks::key(planned, kind, keys.as_deref(), None))
+        .filter_map(|(kind, keys)| ca_checks::check_ca_private_key(planned, kind, keys.as_deref(), None))
         .collect()
     }
 
     fn check_logins(&self, prior: &Value, planned: &Value) -> Diagnostics {
-        blind::refuse_refusing(
+        unreachable::access_denied_errors(
             &self.connections,
-            &blind::servers_in_block(prior),
-            &blind::servers_in_block(planned),
+            &unreachable::servers_in_block(prior),
+            &unreachable::servers_in_block(planned),
         )
     }
 }

@@ -24,7 +24,7 @@ use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::layout::Layout;
 use crate::etcd::manual_cleanup;
-use crate::fleet::servers::{mounted, server_location};
+use crate::fleet::servers::{mounts, server_location};
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -41,10 +41,12 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
         Some(ReconcileClusterError::WrongServerLocations(wrong)) => {
             diagnostics.push(match other_cluster_tokens(wrong) {
                 Some(tokens) => left_by_previous_cluster(change.topology.cluster_name(), &tokens),
-                None => {
-                    server_location::refuse_copies(cluster, wrong, &cleanup_command(change.topology.cluster_name()))
-                        .unwrap_or_else(|| server_location::refusal(cluster, wrong, &change.cluster.servers))
-                }
+                None => server_location::copied_machines_error(
+                    cluster,
+                    wrong,
+                    &cleanup_command(change.topology.cluster_name()),
+                )
+                .unwrap_or_else(|| server_location::misplaced_servers_error(cluster, wrong, &change.cluster.servers)),
             })
         }
         Some(
@@ -96,7 +98,7 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
 }
 
 fn cleanup_command(cluster: &ClusterName) -> String {
-    let command = Layout::new(cluster, None).map(|layout| manual_cleanup::command(&layout));
+    let command = Layout::new(cluster, None).map(|layout| manual_cleanup::cleanup_command(&layout));
     command.unwrap_or_default()
 }
 
@@ -258,16 +260,16 @@ pub(super) fn left<'a>(cluster: &str, left: impl IntoIterator<Item = &'a (String
 
 fn cleanup_report_diagnostics(name: &str, cleared: &CleanupReport) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let mounted = mounted::refusal(name, &cleared.blocking_mounts, "This step changed nothing there.");
+    let mounted = mounts::blocking_mounts_message(name, &cleared.blocking_mounts, "This step changed nothing there.");
     if cleared.member_is_running {
         diagnostics.push(ClusterRefusal::ServerStillInUse { name }.into());
     } else if let Some(directory) = &cleared.retained_data_dir {
         diagnostics.push(ClusterRefusal::ServerStillHoldsData { name, directory }.into());
     } else if let Some(detail) = mounted {
         let error = Diagnostic::error(format!("Server {name} could not be cleaned up"), detail);
-        diagnostics.push(mounted::coded(error.at(at(name))));
+        diagnostics.push(mounts::with_mounts_code(error.at(at(name))));
     } else if let Some(point) = &cleared.missing_mount {
-        diagnostics.push(mounted::missing(name, point).at(at(name)));
+        diagnostics.push(mounts::unmounted_disk_error(name, point).at(at(name)));
     }
     if let Some(token) = &cleared.other_cluster_token {
         diagnostics.push(Warning::ServerOfAnotherCluster { name, token }.into());

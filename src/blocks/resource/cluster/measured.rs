@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
-use crate::config::model::preflight::{PreflightModel, fresh};
+use crate::config::model::preflight::{PreflightModel, servers_needing_preflight};
 use crate::config::schema::cluster::{CLUSTER, MEASURED, MEASURED_PAIR};
 use crate::config::schema::server::SERVER;
 use crate::core::membership::leadership;
@@ -28,11 +28,11 @@ pub(super) fn refine(
     diagnostics: &mut Diagnostics,
 ) {
     let checks = PreflightModel::from_cluster(planned);
-    let fresh = fresh(prior, planned);
+    let fresh = servers_needing_preflight(prior, planned);
     let alone = planned
         .known(CLUSTER.servers())
         .is_some_and(|servers| servers.len() < 2);
-    let dials = checks.dials() && !alone && fresh.as_ref().is_none_or(|fresh| !fresh.is_empty());
+    let dials = checks.tests_peer_ports() && !alone && fresh.as_ref().is_none_or(|fresh| !fresh.is_empty());
     match topology {
         Some(topology) if !dials => {
             let pairs = pairs(prior, topology);
@@ -60,8 +60,9 @@ pub(super) fn refine(
     }
     let new_networks = new_networks(prior, planned);
     let before = before(prior);
-    let measures =
-        dials && checks.times() && (before.is_none() || new_networks.as_ref().is_none_or(|new| !new.is_empty()));
+    let measures = dials
+        && checks.measures_round_trips()
+        && (before.is_none() || new_networks.as_ref().is_none_or(|new| !new.is_empty()));
     let open = TIMING.map(|name| config.get(name).is_null());
     if measures && before.is_some() && open.contains(&true) {
         let new = new_networks.map(|new| new.into_iter().collect::<Vec<_>>().join(", "));

@@ -43,13 +43,13 @@ use crate::blocks::ownership::bootstrapped::note_refresh;
 use crate::blocks::ownership::replacing::{self, Holds};
 use crate::blocks::ownership::{cluster_destroy_notes, rebootstrap, size};
 use crate::config::distribution::Distribution;
-use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, PREPARED, STRANDED, phase};
+use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, NEEDS_NEW_PERMITS, PERMITS_ISSUED, phase_from_state};
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::mocked::without_mocked_ports;
-use crate::config::model::preflight::{at_another_port, fresh};
+use crate::config::model::preflight::{servers_needing_preflight, servers_with_new_peer_port};
 use crate::config::model::private_state::ClusterPrivateState;
-use crate::config::model::random::random_text;
-use crate::config::model::{cluster as model, unfinished};
+use crate::config::model::random::random_hex_token;
+use crate::config::model::{cluster as model, partial_update};
 use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::schema::timeouts;
 use crate::core::membership::recovery::REVISION_BUMP;
@@ -57,8 +57,8 @@ use crate::core::reconcile::cleanup::{CleanupOutcome, clean_up_all_servers, serv
 use crate::core::reconcile::cluster::reconcile_cluster;
 use crate::core::topology::{ClusterName, Topology};
 use crate::fleet::links;
-use crate::fleet::servers::blind::{self, Unseen};
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::unreachable::{self, UnobservedServer};
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -147,8 +147,8 @@ impl ClusterResource {
         state.set(CLUSTER.members(), plan::members(&topology));
         endpoints::set(&mut state, Some(&topology));
         state.set(CLUSTER.failure_domains(), failure_domains::value(&topology));
-        state.set(CLUSTER.links(), links::value(&topology));
-        let fresh = fresh(&prior, &state).unwrap_or_default();
+        state.set(CLUSTER.links(), links::links_attribute_value(&topology));
+        let fresh = servers_needing_preflight(&prior, &state).unwrap_or_default();
         let before = match before(&prior) {
             Ok(before) => before,
             Err(unreadable) => {
@@ -156,7 +156,7 @@ impl ClusterResource {
                 return refused(diagnostics);
             }
         };
-        let moved = at_another_port(&prior, &state);
+        let moved = servers_with_new_peer_port(&prior, &state);
         let establishing = || {
             let previous = before.as_ref().map(|before| Previous {
                 connections: &self.connections,
@@ -164,7 +164,7 @@ impl ClusterResource {
                 within,
             });
             let tried = (fresh.clone(), moved.clone());
-            random_text().map(|nonce| {
+            random_hex_token().map(|nonce| {
                 ClusterBackend::new(&self.connections, (&cluster, &topology), previous, tried, within, nonce)
             })
         };
@@ -178,7 +178,7 @@ impl ClusterResource {
         // A create gets the private state of the cluster that it replaces.
         let known = before
             .as_ref()
-            .map(|_| ClusterPrivateState::read(&private))
+            .map(|_| ClusterPrivateState::decode(&private))
             .unwrap_or_default();
         let mut raised_revision = known.raised_revision;
         if let (Some(recovery), Some(before)) = (&recovery, &before) {
@@ -212,7 +212,9 @@ impl ClusterResource {
         let of_change = diagnostics::reconcile_diagnostics(&backend, &established);
         diagnostics.append(size::add_to_errors(of_change, &session, cluster.servers.len()));
         for name in established.unreachable_servers.keys() {
-            session.once_per_run.should_report(&model::not_written(name));
+            session
+                .once_per_run
+                .should_report(&model::skipped_write_warning_key(name));
         }
         if !established.wrote_to_servers {
             if let Some(recovery) = &recovery {
@@ -242,10 +244,10 @@ impl ClusterResource {
             state.set(CLUSTER.founders(), founders);
         }
         if established.needs_new_permits {
-            state.set(CLUSTER.founding(), STRANDED);
+            state.set(CLUSTER.founding(), NEEDS_NEW_PERMITS);
         } else if state.get(CLUSTER.founding()).is_unknown() {
             let founded = established.is_bootstrapped;
-            state.set(CLUSTER.founding(), if founded { BOOTSTRAPPED } else { PREPARED });
+            state.set(CLUSTER.founding(), if founded { BOOTSTRAPPED } else { PERMITS_ISSUED });
         }
         // The user has declared the lost servers gone, and needs no command to clear them.
         let is_lost = |name: &String| recovery.as_ref().is_some_and(|recovery| recovery.lost.contains(name));
@@ -257,7 +259,7 @@ impl ClusterResource {
         }
         if !prior.is_null() {
             let failed = established.failed_writes.keys().cloned().collect();
-            unfinished::put_back(
+            partial_update::restore_prior_entries(
                 &mut state,
                 &prior,
                 &[CLUSTER.members()],
@@ -272,14 +274,14 @@ impl ClusterResource {
             raised_revision.or_else(|| restoring::revision(if prior.is_null() { &state } else { &prior }));
         let has_left = |name: &String| state.get(CLUSTER.servers()).entry(name).is_null();
         let once_there = known
-            .removed
+            .removed_servers
             .into_iter()
             .chain(before.iter().flat_map(|before| before.cluster.servers.keys().cloned()));
-        private.removed = once_there.filter(has_left).collect();
-        private.adopted = known.adopted;
+        private.removed_servers = once_there.filter(has_left).collect();
+        private.adopted_servers = known.adopted_servers;
         ApplyResponse {
             state,
-            private: private.write(),
+            private: private.encode(),
             diagnostics,
         }
     }
@@ -288,7 +290,7 @@ impl ClusterResource {
 /// The plan with everything that only the create can know.
 fn complete(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Diagnostic> {
     if cluster.token.is_none() {
-        cluster.token = Some(random_text()?);
+        cluster.token = Some(random_hex_token()?);
     }
     planned.set(CLUSTER.token(), cluster.token());
     restoring::complete(&mut planned);
@@ -347,7 +349,7 @@ impl Resource for ClusterResource {
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         cluster_destroy_notes::note_destroy(prior);
-        let private = ClusterPrivateState::planned(&private, self.connections.allows_unreachable());
+        let private = ClusterPrivateState::encode_for_plan(&private, self.connections.allows_unreachable());
         (private, rebootstrap::goes(&self.connections, rebootstrap::ETCD, prior))
     }
 
@@ -355,7 +357,7 @@ impl Resource for ClusterResource {
         cas::repair(&mut request.state);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.state, &Path::root(), &mut diagnostics);
-        let mut private = ClusterPrivateState::read(&request.private);
+        let mut private = ClusterPrivateState::decode(&request.private);
         let state = match (to_model(&request.state), topology) {
             (Ok(cluster), Some(topology)) => {
                 let (state, warnings) = self.refresh(&cluster, &topology, request.state, &mut private).await;
@@ -373,27 +375,29 @@ impl Resource for ClusterResource {
         };
         ReadResponse {
             state,
-            private: private.write(),
+            private: private.encode(),
             diagnostics,
         }
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, CLUSTER.timeouts().create(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().create(), CREATE);
         rebootstrap::done(rebootstrap::ETCD, &request.planned);
         cluster_destroy_notes::note_created(&request.planned);
         self.carry_out(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, CLUSTER.timeouts().update(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().update(), CREATE);
         self.carry_out(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.prior, CLUSTER.timeouts().delete(), READ);
-        let allowed = ClusterPrivateState::read(&request.private).allows_unreachable;
-        if let Some(refusal) = blind::refuse_delete(&self.connections, &request.prior, allowed).await {
+        let within = timeouts::get_or_default(&request.prior, CLUSTER.timeouts().delete(), READ);
+        let allowed = ClusterPrivateState::decode(&request.private).allows_unreachable;
+        if let Some(refusal) =
+            unreachable::refuse_delete_if_unreachable(&self.connections, &request.prior, allowed).await
+        {
             return ApplyResponse::refused(request.prior, request.private, refusal.into());
         }
         rebootstrap::done(rebootstrap::ETCD, &request.prior);
@@ -403,7 +407,7 @@ impl Resource for ClusterResource {
             let before = Before {
                 cluster,
                 topology,
-                phase: phase(&request.prior),
+                phase: phase_from_state(&request.prior),
             };
             let previous = Previous {
                 connections: &self.connections,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::backend::etcd::cluster::observation::ca_digests;
 use crate::blocks::ownership::older_state::OlderState;
 use crate::config::model::cluster::ClusterCas;
-use crate::config::model::preflight::fresh;
+use crate::config::model::preflight::servers_needing_preflight;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::outdated_state::{KnownTokensAndCas, OutdatedStateEvidence, find_outdated_state_evidence};
 use crate::fleet::servers::connections::Connections;
@@ -16,7 +16,7 @@ fn trusted_cas(block: &Value) -> BTreeSet<String> {
     let both = from_value::<ClusterCas>(&block.get(CLUSTER.certificate_authorities()).unknown_as_null());
     both.map_or_else(
         |_| BTreeSet::new(),
-        |both| &ca_digests(both.peer.trusted()) | &ca_digests(both.client.trusted()),
+        |both| &ca_digests(both.peer.trusted_pem()) | &ca_digests(both.client.trusted_pem()),
     )
 }
 
@@ -25,7 +25,7 @@ pub(super) fn check_plan(connections: &Connections, prior: &Value, planned: &Val
     // The refresh has looked at the previous address of a server that moves.
     let (mut shown, moved) = (
         session.observations.tokens_and_cas(),
-        fresh(prior, planned).unwrap_or_default(),
+        servers_needing_preflight(prior, planned).unwrap_or_default(),
     );
     shown.retain(|name, _| !moved.contains(name));
     let known = KnownTokensAndCas {

@@ -8,9 +8,9 @@ use serde_json::Value as Json;
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use super::{advertising, cas, failure_domains, measured, recovering};
-use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, PREPARED, STRANDED};
+use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, NEEDS_NEW_PERMITS, PERMITS_ISSUED};
 use crate::config::model::cluster as model;
-use crate::config::model::renamed::renames;
+use crate::config::model::renamed_servers::renames_a_machine;
 use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::warnings::failure_domain_warning;
 use crate::core::topology::{ClusterName, Domain, ServerName, Topology, timing};
@@ -85,7 +85,10 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     super::endpoints::set(&mut planned, topology.as_ref());
     let domains = topology.as_ref().map_or(Value::Unknown, failure_domains::value);
     planned.set(CLUSTER.failure_domains(), domains);
-    planned.set(CLUSTER.links(), topology.as_ref().map_or(Value::Unknown, links::value));
+    planned.set(
+        CLUSTER.links(),
+        topology.as_ref().map_or(Value::Unknown, links::links_attribute_value),
+    );
     if let Some(topology) = &topology {
         for warning in topology.failure_domains().warnings {
             diagnostics.push(failure_domain_warning(&warning).at(CLUSTER.servers()));
@@ -131,7 +134,7 @@ fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option
     planned.set(CLUSTER.adopted_from(), prior.get(CLUSTER.adopted_from()).clone());
     if prior.is_null() {
         planned.set(CLUSTER.founders(), names);
-        planned.set(CLUSTER.founding(), PREPARED);
+        planned.set(CLUSTER.founding(), PERMITS_ISSUED);
         return;
     }
     let before = prior
@@ -147,7 +150,7 @@ fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option
             && !before.iter().any(|name| after.contains(name))
             && !recovering::pending_recovery(prior, planned).is_some_and(|recovery| recovery.rolls_back())
         {
-            let renames = renames(prior, planned);
+            let renames = renames_a_machine(prior, planned);
             diagnostics.push(ClusterRefusal::ClusterAllServersChanged { before, renames }.into());
         }
     }
@@ -160,10 +163,10 @@ fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option
         let state = prior.known(CLUSTER.founding());
         planned.set(
             CLUSTER.founding(),
-            if state == Some(STRANDED) {
-                PREPARED
+            if state == Some(NEEDS_NEW_PERMITS) {
+                PERMITS_ISSUED
             } else {
-                state.unwrap_or(PREPARED)
+                state.unwrap_or(PERMITS_ISSUED)
             },
         );
     }
@@ -304,7 +307,7 @@ mod tests {
             Value::object([
                 ("name", name.into()),
                 ("servers", Value::Map(servers)),
-                ("founding", PREPARED.into()),
+                ("founding", PERMITS_ISSUED.into()),
                 ("founders", Value::List(vec!["a".into(), "b".into()])),
                 ("adopted_from", Value::Null),
             ])
@@ -319,7 +322,11 @@ mod tests {
         let same = || cluster("main", &["a", "b"]);
         let grown = || cluster("main", &["a", "b", "c"]);
         for founded in [Some(true), Some(false), None] {
-            assert_eq!(planned(same(), founded), (PREPARED.into(), false), "nothing changes");
+            assert_eq!(
+                planned(same(), founded),
+                (PERMITS_ISSUED.into(), false),
+                "nothing changes"
+            );
         }
         assert_eq!(planned(grown(), Some(true)), (Value::Unknown, false));
         assert_eq!(planned(grown(), Some(false)), (Value::Unknown, false));

@@ -210,7 +210,7 @@ pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned, survivor
         new_token: planned.after.clone(),
         survivor: survivor.to_owned(),
         lost_servers: planned.lost.clone(),
-        removed_servers: recovering.known.removed.clone(),
+        removed_servers: recovering.known.removed_servers.clone(),
     };
     diagnostics(recovering, planned, recover(recovering, &wanted).await.err().as_ref())
 }
@@ -332,7 +332,7 @@ fn other_cluster_advice(cluster: &str, server: &str, reason: &RecoveryRefusal) -
     Some(format!(
         "\n\n{ours}If the data on {server} is not needed, run as root on {server}:\n\n  {}\n\nThen apply again. The command moves the data aside, and does not \
          delete it.",
-        manual_cleanup::command(&layout)
+        manual_cleanup::cleanup_command(&layout)
     ))
 }
 

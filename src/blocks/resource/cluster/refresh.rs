@@ -4,22 +4,24 @@ use super::*;
 use crate::backend::etcd::cluster::observation::Observation;
 use crate::backend::etcd::cluster::strangers;
 use crate::etcd::layout::unit_name;
-use crate::fleet::members::borrowing::borrow;
-use crate::fleet::members::down::{Down, who_is_down};
-use crate::fleet::members::foreign;
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::members::foreign_service;
+use crate::fleet::members::member_states::{DownMember, observe_member_states};
 
 impl ClusterResource {
     /// The members of a state that take no part in their cluster.
-    pub(super) async fn members_down(&self, state: &Value) -> Vec<Down> {
+    pub(super) async fn members_down(&self, state: &Value) -> Vec<DownMember> {
         let topology = model::topology(state, &Path::root(), &mut Diagnostics::new());
         let (Ok(cluster), Some(topology)) = (from_value::<ClusterModel>(&state.unknown_as_null()), topology) else {
             return Vec::new();
         };
-        let etcd_client = borrow(&self.connections, &cluster, &topology, READ).await.ok();
-        let unit = unit_name(topology.cluster_name());
-        who_is_down(etcd_client.as_ref(), &self.connections, &cluster, &unit)
+        let etcd_client = client_with_borrowed_certificate(&self.connections, &cluster, &topology, READ)
             .await
-            .down
+            .ok();
+        let unit = unit_name(topology.cluster_name());
+        observe_member_states(etcd_client.as_ref(), &self.connections, &cluster, &unit)
+            .await
+            .down_members
     }
 
     /// Whether the previous service of an imported cluster may still run a member. Its data is in none of the provider's directories.
@@ -31,7 +33,7 @@ impl ClusterResource {
             let Ok(host) = self.connections.connect(server, READ, false).await else {
                 return false;
             };
-            let sight = foreign::observe_foreign_service(&host, &cluster.name, service, None).await;
+            let sight = foreign_service::observe_foreign_service(&host, &cluster.name, service, None).await;
             sight.is_ok_and(|sight| !sight.awaits_adoption(adopted.contains::<String>(name)))
         };
         let answers = futures::future::join_all(cluster.servers.iter().map(has_no_member)).await;
@@ -46,10 +48,10 @@ impl ClusterResource {
         mut state: Value,
         private: &mut ClusterPrivateState,
     ) -> (Value, Diagnostics) {
-        let unwritten = &private.unwritten;
+        let unwritten = &private.unwritten_servers;
         let with_authorities: Option<ClusterModel> = from_value(&state.unknown_as_null()).ok();
         let asked = with_authorities.as_ref().unwrap_or(cluster);
-        let mut observed = observed(&self.connections, asked, topology, phase(&state)).await;
+        let mut observed = observed(&self.connections, asked, topology, phase_from_state(&state)).await;
         let names = observed
             .values()
             .flatten()
@@ -66,7 +68,7 @@ impl ClusterResource {
             match outcome {
                 Ok(observation) => {
                     let mut peers = plan::peers(&observation.addresses);
-                    for warning in links::drift(name, &observation.stopped, observation.keys_due) {
+                    for warning in links::drift_warnings(name, &observation.stopped, observation.keys_due) {
                         diagnostics.push(warning);
                         peers.clear();
                     }
@@ -84,17 +86,19 @@ impl ClusterResource {
                     } else {
                         "Keeping the last known state."
                     };
-                    let unseen = Unseen {
+                    let unseen = UnobservedServer {
                         connections: &self.connections,
                         name,
                         server: cluster.servers.get(name),
-                        what: taken.to_owned(),
+                        consequence: taken.to_owned(),
                     };
-                    diagnostics.append(unseen.note(error, &mut unreached));
+                    diagnostics.append(unseen.report_and_record_error(error, &mut unreached));
                 }
             }
         }
-        if let Some(error) = blind::refuse(&self.connections, &cluster.name, &cluster.servers, &unreached) {
+        if let Some(error) =
+            unreachable::refuse_if_all_unreachable(&self.connections, &cluster.name, &cluster.servers, &unreached)
+        {
             return (state, error.into());
         }
         let wanted = plan::members(topology);
@@ -105,21 +109,23 @@ impl ClusterResource {
         endpoints::set(&mut state, Some(topology));
         measured::set_majority_round_trips(&mut state, topology);
         state.set(CLUSTER.failure_domains(), failure_domains::value(topology));
-        state.set(CLUSTER.links(), links::value(topology));
+        state.set(CLUSTER.links(), links::links_attribute_value(topology));
         measured::remember(&self.connections, &state);
         let has_own_member = observed.iter().filter(|(_, seen)| {
             let is_own =
                 |seen: &Observation| !seen.adopting && seen.holding.cluster_token.as_deref() == Some(cluster.token());
             cluster.adopted_from.is_some() && seen.as_ref().is_ok_and(is_own)
         });
-        private.adopted.extend(has_own_member.map(|(name, _)| name.clone()));
-        let mut refreshed = phase(&state).refresh_etcd(
+        private
+            .adopted_servers
+            .extend(has_own_member.map(|(name, _)| name.clone()));
+        let mut refreshed = phase_from_state(&state).refresh_etcd(
             cluster.token(),
             &cluster.initial_members(),
             &bootstrap_decision_input(&observed),
         );
         let awaits_adoption =
-            refreshed.all_data_is_lost && self.awaits_adoption(cluster, &state, &private.adopted).await;
+            refreshed.all_data_is_lost && self.awaits_adoption(cluster, &state, &private.adopted_servers).await;
         refreshed.all_data_is_lost &= !awaits_adoption;
         let session = self.connections.session(cluster.token());
         diagnostics.append(note_refresh(&session, Distribution::Etcd, &mut state, refreshed));

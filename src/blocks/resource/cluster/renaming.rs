@@ -10,7 +10,7 @@ use crate::backend::etcd::cluster::cleanup::Before;
 use crate::backend::etcd::cluster::servers::observe;
 use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::renamed::{models, shifted};
+use crate::config::model::renamed_servers::{planned_server_models, shifted_server_names};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::server_location::LocationError;
 use crate::fleet::servers::connections::Connections;
@@ -23,7 +23,7 @@ const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Asks the machines at those places, by the keys that are pinned for them, whether they hold the members of their previous names.
 pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let shifted = shifted(prior, planned);
+    let shifted = shifted_server_names(prior, planned);
     if shifted.is_empty() {
         return None;
     }
@@ -42,7 +42,11 @@ pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -
     if wrong.is_empty() {
         return None;
     }
-    Some(server_location::refusal(&before.cluster.name, &wrong, &models(planned)))
+    Some(server_location::misplaced_servers_error(
+        &before.cluster.name,
+        &wrong,
+        &planned_server_models(planned),
+    ))
 }
 
 /// The member that the machine of a server holds, as the state has that server.

@@ -12,8 +12,8 @@ use crate::core::membership::intent::RunIntent;
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::core::reconcile::session::PlannedRestore;
 use crate::etcd::snapshot::SnapshotInfo;
-use crate::fleet::command;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::terraform_command;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
@@ -39,7 +39,7 @@ pub(super) async fn refine(
 ) -> (Option<PlannedRestore>, bool) {
     match prior.is_null() {
         true => (
-            plan_for_new_cluster(&connections.stores(), intent, planned, diagnostics).await,
+            plan_for_new_cluster(&connections.snapshot_stores(), intent, planned, diagnostics).await,
             false,
         ),
         false => plan_for_existing_cluster(connections, intent, prior, planned, diagnostics),
@@ -75,7 +75,7 @@ async fn plan_for_new_cluster(
     planned.set(CLUSTER.restored(), value(&facts));
     Some(PlannedRestore {
         size_bytes: facts.size,
-        min_minor_version: facts.needs_minor(),
+        min_minor_version: facts.min_minor_version(),
         is_rollback: false,
     })
 }
@@ -94,8 +94,8 @@ fn plan_for_existing_cluster(
     if prior.known(CLUSTER.founding()) == Some(BOOTSTRAPPED) {
         // Terraform plans a replacement as a change first. Only a cluster whose data is lost may be replaced.
         let is_lost = intent == RunIntent::MayReplaceLostCluster;
-        let is_replaced =
-            is_lost && (command::replaces_cluster() || prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()));
+        let is_replaced = is_lost
+            && (terraform_command::replaces_cluster() || prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()));
         if before != after && !after.is_null() && !is_replaced {
             diagnostics.push(Warning::NothingRestored { is_lost }.into());
         }

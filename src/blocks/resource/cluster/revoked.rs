@@ -18,7 +18,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
         return Diagnostic::error("Nothing to revoke", text).at(at).into();
     }
     let texts = listed.iter().filter_map(Value::as_str);
-    let wrong = texts.filter_map(|text| Some((text, Serial::read(text).err()?)));
+    let wrong = texts.filter_map(|text| Some((text, Serial::parse(text).err()?)));
     wrong
         .map(|(text, why)| {
             let shown: String = text.chars().take(60).collect();
@@ -29,7 +29,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
 
 /// Refuses to revoke what a server of the cluster uses still: the other members would be cut off from it.
 pub(super) async fn in_use(connections: &Connections, cluster: &ClusterModel) -> Diagnostics {
-    let revoked = cluster.revoked();
+    let revoked = cluster.revoked_serials();
     if revoked.is_empty() {
         return Diagnostics::new();
     }

@@ -12,7 +12,7 @@ use super::warnings::Warning;
 use crate::backend::etcd::cluster::rolling_back::RollingBack;
 use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::server::{ServerModel, relocated};
+use crate::config::model::server::{ServerModel, servers_with_new_ssh_route};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::consent::{acknowledged_rollback_token, rollback_acknowledgement};
 use crate::core::membership::quorum;
@@ -20,7 +20,7 @@ use crate::core::membership::rollback::{RollbackRecord, RollbackRequest, Snapsho
 use crate::core::reconcile::roll_back::roll_back;
 use crate::core::reconcile::session::PlannedRestore;
 use crate::core::topology::Topology;
-use crate::etcd::snapshot::name::Name;
+use crate::etcd::snapshot::name::SnapshotName;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 use crate::store::stores::Stores;
@@ -67,7 +67,10 @@ pub(super) async fn refine(
     let servers = |block: &Value| from_value(&block.get(CLUSTER.servers()).unknown_as_null()).ok();
     let before: BTreeMap<String, ServerModel> = servers(prior).unwrap_or_default();
     // A machine that is still to be created has no address yet.
-    let moved = servers(planned).map_or_else(|| before.keys().cloned().collect(), |after| relocated(&before, &after));
+    let moved = servers(planned).map_or_else(
+        || before.keys().cloned().collect(),
+        |after| servers_with_new_ssh_route(&before, &after),
+    );
     let unseen: BTreeSet<&str> = lost.union(&moved).map(String::as_str).collect();
     let needed = quorum(before.keys().chain(&lost).collect::<BTreeSet<_>>().len());
     if unseen.len() >= needed {
@@ -76,7 +79,7 @@ pub(super) async fn refine(
     }
     let restore = PlannedRestore {
         size_bytes: facts.size,
-        min_minor_version: facts.needs_minor(),
+        min_minor_version: facts.min_minor_version(),
         is_rollback: true,
     };
     Ok(Some((restore, warnings)))
@@ -87,9 +90,9 @@ fn describe_snapshot_time(cluster: &str, file: &str) -> String {
     if let Some(name) = file
         .rsplit(['/', '\\'])
         .next()
-        .and_then(|name| Name::parse(cluster, name))
+        .and_then(|name| SnapshotName::parse(cluster, name))
     {
-        return format!("was taken at {}", name.time());
+        return format!("was taken at {}", name.taken_at_rfc3339());
     }
     let modified = std::fs::metadata(file).and_then(|file| file.modified()).ok();
     let modified = modified.and_then(|time| {
@@ -129,7 +132,7 @@ pub(super) async fn run(
         .restored
         .as_ref()
         .and_then(|planned| planned.sha256.as_deref());
-    let snapshot = match old.connections.stores().fetch(file).await {
+    let snapshot = match old.connections.snapshot_stores().fetch(file).await {
         Ok(snapshot) if Some(snapshot.snapshot_info.sha256.as_str()) == sha256 => snapshot,
         Ok(_) => {
             return (
@@ -140,7 +143,7 @@ pub(super) async fn run(
         Err(why) => return (None, unusable(&why.to_string()).into()),
     };
     let mut old_machines = old.before.servers.clone();
-    let moved = relocated(&old_machines, &target.cluster.servers);
+    let moved = servers_with_new_ssh_route(&old_machines, &target.cluster.servers);
     old_machines.retain(|name, _| moved.contains(name));
     let mut both = old.before.clone();
     both.servers.extend(target.cluster.servers.clone());
@@ -162,7 +165,7 @@ pub(super) async fn run(
             sha256: snapshot.snapshot_info.sha256.clone(),
             size_bytes: snapshot.snapshot_info.size,
             revision: snapshot.snapshot_info.revision,
-            min_minor_version: snapshot.snapshot_info.needs_minor(),
+            min_minor_version: snapshot.snapshot_info.min_minor_version(),
         },
         revision_in_state: target.known_revision,
     };

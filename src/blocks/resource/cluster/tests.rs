@@ -4,7 +4,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
 
 use super::cas::{ISSUING, TRUSTING, refine};
-use crate::config::model::ca_checks::{check, key};
+use crate::config::model::ca_checks::{check_ca_private_key, check_cas};
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::config::schema::member::MEMBER;
 use crate::plugin::diagnostics::Diagnostics;
@@ -51,7 +51,7 @@ fn given(peer: &str, client: &str) -> Value {
 
 /// The summaries, and whether one is an error.
 fn ca_check_messages(prior: &Value, planned: &Value) -> (Vec<String>, bool) {
-    let diagnostics = check(prior, planned, OffsetDateTime::now_utc());
+    let diagnostics = check_cas(prior, planned, OffsetDateTime::now_utc());
     let texts = diagnostics
         .iter()
         .map(|one| format!("{}: {}", one.summary, one.detail))
@@ -237,8 +237,9 @@ fn a_key_that_does_not_fit_is_refused() {
     };
     let steady = cluster(Value::Null);
     let (right, wrong) = (one.key.serialize_pem(), other.key.serialize_pem());
-    let refused =
-        |planned: &Value, keys: &str| key(planned, AUTHORITIES.peer(), Some(keys), None).map(|one| one.detail);
+    let refused = |planned: &Value, keys: &str| {
+        check_ca_private_key(planned, AUTHORITIES.peer(), Some(keys), None).map(|one| one.detail)
+    };
     assert_eq!(refused(&steady, &right), None);
     assert_eq!(refused(&steady, &format!("{wrong}{right}")), None);
     assert!(
@@ -248,7 +249,7 @@ fn a_key_that_does_not_fit_is_refused() {
     );
     assert!(refused(&steady, "secret").unwrap().contains("not in PEM form"));
     let given = "peer_ca_private_key_wo";
-    let of_member = key(
+    let of_member = check_ca_private_key(
         &steady,
         AUTHORITIES.peer(),
         Some(&wrong),
@@ -261,8 +262,8 @@ fn a_key_that_does_not_fit_is_refused() {
     assert_eq!(refused(&rotating, &format!("{wrong}{right}")), None);
     assert!(refused(&rotating, &right).is_some());
     assert!(
-        key(&steady, AUTHORITIES.peer(), None, None).is_none()
-            && key(&steady, AUTHORITIES.client(), Some(&wrong), None).is_none()
+        check_ca_private_key(&steady, AUTHORITIES.peer(), None, None).is_none()
+            && check_ca_private_key(&steady, AUTHORITIES.client(), Some(&wrong), None).is_none()
     );
 }
 
@@ -310,7 +311,11 @@ fn differently_saved_ca_files_give_the_same_state() {
         assert!(authorities(&first) == authorities(&clean), "{way}");
         assert!(authorities(&plan(&clean, &saved)) == authorities(&clean), "{way}");
         first.set("name", "main");
-        assert_eq!(key(&first, AUTHORITIES.peer(), Some(&its_key), None), None, "{way}");
+        assert_eq!(
+            check_ca_private_key(&first, AUTHORITIES.peer(), Some(&its_key), None),
+            None,
+            "{way}"
+        );
     }
     let mut damaged = clean.clone();
     for text in [AUTHORITY.certificate(), AUTHORITY.trusted()] {

@@ -307,7 +307,7 @@ impl From<Warning<'_>> for Diagnostic {
                     .ok()
                     .and_then(|name| Layout::new(&name, None).ok());
                 let command = layout
-                    .map(|layout| manual_cleanup::command(&layout))
+                    .map(|layout| manual_cleanup::cleanup_command(&layout))
                     .unwrap_or_default();
                 let detail = format!(
                     "The server could not be reached, so the cluster's block in its /etc/hosts, /etc/etcd/{cluster} and any SSH links remain there: \

@@ -39,7 +39,7 @@ fn moved(before: &Decoded, now: &Decoded) -> BTreeSet<String> {
         let previous = before.topology.servers().get(*name);
         previous.is_some_and(|previous| previous.private_address != server.private_address)
     });
-    let is_k3s = now.translation.is_some() && now.cluster.service() == "k3s.service";
+    let is_k3s = now.translation.is_some() && now.cluster.service_name() == "k3s.service";
     servers.filter(|_| is_k3s).map(|(name, _)| name.to_string()).collect()
 }
 

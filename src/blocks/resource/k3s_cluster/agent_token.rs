@@ -1,7 +1,7 @@
 //! The attributes `agent_token` and `agent_token_id`.
 
 use super::warnings::Warning;
-use crate::config::model::random::random_text;
+use crate::config::model::random::random_hex_token;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -40,7 +40,7 @@ pub(super) fn plan(prior: &Value, planned: &mut Value) -> Option<Diagnostic> {
 /// Gives a new token its name. The name is random, since a digest would let a reader of a plan test guesses.
 pub(super) fn name(planned: &mut Value) -> Result<(), Diagnostic> {
     if planned.get(K3S_CLUSTER.agent_token_id()).is_unknown() {
-        let id: String = random_text()?.chars().take(CHARACTERS).collect();
+        let id: String = random_hex_token()?.chars().take(CHARACTERS).collect();
         let has_token = !planned.get(K3S_CLUSTER.agent_token()).is_null();
         planned.set(K3S_CLUSTER.agent_token_id(), has_token.then_some(id));
     }

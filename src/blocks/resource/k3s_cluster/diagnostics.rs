@@ -16,7 +16,7 @@ use crate::core::membership::bootstrap::BootstrapRefusal;
 use crate::core::membership::k3s::K3sRefusal;
 use crate::core::membership::k3s::addresses::OldMemberRemovalError;
 use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
-use crate::fleet::links::Down;
+use crate::fleet::links::FailedLink;
 use crate::fleet::servers::server_location;
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -29,8 +29,8 @@ pub(super) fn refusal(
 ) -> Diagnostics {
     let errors: Diagnostics = match obstacle {
         ReconcileClusterError::WrongServerLocations(wrong) => {
-            server_location::refuse_copies(&cluster.name, wrong, &unit::manual_cleanup_command(&cluster.name))
-                .unwrap_or_else(|| server_location::refusal(&cluster.name, wrong, &cluster.servers))
+            server_location::copied_machines_error(&cluster.name, wrong, &unit::manual_cleanup_command(&cluster.name))
+                .unwrap_or_else(|| server_location::misplaced_servers_error(&cluster.name, wrong, &cluster.servers))
                 .into()
         }
         ReconcileClusterError::NewPathClosed(_)
@@ -107,7 +107,7 @@ fn not_retired(renewed: &BTreeSet<String>, why: &OldMemberRemovalError) -> Diagn
         OldMemberRemovalError::NoQuorum | OldMemberRemovalError::TooFewHealthyVoters { .. } => format!(
             "Bring the other servers back, run `{}` where k3s is stopped, and apply again. {}",
             manual_commands::start("k3s"),
-            Distribution::K3s.lost_for_good()
+            Distribution::K3s.permanent_loss_advice()
         ),
         OldMemberRemovalError::MemberStillResponds(_) | OldMemberRemovalError::Failed(_) => "Apply again.".to_owned(),
     };
@@ -124,23 +124,23 @@ pub(super) fn in_use(InUse { service, running }: InUse) -> Diagnostic {
     K3sClusterRefusal::ServiceRunning { service, running }.into()
 }
 
-fn links_down(down: &[Down]) -> Option<Diagnostic> {
+fn links_down(down: &[FailedLink]) -> Option<Diagnostic> {
     let first = down.first()?;
     let causes: BTreeSet<String> = down
         .iter()
         .map(|one| {
             if !one.may_be_blocked {
-                return format!("From {} to {}: {}.\n", one.keeper, one.relay, one.why);
+                return format!("From {} to {}: {}.\n", one.outbound_server, one.relay, one.reason);
             }
             format!(
                 "Allow TCP from {} to {} port {} ({}).\n",
-                one.keeper, one.relay, one.at.port, one.why
+                one.outbound_server, one.relay, one.relay_endpoint.port, one.reason
             )
         })
         .collect();
     let detail = String::from_iter(causes) + "Then apply again. k3s and its addresses were not changed.";
     Some(
         Diagnostic::error("SSH links of outbound_only servers did not come up", detail)
-            .at(K3S_CLUSTER.servers().entry_path(&first.keeper)),
+            .at(K3S_CLUSTER.servers().entry_path(&first.outbound_server)),
     )
 }

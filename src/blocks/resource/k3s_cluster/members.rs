@@ -5,26 +5,25 @@ use crate::backend::k3s::cluster::Decoded;
 use crate::backend::k3s::cluster::cleanup::Before;
 use crate::backend::k3s::etcd_client::borrowed;
 use crate::blocks::ownership::older_state::OlderState;
-use crate::fleet::members::down::{Down, who_is_down};
 use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::member_states::{DownMember, observe_member_states};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// The members of a state that take no part in their cluster.
-pub(super) async fn down(connections: &Connections, state: &Value) -> Vec<Down> {
+pub(super) async fn down(connections: &Connections, state: &Value) -> Vec<DownMember> {
     let Some(Before { decoded, .. }) = server_removal::before(state) else {
         return Vec::new();
     };
     let first = decoded.cluster.servers.keys().next().map_or("", String::as_str);
     let tls = borrowed(connections, &decoded.cluster, first).await;
-    let etcd_client =
-        decoded.translation.as_ref().zip(tls).map(|(all, tls)| {
-            EtcdClient::new(connections, &decoded.etcd, &decoded.topology, Some(tls)).by_address(all)
-        });
-    who_is_down(etcd_client.as_ref(), connections, &decoded.etcd, "k3s.service")
+    let etcd_client = decoded.translation.as_ref().zip(tls).map(|(all, tls)| {
+        EtcdClient::new(connections, &decoded.etcd, &decoded.topology, Some(tls)).with_address_translation(all)
+    });
+    observe_member_states(etcd_client.as_ref(), connections, &decoded.etcd, "k3s.service")
         .await
-        .down
+        .down_members
 }
 
 /// Refuses rules that would cut off voters which neither state nor plan has.
@@ -38,7 +37,7 @@ pub(super) async fn refuse_unknown(
     let unknown = survey.members.iter().filter(|one| {
         !one.is_learner
             && one.has_started()
-            && !survey.names.contains_key(&one.id)
+            && !survey.servers_by_member_id.contains_key(&one.id)
             && !one.peer_urls.iter().any(|url| urls.contains_key(url))
     });
     let names: Vec<String> = unknown.map(|one| one.name.clone()).collect();

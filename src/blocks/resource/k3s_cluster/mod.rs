@@ -26,14 +26,14 @@ use crate::backend::k3s::cluster::{Decoded, READ};
 use crate::backend::k3s::peers::peers;
 use crate::blocks::ownership::bootstrapped::{as_known, by_state};
 use crate::blocks::ownership::{older_state, rebootstrap, replacing, size};
-use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, PREPARED, STRANDED};
-use crate::config::model::cluster::not_written;
+use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, NEEDS_NEW_PERMITS, PERMITS_ISSUED};
+use crate::config::model::cluster::skipped_write_warning_key;
 use crate::config::model::k3s::{self, API_PORT, K3sClusterModel};
 use crate::config::model::mocked::without_mocked_ports;
-use crate::config::model::preflight::fresh;
+use crate::config::model::partial_update;
+use crate::config::model::preflight::servers_needing_preflight;
 use crate::config::model::private_state::ClusterPrivateState;
-use crate::config::model::random::random_text;
-use crate::config::model::unfinished;
+use crate::config::model::random::random_hex_token;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::timeouts;
 use crate::config::warnings::failure_domain_warning;
@@ -42,8 +42,8 @@ use crate::core::reconcile::cleanup::{CleanupOutcome, clean_up_all_servers, serv
 use crate::core::reconcile::cluster::reconcile_cluster;
 use crate::core::topology::{AddressTranslation, FailureDomainWarning};
 use crate::fleet::links;
-use crate::fleet::servers::blind;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::unreachable;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -82,7 +82,7 @@ impl K3sClusterResource {
         };
         for name in [K3S_CLUSTER.id(), K3S_CLUSTER.token()] {
             if planned.get(name).is_unknown() {
-                match random_text() {
+                match random_hex_token() {
                     Ok(text) => planned.set(name, text),
                     Err(diagnostic) => return refused(diagnostic.into()),
                 }
@@ -123,12 +123,12 @@ impl K3sClusterResource {
             },
             before: before.as_ref(),
             decoded: &decoded,
-            moved: fresh(&prior, &planned).filter(|_| !prior.is_null()),
+            moved: servers_needing_preflight(&prior, &planned).filter(|_| !prior.is_null()),
             renewed,
             refused: OnceLock::new(),
             last_observations: Mutex::default(),
         };
-        let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(STRANDED));
+        let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(NEEDS_NEW_PERMITS));
         let session = self.connections.session(decoded.cluster.id());
         let done = reconcile_cluster(&backend, &session, &change, within).await;
         if let Some(obstacle) = &done.error {
@@ -154,14 +154,18 @@ impl K3sClusterResource {
         }
         diagnostics.append(diagnostics::per_server_diagnostics(&decoded.cluster, &done));
         for name in done.unreachable_servers.keys() {
-            session.once_per_run.should_report(&not_written(name));
+            session.once_per_run.should_report(&skipped_write_warning_key(name));
         }
         if done.needs_new_permits {
-            planned.set(K3S_CLUSTER.founding(), STRANDED);
+            planned.set(K3S_CLUSTER.founding(), NEEDS_NEW_PERMITS);
         } else if planned.get(K3S_CLUSTER.founding()).is_unknown() {
             planned.set(
                 K3S_CLUSTER.founding(),
-                if done.is_bootstrapped { BOOTSTRAPPED } else { PREPARED },
+                if done.is_bootstrapped {
+                    BOOTSTRAPPED
+                } else {
+                    PERMITS_ISSUED
+                },
             );
         }
         if let Some(previous) = previous {
@@ -177,8 +181,8 @@ impl K3sClusterResource {
             servers_still_in_cluster(&done.cleanup_outcomes),
         );
         if !prior.is_null() {
-            unfinished::put_back(&mut planned, &prior, &[K3S_CLUSTER.rules()], &failed, &remaining);
-            unfinished::put_back(
+            partial_update::restore_prior_entries(&mut planned, &prior, &[K3S_CLUSTER.rules()], &failed, &remaining);
+            partial_update::restore_prior_entries(
                 &mut planned,
                 &prior,
                 &[K3S_CLUSTER.addresses(), K3S_CLUSTER.urls()],
@@ -189,7 +193,7 @@ impl K3sClusterResource {
         ApplyResponse {
             state: planned,
             private: ClusterPrivateState::with_unwritten_servers(done.unreachable_servers.into_keys().collect())
-                .write(),
+                .encode(),
             diagnostics,
         }
     }
@@ -201,8 +205,8 @@ fn to_model(block: &Value) -> Result<K3sClusterModel, ConversionError> {
 
 fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
     let topology = k3s::topology(block, &Path::root(), diagnostics)?;
-    let translation = match k3s::has_etcd(block)? {
-        true => Some(k3s::translation(
+    let translation = match k3s::has_embedded_etcd(block)? {
+        true => Some(k3s::address_translation(
             block,
             &topology,
             assigned,
@@ -213,7 +217,7 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
     };
     match to_model(block) {
         Ok(cluster) => Some(Decoded {
-            etcd: cluster.as_etcd(),
+            etcd: cluster.as_etcd_cluster(),
             for_pods: (translation.is_none() && cluster.spans_networks(&topology))
                 .then(|| AddressTranslation::without_members(&topology, &k3s::join_ports(block))),
             cluster,
@@ -231,7 +235,7 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
 fn fill(block: &mut Value, decoded: &Decoded) {
     block.set(K3S_CLUSTER.addresses(), addresses::attribute_value(decoded));
     block.set(K3S_CLUSTER.rules(), rules::desired_digests(decoded));
-    block.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
+    block.set(K3S_CLUSTER.links(), links::links_attribute_value(&decoded.topology));
     let urls = decoded
         .topology
         .servers()
@@ -276,9 +280,9 @@ impl Resource for K3sClusterResource {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
         if let Some(topology) = k3s::topology(&without_mocked_ports(config), &Path::root(), &mut diagnostics)
-            && k3s::has_etcd(config) == Some(true)
+            && k3s::has_embedded_etcd(config) == Some(true)
         {
-            k3s::translation(config, &topology, &Value::Null, &Path::root(), &mut diagnostics);
+            k3s::address_translation(config, &topology, &Value::Null, &Path::root(), &mut diagnostics);
         }
         if !config.get(K3S_CLUSTER.token()).is_null() && !config.get(K3S_CLUSTER.token_wo()).is_null() {
             let detail = "Set only one of `token` and `token_wo`.";
@@ -315,7 +319,11 @@ impl Resource for K3sClusterResource {
                 prior.get(K3S_CLUSTER.private_flannel()).clone(),
             ),
         }
-        diagnostics.append(crate::fleet::links::check_plan(&self.connections, &prior, &planned));
+        diagnostics.append(crate::fleet::links::check_plan_keeps_ssh_access(
+            &self.connections,
+            &prior,
+            &planned,
+        ));
         if let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
             fill(&mut planned, &decoded);
             planned.set(K3S_CLUSTER.rules(), rules::planned(&prior, &decoded));
@@ -341,7 +349,7 @@ impl Resource for K3sClusterResource {
         planned.set(
             K3S_CLUSTER.founding(),
             match founding {
-                None | Some(STRANDED) => Value::Unknown,
+                None | Some(NEEDS_NEW_PERMITS) => Value::Unknown,
                 Some(known) => known.into(),
             },
         );
@@ -366,8 +374,11 @@ impl Resource for K3sClusterResource {
         {
             diagnostics.push(refusals::token_change_error(&tokens::TokenMismatch::UnknownToCluster));
         }
-        let (before, after) = (blind::servers_in_block(&prior), blind::servers_in_block(&planned));
-        diagnostics.append(blind::refuse_refusing(&self.connections, &before, &after));
+        let (before, after) = (
+            unreachable::servers_in_block(&prior),
+            unreachable::servers_in_block(&planned),
+        );
+        diagnostics.append(unreachable::access_denied_errors(&self.connections, &before, &after));
         diagnostics.append(rebootstrap::comes_or_stays(
             &self.connections,
             rebootstrap::K3S,
@@ -378,7 +389,7 @@ impl Resource for K3sClusterResource {
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             let session = self.connections.session(id);
             session.plans.record_cluster_stays();
-            if founded && k3s::has_etcd(&prior) == Some(true) {
+            if founded && k3s::has_embedded_etcd(&prior) == Some(true) {
                 older_state::note_servers(&session, &prior, &planned);
                 let down = Box::pin(members::down(&self.connections, &prior));
                 diagnostics.append(replacing::judge_plan(&session, &prior, &planned, down).await);
@@ -392,18 +403,21 @@ impl Resource for K3sClusterResource {
         PlanResponse {
             planned,
             requires_replace,
-            private: ClusterPrivateState::planned(&private, prior.is_null() && self.connections.allows_unreachable()),
+            private: ClusterPrivateState::encode_for_plan(
+                &private,
+                prior.is_null() && self.connections.allows_unreachable(),
+            ),
             diagnostics,
         }
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let private = ClusterPrivateState::planned(&private, self.connections.allows_unreachable());
+        let private = ClusterPrivateState::encode_for_plan(&private, self.connections.allows_unreachable());
         (private, rebootstrap::goes(&self.connections, rebootstrap::K3S, prior))
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let unwritten = ClusterPrivateState::read(&request.private).unwritten;
+        let unwritten = ClusterPrivateState::decode(&request.private).unwritten_servers;
         let (state, diagnostics) = self.refresh(request.state, &unwritten).await;
         ReadResponse {
             state,
@@ -413,20 +427,22 @@ impl Resource for K3sClusterResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, K3S_CLUSTER.timeouts().create(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().create(), CREATE);
         rebootstrap::done(rebootstrap::K3S, &request.planned);
         self.carry_out(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, K3S_CLUSTER.timeouts().update(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().update(), CREATE);
         self.carry_out(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.prior, K3S_CLUSTER.timeouts().delete(), READ);
-        let allowed = ClusterPrivateState::read(&request.private).allows_unreachable;
-        if let Some(refusal) = blind::refuse_delete(&self.connections, &request.prior, allowed).await {
+        let within = timeouts::get_or_default(&request.prior, K3S_CLUSTER.timeouts().delete(), READ);
+        let allowed = ClusterPrivateState::decode(&request.private).allows_unreachable;
+        if let Some(refusal) =
+            unreachable::refuse_delete_if_unreachable(&self.connections, &request.prior, allowed).await
+        {
             return ApplyResponse::refused(request.prior, request.private, refusal.into());
         }
         rebootstrap::done(rebootstrap::K3S, &request.prior);

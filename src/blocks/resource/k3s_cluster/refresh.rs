@@ -8,14 +8,14 @@ use crate::backend::k3s::observe;
 use crate::blocks::ownership::bootstrapped::note_refresh;
 use crate::blocks::ownership::replacing::{self, Holds};
 use crate::config::distribution::Distribution;
-use crate::config::model::bootstrap_phase::phase;
+use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::DatastoreState;
 use crate::etcd::reconnect;
 use crate::fleet::links;
-use crate::fleet::members::warnings::Finding;
-use crate::fleet::servers::blind::{self, Unseen};
-use crate::fleet::servers::each::on_each;
+use crate::fleet::members::warnings::MemberWarning;
+use crate::fleet::servers::parallel::run_on_each_server;
+use crate::fleet::servers::unreachable::{self, UnobservedServer};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
@@ -27,7 +27,7 @@ impl K3sClusterResource {
             return (state, diagnostics);
         };
         let (cluster, decoded) = (&decoded.cluster, &decoded);
-        let observed = on_each(
+        let observed = run_on_each_server(
             &self.connections,
             &cluster.servers,
             READ,
@@ -43,18 +43,18 @@ impl K3sClusterResource {
                     if let Some(address) = decoded.extra_address(name).filter(|_| seen.address_blocked) {
                         diagnostics.push(Warning::AddressBlocked { name, address }.into());
                     }
-                    let mut drift = links::drift(name, &seen.stopped, seen.keys_due);
+                    let mut drift = links::drift_warnings(name, &seen.stopped, seen.keys_due);
                     let (service, server) = (decoded.reconnect(), name.as_str());
                     let unit = reconnect::unit_name(&service.name);
                     if service.drift(&seen.reconnect).is_some() {
                         drift.push(Warning::ReconnectDrift { name, unit }.into());
-                    } else if let Some(fault) = service.fault(&seen.reconnect) {
+                    } else if let Some(failure) = service.failure(&seen.reconnect) {
                         let distribution = Distribution::K3s;
                         diagnostics.push(
-                            Finding::SilentConnectionsNotClosed {
+                            MemberWarning::SilentConnectionsNotClosed {
                                 server,
                                 unit,
-                                fault,
+                                failure,
                                 distribution,
                             }
                             .into(),
@@ -82,23 +82,25 @@ impl K3sClusterResource {
                     if unwritten.contains(name) {
                         rules.insert(name.clone(), "".into());
                     }
-                    let what = "Keeping the last known state.".to_owned();
-                    let unseen = Unseen {
+                    let consequence = "Keeping the last known state.".to_owned();
+                    let unseen = UnobservedServer {
                         connections: &self.connections,
                         name,
                         server: cluster.servers.get(name),
-                        what,
+                        consequence,
                     };
-                    diagnostics.append(unseen.note(error, &mut unreached));
+                    diagnostics.append(unseen.report_and_record_error(error, &mut unreached));
                 }
             }
         }
-        if let Some(error) = blind::refuse(&self.connections, &cluster.name, &cluster.servers, &unreached) {
+        if let Some(error) =
+            unreachable::refuse_if_all_unreachable(&self.connections, &cluster.name, &cluster.servers, &unreached)
+        {
             return (state, error.into());
         }
         state.set(K3S_CLUSTER.rules(), rules);
-        state.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
-        let mut refreshed = phase(&state).refresh_k3s(cluster.id(), &observe::to_decision_input(&observed));
+        state.set(K3S_CLUSTER.links(), links::links_attribute_value(&decoded.topology));
+        let mut refreshed = phase_from_state(&state).refresh_k3s(cluster.id(), &observe::to_decision_input(&observed));
         // With a `datastore` no server has data.
         refreshed.all_data_is_lost &= decoded.translation.is_some();
         let session = self.connections.session(cluster.id());

@@ -13,14 +13,14 @@ use crate::backend::k3s::unit;
 use crate::blocks::ownership::bootstrapped::is_bootstrapped_in_state;
 use crate::config::distribution::Distribution;
 use crate::config::model::k3s::K3sClusterModel;
-use crate::config::model::renamed;
+use crate::config::model::renamed_servers;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::server_location::LocationError;
 use crate::core::membership::server_removal::ServerRemovalRefusal;
 use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupReport, CleanupSkipReason};
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::each::on_each;
-use crate::fleet::servers::{mounted, server_location};
+use crate::fleet::servers::parallel::run_on_each_server;
+use crate::fleet::servers::{mounts, server_location};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -40,7 +40,7 @@ pub(super) fn before(prior: &Value) -> Option<Before> {
 
 /// Refuses a plan that gives a name to the machine that holds another name's k3s: that one would be deleted before the update could refuse.
 pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let shifted = renamed::shifted(prior, planned);
+    let shifted = renamed_servers::shifted_server_names(prior, planned);
     if shifted.is_empty() {
         return None;
     }
@@ -48,7 +48,7 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
     let cluster = &before.decoded.cluster;
     let mut asked = cluster.servers.clone();
     asked.retain(|name, _| shifted.values().any(|other| other == name));
-    let observed = on_each(connections, &asked, CONNECT_TIMEOUT, false, |_, host| async move {
+    let observed = run_on_each_server(connections, &asked, CONNECT_TIMEOUT, false, |_, host| async move {
         observe(&host, cluster).await
     })
     .await;
@@ -60,7 +60,13 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
     let wrong: BTreeMap<_, _> = wrong
         .map(|(name, other)| (name, vec![LocationError::HoldsOtherMember(other)]))
         .collect();
-    (!wrong.is_empty()).then(|| server_location::refusal(&cluster.name, &wrong, &renamed::models(planned)))
+    (!wrong.is_empty()).then(|| {
+        server_location::misplaced_servers_error(
+            &cluster.name,
+            &wrong,
+            &renamed_servers::planned_server_models(planned),
+        )
+    })
 }
 
 /// One error for all servers that may not leave the map.
@@ -85,7 +91,7 @@ pub(super) fn refusal(
         _ => None,
     });
     if let Some((name, id)) = listed {
-        let etcdctl = Distribution::K3s.etcdctl();
+        let etcdctl = Distribution::K3s.etcdctl_command();
         let other = cluster.servers.keys().next().map_or("another server", String::as_str);
         let _ = write!(
             detail,
@@ -121,15 +127,15 @@ fn cleanup_report_diagnostics(name: &str, cleared: &CleanupReport) -> Vec<Diagno
     if cleared.member_is_running {
         all.push(K3sClusterRefusal::ServerStillInUse { name }.into());
     }
-    if let Some(detail) = mounted::refusal(name, &cleared.blocking_mounts, "k3s is stopped there.") {
+    if let Some(detail) = mounts::blocking_mounts_message(name, &cleared.blocking_mounts, "k3s is stopped there.") {
         let summary = format!("Server {name} could not be cleaned up");
-        all.push(mounted::coded(error(name, summary, detail)));
+        all.push(mounts::with_mounts_code(error(name, summary, detail)));
     }
     all.extend(
         cleared
             .missing_mount
             .as_ref()
-            .map(|point| mounted::missing(name, point)),
+            .map(|point| mounts::unmounted_disk_error(name, point)),
     );
     if cleared.retained_data_dir.is_some() {
         all.push(K3sClusterRefusal::ServerStillHoldsData { name }.into());

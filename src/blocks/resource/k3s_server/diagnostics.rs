@@ -7,8 +7,8 @@ use crate::backend::k3s::server::model::K3sServerModel;
 use crate::backend::k3s::unit;
 use crate::config::distribution::Distribution;
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::fleet::members::leaving::{Departed, failed};
-use crate::fleet::servers::mounted;
+use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
+use crate::fleet::servers::mounts;
 use crate::plugin::diagnostics::Diagnostic;
 
 pub(super) fn not_up(server: &K3sServerModel, error: &K3sApplyError) -> Diagnostic {
@@ -33,18 +33,22 @@ pub(super) fn not_up(server: &K3sServerModel, error: &K3sApplyError) -> Diagnost
         .with_default_code(Some(error.code()))
 }
 
-pub(super) fn removal_diagnostic(model: &K3sServerModel, departed: Departed) -> Option<Diagnostic> {
+pub(super) fn removal_diagnostic(model: &K3sServerModel, departed: RemovalOutcome) -> Option<Diagnostic> {
     let (server, cluster) = (&model.server, &model.cluster);
     match departed {
-        Departed::Gone | Departed::Runs | Departed::Rests => None,
-        Departed::Unreached { error, .. } => {
+        RemovalOutcome::Removed | RemovalOutcome::LeftRunning | RemovalOutcome::StoppedWithData => None,
+        RemovalOutcome::ServerUnreachable { error, .. } => {
             let command = unit::manual_cleanup_command(&cluster.name);
             Some(Warning::ServerLeftBehind { server, command, error }.into())
         }
-        Departed::Mounted(mounts) => {
+        RemovalOutcome::BlockedByMounts(mounts) => {
             let state = "k3s is stopped there, and has left its cluster. All its files are still there.";
-            let detail = mounted::refusal(server, &mounts, state)?;
-            Some(mounted::coded(failed(Distribution::K3s, server, detail)))
+            let detail = mounts::blocking_mounts_message(server, &mounts, state)?;
+            Some(mounts::with_mounts_code(delete_error(
+                Distribution::K3s,
+                server,
+                detail,
+            )))
         }
     }
 }

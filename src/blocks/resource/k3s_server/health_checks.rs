@@ -13,9 +13,9 @@ use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::damage::{DataDamage, detect_copied_data};
 use crate::core::membership::k3s::versions::irreversible_upgrade;
-use crate::fleet::members::ahead::InitialResponses;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::warnings::Finding;
+use crate::fleet::members::preconnect::InitialResponses;
+use crate::fleet::members::warnings::MemberWarning;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -52,8 +52,8 @@ impl K3sServerResource {
         let Some(tls) = tls else {
             return diagnostics;
         };
-        let etcd_client =
-            EtcdClient::new(&self.connections, &decoded.etcd, &decoded.topology, Some(tls)).by_address(all);
+        let etcd_client = EtcdClient::new(&self.connections, &decoded.etcd, &decoded.topology, Some(tls))
+            .with_address_translation(all);
         let of_cluster = cluster_health_checks(
             &self.connections,
             (&decoded.etcd, &decoded.server.cluster.name),
@@ -62,21 +62,21 @@ impl K3sServerResource {
         let server = &decoded.server.server;
         diagnostics.extend(
             seen.runs_without_wal
-                .then(|| Finding::MemberWalDeleted { server }.into()),
+                .then(|| MemberWarning::MemberWalDeleted { server }.into()),
         );
         if seen.ends_again {
             diagnostics.push(of_cluster.crash_loop_warning(host, server).await);
         }
         if seen.runs() && !seen.ended.is_empty() {
             // Whether there is a quorum no client can tell.
-            if ServiceState::Running.is_in(state) {
-                ServiceState::Expired.set(state);
+            if ServiceState::Running.is_recorded_in(state) {
+                ServiceState::CertificatesExpired.write_to(state);
             }
             diagnostics.extend(of_cluster.expired_certificates_warning(server, &seen.ended));
             return diagnostics;
         }
         let answered = async {
-            let api = etcd_client.to(server, ETCD_QUERY_TIMEOUT).await.ok()?;
+            let api = etcd_client.member_api(server, ETCD_QUERY_TIMEOUT).await.ok()?;
             InitialResponses::query(&self.connections.session(decoded.etcd.token()), api, ETCD_QUERY_TIMEOUT).await
         };
         let answered = match seen.runs() {
@@ -89,30 +89,30 @@ impl K3sServerResource {
                 api,
                 status,
                 members,
-                probing,
+                write_probe,
             }) => {
                 damage = detect_copied_data(server, status.member_id, &etcd_client.servers_by_member_id(&members));
-                if status.is_learner && ServiceState::Running.is_in(state) {
-                    ServiceState::Learner.set(state);
+                if status.is_learner && ServiceState::Running.is_recorded_in(state) {
+                    ServiceState::Learner.write_to(state);
                 }
                 diagnostics.append(of_cluster.warnings_for_status(server, &api, &status).await);
                 diagnostics.extend(of_cluster.unknown_members_warning(&members));
                 diagnostics.extend(of_cluster.split_brain_warning(&api, &members).await);
-                diagnostics.extend(of_cluster.stalled_writes_warning(probing, &status, &members).await);
+                diagnostics.extend(of_cluster.stalled_writes_warning(write_probe, &status, &members).await);
             }
             None => {
                 if !seen.runs() && seen.data_id.is_some() {
                     let survey = of_cluster.survey_after_election(server, None).await;
-                    damage = survey.and_then(|survey| survey.damage((server, false), seen.data_id));
+                    damage = survey.and_then(|survey| survey.detect_own_data_damage((server, false), seen.data_id));
                 }
-                diagnostics.extend(of_cluster.quorum().await);
+                diagnostics.extend(of_cluster.check_quorum().await);
             }
         }
         if let Some(damage) = damage {
             if matches!(damage, DataDamage::CopiedFromOtherServer { .. }) {
-                ServiceState::Copied.set(state);
+                ServiceState::HasCopiedData.write_to(state);
             }
-            let advice = of_cluster.replacing(server, &damage).await;
+            let advice = of_cluster.data_repair_advice(server, &damage).await;
             diagnostics.push(Warning::MemberNotItself { server, advice }.into());
         }
         diagnostics

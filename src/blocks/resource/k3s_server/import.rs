@@ -4,7 +4,7 @@ use super::{K3sServerResource, decoded, refine};
 use crate::backend::k3s::server::model;
 use crate::blocks::import::k3s::find;
 use crate::blocks::import::{given, hindered, response};
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{INSTALL, K3S_CLUSTER, K3S_SERVER};
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::plugin::block::{ImportRequest, ImportResponse};
@@ -27,7 +27,7 @@ impl K3sServerResource {
         let (Some(options), Some(binary)) = (server.options, server.binary) else {
             let what = format!("k3s on server {}", given.server);
             return Err(hindered(
-                Code::ImportMemberUnusable,
+                RefusalCode::ImportMemberUnusable,
                 &what,
                 "The configuration or the binary of k3s is missing on the server. Run `terraform apply` without an import to install them.",
             ));

@@ -30,9 +30,9 @@ use crate::blocks::ownership::{ordering, size};
 use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::API_PORT;
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_state::ServiceState;
-use crate::config::model::{another_server, k3s as cluster_model};
+use crate::config::model::{k3s as cluster_model, server_change};
 use crate::config::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
 use crate::config::schema::{download_password, timeouts};
 use crate::core::membership::k3s::tokens::{self, TokenFingerprint};
@@ -40,12 +40,12 @@ use crate::core::membership::k3s::versions::check_upgrade;
 use crate::core::membership::leaving::DeleteReason;
 use crate::core::membership::object_id::is_superseded_by_newer_object;
 use crate::core::topology::{AddressTranslation, Topology};
-use crate::fleet::members::claim::Owner;
-use crate::fleet::members::leave::Delete;
-use crate::fleet::members::warnings::Finding;
-use crate::fleet::servers::blind;
+use crate::fleet::members::member_removal::DeleteRequest;
+use crate::fleet::members::ownership_claim::Owner;
+use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::servers::clock;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::unreachable;
 use crate::host::Secret;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -102,7 +102,7 @@ impl K3sServerResource {
             return request.failed(diagnostics);
         };
         if let Some(install) = &mut decoded.server.install {
-            download_password::add(&mut install.url, config.get(K3S_SERVER.install()));
+            download_password::insert_into_url(&mut install.url, config.get(K3S_SERVER.install()));
         }
         let given = [
             config.get(K3S_SERVER.token_wo()),
@@ -141,14 +141,14 @@ impl K3sServerResource {
         let (state, diagnostics) = match request.run(thing, Box::pin(bring_up.run()), Result::is_ok).await {
             Ok(up) => {
                 let servers = &up.unverified;
-                let warning = (!servers.is_empty()).then(|| Finding::ConnectionsNotVerified { servers }.into());
+                let warning = (!servers.is_empty()).then(|| MemberWarning::ConnectionsNotVerified { servers }.into());
                 (
                     state_after_apply(planned.clone(), &decoded, &up),
                     warning.into_iter().collect(),
                 )
             }
             Err(error) => {
-                let may_wait = error.is_unreached() && !self.connections.stopped();
+                let may_wait = error.is_unreached() && !self.connections.is_stop_requested();
                 let Some(state) = state::unreached(prior, planned).filter(|_| may_wait) else {
                     let (cluster, error) = (&decoded.server.cluster, diagnostics::not_up(&decoded.server, &error));
                     let session = self.connections.session(cluster.id());
@@ -164,7 +164,7 @@ impl K3sServerResource {
         };
         ApplyResponse {
             state,
-            private: request.claim.private_state().write(),
+            private: request.claim.private_state().encode(),
             diagnostics,
         }
     }
@@ -190,7 +190,7 @@ impl K3sServerResource {
                 let named = (cluster.name.as_str(), cluster.id(), &cluster.servers);
                 return (
                     state,
-                    blind::member_unreachable_diagnostics(&self.connections, named, name, &error).await,
+                    unreachable::member_unreachable_diagnostics(&self.connections, named, name, &error).await,
                 );
             }
         };
@@ -204,7 +204,7 @@ impl K3sServerResource {
         }
         observed(&mut state, &decoded, &seen);
         if seen.runs() && seen.has_another_program(decoded.server.binary_sha256.as_deref()) {
-            ServiceState::RestartPending.set(&mut state);
+            ServiceState::RestartPending.write_to(&mut state);
             diagnostics.push(health_checks::replaced_binary_warning(&decoded.server));
         } else if let Some(sum) = &seen.sum {
             // The next start takes the program that is there.
@@ -233,16 +233,16 @@ impl K3sServerResource {
                 .flatten(),
         );
         if seen.pending || rotated || flannel_differs || (seen.is_to_renew() && seen.ended.is_empty()) {
-            ServiceState::RestartPending.set(&mut state);
+            ServiceState::RestartPending.write_to(&mut state);
         }
         if seen.removed {
-            ServiceState::Removed.set(&mut state);
+            ServiceState::MemberRemoved.write_to(&mut state);
         }
-        if is_superseded_by_newer_object(PrivateState::read(private).object.as_ref(), seen.object.as_ref()) {
-            ServiceState::TakenOver.set(&mut state);
+        if is_superseded_by_newer_object(PrivateState::decode(private).object_id.as_ref(), seen.object.as_ref()) {
+            ServiceState::OwnedByOtherObject.write_to(&mut state);
         }
         diagnostics.append(self.check_health(&mut state, &decoded, &host, &seen).await);
-        let far_off = clock::warning(&self.connections, decoded.server.cluster.id(), &host, name).await;
+        let far_off = clock::clock_skew_warning(&self.connections, decoded.server.cluster.id(), &host, name).await;
         diagnostics.extend(far_off);
         (state, diagnostics)
     }
@@ -253,14 +253,14 @@ fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
     let cluster = block.get(K3S_SERVER.cluster());
     let at = K3S_SERVER.cluster().to_path();
     let topology = cluster_model::topology(cluster, &at, diagnostics)?;
-    let translation = match cluster_model::has_etcd(cluster)? {
+    let translation = match cluster_model::has_embedded_etcd(cluster)? {
         true => {
             let addresses = cluster.get(K3S_CLUSTER.addresses());
             // Single addresses that are unknown get stand-ins here. `refine` leaves unknown what follows from them.
             if addresses.is_unknown() {
                 return None;
             }
-            Some(cluster_model::translation(
+            Some(cluster_model::address_translation(
                 cluster,
                 &topology,
                 addresses,
@@ -295,7 +295,7 @@ fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
     .map(|address| format!("https://{}", std::net::SocketAddr::new(address, API_PORT)));
     let configuration = model::configuration(&server, &topology, translation.as_ref())?;
     Some(Decoded {
-        etcd: server.cluster.as_etcd(),
+        etcd: server.cluster.as_etcd_cluster(),
         server,
         topology,
         translation,
@@ -356,7 +356,11 @@ impl Resource for K3sServerResource {
             let known = needed.iter().all(|name| block.get(name).is_wholly_known());
             known.then(|| decoded(block, &mut Diagnostics::new())).flatten()
         };
-        diagnostics.append(another_server::refuse(self.name(), &request.prior, &planned));
+        diagnostics.append(server_change::refuse_move_to_other_server(
+            self.name(),
+            &request.prior,
+            &planned,
+        ));
         let version = |block: &Value, name: Field<String>| block.known(name).map(install::version_text);
         if let (Some(from), Some(to)) = (
             version(&request.prior, K3S_SERVER.running_version()),
@@ -405,7 +409,7 @@ impl Resource for K3sServerResource {
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         let (private, mut diagnostics) = MEMBERS.goes(&self.connections, prior, &private).await;
         diagnostics.append(volumes::delete_warning(prior));
-        (private.write(), diagnostics)
+        (private.encode(), diagnostics)
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
@@ -421,41 +425,41 @@ impl Resource for K3sServerResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, K3S_SERVER.timeouts().create(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().create(), CREATE);
         self.carry_out(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, K3S_SERVER.timeouts().update(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().update(), CREATE);
         self.carry_out(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.prior, K3S_SERVER.timeouts().delete(), DELETE);
-        let (plan, private) = PrivateState::read(&request.private).take_cluster();
+        let timeout = timeouts::get_or_default(&request.prior, K3S_SERVER.timeouts().delete(), DELETE);
+        let (cluster_plan, private) = PrivateState::decode(&request.private).take_cluster_plan();
         let mut diagnostics = Diagnostics::new();
         let (cluster, allowed) = (
             request.prior.get(K3S_SERVER.cluster()),
-            private.has(Note::AllowsUnreachable),
+            private.has_flag(PrivateFlag::AllowsUnreachable),
         );
-        if let Some(refusal) = blind::refuse_delete(&self.connections, cluster, allowed).await {
+        if let Some(refusal) = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await {
             diagnostics.push(refusal);
         } else if let Some(mut decoded) = decoded(&request.prior, &mut diagnostics) {
-            if private.has(Note::KeepsData) {
+            if private.has_flag(PrivateFlag::ReplacementKeepsData) {
                 decoded.server.on_destroy = None;
             }
-            let reason = if private.has(Note::Created) {
+            let reason = if private.has_flag(PrivateFlag::PlannedCreate) {
                 DeleteReason::Replacement
             } else {
                 DeleteReason::PermanentRemoval
             };
             let owner = match reason {
                 DeleteReason::PermanentRemoval => self.owner(&decoded, &private).await,
-                DeleteReason::Replacement => Owner::Itself,
+                DeleteReason::Replacement => Owner::ThisObject,
             };
-            if owner != Owner::Itself {
+            if owner != Owner::ThisObject {
                 let server = &decoded.server.server;
-                diagnostics.extend(owner.remark(Distribution::K3s.member(), server));
+                diagnostics.extend(owner.delete_warning(Distribution::K3s.member_noun(), server));
                 tracing::info!(
                     server,
                     "k3s there belongs to a newer Terraform resource: it stays as it is"
@@ -469,21 +473,27 @@ impl Resource for K3sServerResource {
                 translation: decoded.translation.as_ref(),
                 etcd: &decoded.etcd,
             };
-            let delete = Delete {
+            let delete = DeleteRequest {
                 reason,
-                plan,
-                plan_allows_unreachable: private.has(Note::AllowsUnreachable),
-                object: private.object.clone(),
-                within,
+                cluster_plan,
+                plan_allows_unreachable: private.has_flag(PrivateFlag::AllowsUnreachable),
+                object_id: private.object_id.clone(),
+                timeout,
             };
             let of_departed = |departed| diagnostics::removal_diagnostic(&decoded.server, departed);
             let run = Box::pin(delete.run(&steps, of_departed));
             diagnostics.append(
-                crate::fleet::members::leaving::in_time(Distribution::K3s, &decoded.server.server, within, run).await,
+                crate::fleet::members::removal_outcome::with_delete_timeout(
+                    Distribution::K3s,
+                    &decoded.server.server,
+                    timeout,
+                    run,
+                )
+                .await,
             );
         }
-        let mut object = private.object.clone();
-        if private.has(Note::Created)
+        let mut object = private.object_id.clone();
+        if private.has_flag(PrivateFlag::PlannedCreate)
             && object.is_none()
             && diagnostics.has_errors()
             && let Some(decoded) = decoded(&request.prior, &mut Diagnostics::new())
@@ -491,6 +501,6 @@ impl Resource for K3sServerResource {
             // The plan for one that is tainted does not get its private state.
             object = self.belongs_to(&decoded).await;
         }
-        ApplyResponse::deleted(request.prior, PrivateState::for_object(object).write(), diagnostics)
+        ApplyResponse::deleted(request.prior, PrivateState::for_object(object).encode(), diagnostics)
     }
 }

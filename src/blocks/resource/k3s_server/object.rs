@@ -7,7 +7,7 @@ use crate::blocks::ownership::objects::Members;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::object_id::TerraformObjectId;
-use crate::fleet::members::claim::{OnServer, Owner};
+use crate::fleet::members::ownership_claim::{ClaimOnServer, Owner};
 
 /// Its servers, for what concerns all kinds of members.
 pub(super) const MEMBERS: Members = Members {
@@ -17,12 +17,12 @@ pub(super) const MEMBERS: Members = Members {
 };
 
 impl Decoded {
-    fn on_server<'a>(&'a self, folder: &'a str) -> Option<OnServer<'a>> {
+    fn on_server<'a>(&'a self, config_dir: &'a str) -> Option<ClaimOnServer<'a>> {
         let (name, cluster) = (&self.server.server, &self.server.cluster);
-        Some(OnServer {
+        Some(ClaimOnServer {
             resource_key: server_resource_key(cluster.id(), name),
             server: cluster.servers.get(name)?,
-            folder,
+            config_dir,
             cluster_marker: ("id", cluster.id()),
         })
     }
@@ -32,12 +32,12 @@ impl K3sServerResource {
     pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {
         match decoded.on_server(&directory(&decoded.server.cluster.name)) {
             Some(on_server) => on_server.owner(&self.connections, private).await,
-            None => Owner::Itself,
+            None => Owner::ThisObject,
         }
     }
 
     pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<TerraformObjectId> {
         let folder = directory(&decoded.server.cluster.name);
-        decoded.on_server(&folder)?.belongs_to(&self.connections).await
+        decoded.on_server(&folder)?.recorded_owner(&self.connections).await
     }
 }

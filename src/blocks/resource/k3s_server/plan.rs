@@ -13,7 +13,7 @@ use crate::plugin::value::Value;
 
 pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
-    ServiceState::Running.set(&mut planned);
+    ServiceState::Running.write_to(&mut planned);
     let known =
         planned.get(K3S_SERVER.install()).is_wholly_known() && planned.get(K3S_SERVER.config()).is_wholly_known();
     let decoded = if known && planned.known(K3S_SERVER.server()).is_some() {
@@ -40,7 +40,9 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
             _ if same && prior.get(K3S_SERVER.binary_sha256()).is_null() => Value::Null,
             Some(sum) => sum.into(),
             // The plan accepts a program that was replaced.
-            None if same && !ServiceState::RestartPending.is_in(prior) => prior.get(K3S_SERVER.binary_sha256()).clone(),
+            None if same && !ServiceState::RestartPending.is_recorded_in(prior) => {
+                prior.get(K3S_SERVER.binary_sha256()).clone()
+            }
             None => Value::Unknown,
         },
     );
@@ -122,7 +124,7 @@ pub(super) fn restart(prior: &Value, planned: &Value) -> Restart {
         [prior, planned].map(|block| block.known(K3S_SERVER.restart_triggers()).filter(|all| !all.is_empty()));
     if !prior.is_null() && before != after {
         Restart::Triggered
-    } else if ServiceState::RestartPending.is_in(prior) {
+    } else if ServiceState::RestartPending.is_recorded_in(prior) {
         Restart::Pending
     } else {
         Restart::None

@@ -2,7 +2,7 @@
 
 use crate::backend::k3s::server::model::OWNED;
 use crate::backend::k3s::server::release;
-use crate::config::model::reference::remember_cluster;
+use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::schema::download_password;
 use crate::config::schema::k3s::{INSTALL, K3S_SERVER};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -14,7 +14,7 @@ pub(super) fn schema() -> Schema {
     Schema {
         version: 0,
         description: "A k3s server, with embedded etcd or with an external datastore.",
-        attributes: remember_cluster(K3S_SERVER.attributes()),
+        attributes: with_remembered_cluster(K3S_SERVER.attributes()),
     }
 }
 

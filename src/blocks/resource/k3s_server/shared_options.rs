@@ -25,7 +25,7 @@ pub(super) fn place(config: Option<&BTreeMap<String, String>>, option: &str) -> 
 /// Compares what is planned with what was before, and with what is planned for the other servers.
 pub(super) fn check(connections: &Connections, before: Option<&Decoded>, now: &Decoded) -> Diagnostics {
     let own = shared(&now.configuration);
-    let others = connections.shared_options(&key(&now.server.cluster), &now.server.server, &own);
+    let others = connections.exchange_shared_options(&key(&now.server.cluster), &now.server.server, &own);
     compare(
         &now.server.server,
         now.server.config.as_ref(),

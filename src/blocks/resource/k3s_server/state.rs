@@ -3,8 +3,8 @@
 use super::{Decoded, agents};
 use crate::backend::k3s::server::apply_context::Up;
 use crate::backend::k3s::server::install::Installed;
+use crate::config::model::cluster_reference;
 use crate::config::model::k3s::API_PORT;
-use crate::config::model::reference;
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::plugin::value::Value;
@@ -18,7 +18,7 @@ pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
         unit if unit.has_failed() => ServiceState::Failed,
         _ => ServiceState::Stopped,
     };
-    service.set(state);
+    service.write_to(state);
     if let Some(kubeconfig) = &seen.kubeconfig {
         let here = format!("https://127.0.0.1:{API_PORT}");
         state.set(
@@ -58,7 +58,7 @@ pub(super) fn state_after_apply(planned: Value, decoded: &Decoded, up: &Up) -> V
     }
     let (server, cluster) = (&decoded.server.server, &decoded.server.cluster.name);
     state.set(K3S_SERVER.id(), format!("{cluster}/{server}"));
-    ServiceState::Running.set(&mut state);
+    ServiceState::Running.write_to(&mut state);
     state.set(K3S_SERVER.binary(), up.program.path.as_str());
     state.set(K3S_SERVER.running_version(), up.program.version.as_str());
     state.unknown_as_null()
@@ -77,7 +77,7 @@ pub(super) fn unreached(prior: &Value, planned: &Value) -> Option<Value> {
     ];
     let unchanged = |attribute: &str, value: &Value| {
         may_differ.contains(&attribute)
-            || reference::accompanies(attribute)
+            || cluster_reference::is_cluster_reference_attribute(attribute)
             || value.is_unknown()
             || prior.entry(attribute) == value
     };

@@ -1,9 +1,9 @@
 //! The plan's warning that a delete takes the server's local volumes along.
 
 use super::warnings::Warning;
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::fleet::command::replaces_k3s_server;
+use crate::fleet::terraform_command::replaces_k3s_server;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
@@ -25,7 +25,9 @@ fn keeps(planned: &Value) -> bool {
 /// The private state of a create. A replacement keeps the volumes if either the state or the configuration says so.
 pub(super) fn noted(prior: &Value, planned: &Value, private: Vec<u8>) -> Vec<u8> {
     match prior.is_null() && keeps(planned) {
-        true => PrivateState::read(&private).with(Note::KeepsData).write(),
+        true => PrivateState::decode(&private)
+            .with_flag(PrivateFlag::ReplacementKeepsData)
+            .encode(),
         false => private,
     }
 }

@@ -2,7 +2,7 @@
 
 use time::Date;
 
-use crate::config::model::k3s::DATA;
+use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::shared_options::OptionDifference;
 use crate::plugin::diagnostics::Diagnostic;
@@ -94,7 +94,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "The k3s on server {server} has `on_destroy = \"delete_data\"`. Whenever it is destroyed or replaced, also by \
                      `replace_triggered_by`, the local volumes in \
-                     {DATA}/storage are deleted. To keep them in a replacement, set `on_destroy = \"keep_data\"`. Before a destroy or a removal, \
+                     {DEFAULT_DATA_DIR}/storage are deleted. To keep them in a replacement, set `on_destroy = \"keep_data\"`. Before a destroy or a removal, \
                      apply that change first."
                 );
                 Diagnostic::warning(
@@ -233,7 +233,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "The server's member was removed from the cluster, but k3s is still installed there. If the machine ever comes back, run there as \
                      root:\n\n  {command}\n\nThen reboot the machine. Never run that command on a new machine at its address. The data of k3s \
-                     stays in {DATA}. The server could not be reached: {error}"
+                     stays in {DEFAULT_DATA_DIR}. The server could not be reached: {error}"
                 );
                 Diagnostic::warning(code, format!("The files of k3s stay on server {server}"), detail)
                     .at(K3S_SERVER.server())

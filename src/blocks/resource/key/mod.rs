@@ -12,11 +12,11 @@ use crate::blocks::access::updating::{self, Cause};
 use crate::blocks::access::{
     AccessError, Cluster, READ, belongs_to_another, deleted, import, looked, plan, plan_destroy,
 };
-use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::model::reference::remember_cluster;
+use crate::config::model::cluster_reference::with_remembered_cluster;
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
-use crate::etcd::api::Api;
+use crate::etcd::api::MemberApi;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -46,22 +46,22 @@ impl KeyResource {
             .await?;
         let thing = AccessEntity::from_block(KIND, state);
         let (there, private) = tokio::try_join!(
-            api.entry(key(state), READ),
+            api.get_key_entry(key(state), READ),
             thing.refreshed_private_state(&api, &request.private)
         )?;
         let Some(there) = there else { return Ok(None) };
-        let before = PrivateState::read(&request.private);
-        let private = PrivateState::read(&private).with(Note::ExactValue);
-        let private = private.with_if(before.has(Note::Base64), Note::Base64);
+        let before = PrivateState::decode(&request.private);
+        let private = PrivateState::decode(&private).with_flag(PrivateFlag::StoresExactValue);
+        let private = private.with_flag_set_to(before.has_flag(PrivateFlag::ValueIsBase64), PrivateFlag::ValueIsBase64);
         Ok(Some((
             value::refreshed(state.clone(), &there, &before)?,
-            private.write(),
+            private.encode(),
         )))
     }
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
         let mut written = None;
-        let work = async |_: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| {
+        let work = async |_: &Cluster<'_>, api: &MemberApi, claim: &mut Claim<'_>| {
             written = Some(write::write(api, &request, claim).await?);
             Ok(())
         };
@@ -81,10 +81,13 @@ impl KeyResource {
         response
             .diagnostics
             .extend(written.into_iter().flat_map(|written| written.warnings));
-        let private = PrivateState::read(&response.private)
-            .with_if(value::is_exact(&request), Note::ExactValue)
-            .with_if(!request.config.get(KEY.value_base64()).is_null(), Note::Base64);
-        response.private = private.write();
+        let private = PrivateState::decode(&response.private)
+            .with_flag_set_to(value::is_exact(&request), PrivateFlag::StoresExactValue)
+            .with_flag_set_to(
+                !request.config.get(KEY.value_base64()).is_null(),
+                PrivateFlag::ValueIsBase64,
+            );
+        response.private = private.encode();
         response
     }
 
@@ -101,7 +104,7 @@ impl KeyResource {
             }
             let both = [(key(prior), None), (thing.key(), None)];
             if api
-                .change_unless_changed(&[(thing.key(), noted)], &both, READ)
+                .compare_and_swap(&[(thing.key(), noted)], &both, READ)
                 .await?
                 .is_some()
             {
@@ -126,7 +129,7 @@ impl Resource for KeyResource {
         Schema {
             version: 0,
             description: "One key and its value. The provider writes it over SSH, so no client port has to be open.",
-            attributes: remember_cluster(KEY.attributes()),
+            attributes: with_remembered_cluster(KEY.attributes()),
         }
     }
 

@@ -5,10 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::key;
 use crate::blocks::access::{AccessError, failure};
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{KEY, decode_base64};
 use crate::core::access::AccessRefusal;
-use crate::etcd::api::keys::{Entry, MOST_BYTES};
+use crate::etcd::api::keys::{KeyEntry, MAX_LISTING_BYTES};
 use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
@@ -33,7 +33,8 @@ pub(super) fn secret(config: &Value) -> Option<Vec<u8>> {
 
 /// Whether the planned value may be written. With `ignore_changes` it comes from the state, where an earlier provider may have altered it.
 pub(super) fn is_exact(request: &ApplyRequest) -> bool {
-    shown(&request.planned) == shown(&request.config) || PrivateState::read(&request.private).has(Note::ExactValue)
+    shown(&request.planned) == shown(&request.config)
+        || PrivateState::decode(&request.private).has_flag(PrivateFlag::StoresExactValue)
 }
 
 pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
@@ -55,7 +56,7 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
 /// Refuses what a refresh could not read back.
 pub(super) fn check_size(key: &str, value: &[u8]) -> Result<(), AccessError> {
     match key.len() + value.len() {
-        size if size > MOST_BYTES => Err(AccessRefusal::ValueTooLarge(size).into()),
+        size if size > MAX_LISTING_BYTES => Err(AccessRefusal::ValueTooLarge(size).into()),
         _ => Ok(()),
     }
 }
@@ -76,11 +77,12 @@ pub(super) fn plan(prior: &Value, config: &Value, planned: &mut Value) {
 }
 
 /// A secret stays out of the state. Its drift is another revision, and shows as a version that is missing.
-pub(super) fn refreshed(mut state: Value, there: &Entry, private: &PrivateState) -> Result<Value, AccessError> {
+pub(super) fn refreshed(mut state: Value, there: &KeyEntry, private: &PrivateState) -> Result<Value, AccessError> {
     let known = shown(&state);
-    let is_secret = !state.get(KEY.value_wo_version()).is_null() || (known.is_none() && !private.has(Note::Imported));
+    let is_secret = !state.get(KEY.value_wo_version()).is_null()
+        || (known.is_none() && !private.has_flag(PrivateFlag::JustImported));
     if is_secret {
-        if state.known(KEY.revision()) != Some(there.revision) {
+        if state.known(KEY.revision()) != Some(there.mod_revision) {
             state.set(KEY.value_wo_version(), Value::Null);
             // `ignore_changes` may have kept the value from before the secret.
             state.set(KEY.value(), Value::Null);
@@ -90,12 +92,14 @@ pub(super) fn refreshed(mut state: Value, there: &Entry, private: &PrivateState)
         let value = there.value.as_deref().ok_or_else(too_large)?;
         // The configuration's own spelling stays, also with escape sequences.
         if known.as_deref() != Some(value) {
-            let text = as_safe_text(value).ok().filter(|_| !private.has(Note::Base64));
+            let text = as_safe_text(value)
+                .ok()
+                .filter(|_| !private.has_flag(PrivateFlag::ValueIsBase64));
             state.set(KEY.value(), text);
             state.set(KEY.value_base64(), text.is_none().then(|| STANDARD.encode(value)));
         }
     }
-    state.set(KEY.revision(), there.revision);
+    state.set(KEY.revision(), there.mod_revision);
     Ok(state)
 }
 
@@ -111,9 +115,9 @@ mod tests {
     }
 
     fn read(state: &[(&str, Value)], value: &[u8], private: &PrivateState) -> [Option<String>; 2] {
-        let there = Entry {
+        let there = KeyEntry {
             value: Some(value.to_vec()),
-            revision: 7,
+            mod_revision: 7,
         };
         let state = refreshed(block(state), &there, private).unwrap();
         ["value", "value_base64"].map(|name| state.get(name).as_str().map(str::to_owned))
@@ -131,7 +135,10 @@ mod tests {
         let binary = [("value_base64", "/w\r\n".into())];
         assert_eq!(read(&binary, b"\xff", &none), encoded("/w\r\n"));
         assert_eq!(read(&binary, b"a", &none), plain("a"));
-        assert_eq!(read(&binary, b"a", &none.clone().with(Note::Base64)), encoded("YQ=="));
+        assert_eq!(
+            read(&binary, b"a", &none.clone().with_flag(PrivateFlag::ValueIsBase64)),
+            encoded("YQ==")
+        );
         assert_eq!(read(&[], b"hush", &none), [None, None]);
         let switched = [("value", "old".into()), ("value_wo_version", 1.into())];
         assert_eq!(read(&switched, b"hush", &none), [None, None]);
@@ -144,7 +151,10 @@ mod tests {
         assert!(validate(&block(&[("value_base64_wo", "YQ==".into()), version.clone()])).is_none());
         assert!(validate(&block(&[("value", "a".into()), ("value_base64", "YQ==".into())])).is_some());
         assert!(validate(&block(&[("value", "a".into()), version])).is_some());
-        let large = validate(&block(&[("key", "k".into()), ("value", "v".repeat(MOST_BYTES).into())]));
+        let large = validate(&block(&[
+            ("key", "k".into()),
+            ("value", "v".repeat(MAX_LISTING_BYTES).into()),
+        ]));
         assert_eq!(large.unwrap().code, Some("access-value-too-large"));
     }
 }

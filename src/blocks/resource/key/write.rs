@@ -8,9 +8,9 @@ use crate::blocks::access::{AccessError, READ, by_hand};
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
 use crate::core::access::key::{ChangeTrigger, KeyOwner, KeyStep, ObservedKey, decide_key_step};
-use crate::etcd::api::Api;
-use crate::etcd::api::keys::Entry;
-use crate::fleet::run_notes::Event;
+use crate::etcd::api::MemberApi;
+use crate::etcd::api::keys::KeyEntry;
+use crate::fleet::run_notes::PlanEvent;
 use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
@@ -20,16 +20,20 @@ pub(super) struct Written {
     pub warnings: Diagnostics,
 }
 
-pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'_>) -> Result<Written, AccessError> {
+pub(super) async fn write(
+    api: &MemberApi,
+    request: &ApplyRequest,
+    claim: &mut Claim<'_>,
+) -> Result<Written, AccessError> {
     let (key, occasion) = (key(&request.planned), occasion(request));
     let secret = value::secret(&request.config);
     let is_secret = secret.is_some();
     let wanted = secret.or_else(|| value::shown(&request.planned).filter(|_| value::is_exact(request)));
     let (note_key, object) = (claim.entity().key().to_owned(), claim.object().to_string());
     for _ in 0..ATTEMPTS {
-        let (there, note) = tokio::try_join!(api.entry(key, READ), claim.entity().note(api))?;
+        let (there, note) = tokio::try_join!(api.get_key_entry(key, READ), claim.entity().note(api))?;
         let (revision, noted) = (
-            there.as_ref().map(|there| there.revision),
+            there.as_ref().map(|there| there.mod_revision),
             note.as_ref().map(|note| note.revision),
         );
         // An ephemeral secret may differ in each run.
@@ -63,7 +67,7 @@ pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'
         let mut revision = revision.filter(|_| found == ObservedKey::SameValue);
         if step != KeyStep::NoChange {
             let size = key.len() + wanted.as_ref().map_or(0, Vec::len);
-            let changed = match api.change_unless_changed(&seen, &changes, READ).await {
+            let changed = match api.compare_and_swap(&seen, &changes, READ).await {
                 Err(error) if error.is_request_too_large() => return Err(AccessRefusal::RequestTooLarge(size).into()),
                 changed => changed?,
             };
@@ -97,19 +101,19 @@ fn occasion(request: &ApplyRequest) -> ChangeTrigger {
     }
 }
 
-fn owner(claim: &Claim<'_>, note: Option<&OwnerNote>, there: Option<&Entry>) -> KeyOwner {
+fn owner(claim: &Claim<'_>, note: Option<&OwnerNote>, there: Option<&KeyEntry>) -> KeyOwner {
     let Some(note) = note.filter(|note| note.object.is_some()) else {
         return KeyOwner::Unclaimed;
     };
     let snapshot = note.is_from_snapshot.then(|| KeyOwner::ClaimFromSnapshot {
-        terraform_wrote_value: there.is_some_and(|there| there.revision == note.revision),
+        terraform_wrote_value: there.is_some_and(|there| there.mod_revision == note.revision),
     });
     if note.object.as_ref() == Some(claim.object()) {
         return snapshot.unwrap_or(KeyOwner::ThisResource);
     }
     match note.in_this_run() {
         _ if note.is_left() => KeyOwner::Predecessor,
-        Some(Event::Comes) => KeyOwner::OtherBlock,
+        Some(PlanEvent::Comes) => KeyOwner::OtherBlock,
         Some(_) => KeyOwner::Predecessor,
         None => snapshot.unwrap_or(KeyOwner::OtherResource),
     }

@@ -10,15 +10,15 @@ use super::{MemberResource, READ, drift};
 use crate::backend::etcd::member::model::{METRICS_OPTION, default_data_dir};
 use crate::backend::etcd::member::parts::configuration::client_listeners;
 use crate::backend::etcd::member::parts::old_service::data_dir_after_adopted_member;
-use crate::config::model::cluster::topology_in;
+use crate::config::model::cluster::topology_of_cluster_argument;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::{CLUSTER, TLS};
 use crate::config::schema::member::MEMBER;
 use crate::core::topology::{ClusterName, Server, Topology};
-use crate::etcd::foreign::{Endpoint, ForeignMember};
-use crate::etcd::installation::OtherInstallation;
-use crate::etcd::layout::PACKAGE_DATA;
-use crate::fleet::members::foreign::{self, ObservedForeignService};
+use crate::etcd::foreign_member::{ForeignMember, ListenUrl};
+use crate::etcd::layout::PACKAGE_DATA_DIR;
+use crate::etcd::other_installation::OtherInstallation;
+use crate::fleet::members::foreign_service::{self, ObservedForeignService};
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
@@ -46,10 +46,14 @@ impl MemberResource {
             }
             return Diagnostics::new();
         }
-        let Ok(sight) = foreign::observe_foreign_service(&host, name, service, wanted.as_str()).await else {
+        let Ok(sight) = foreign_service::observe_foreign_service(&host, name, service, wanted.as_str()).await else {
             return Diagnostics::new();
         };
-        match (&sight.chosen, sight.member(service, &server), ClusterName::parse(name)) {
+        match (
+            &sight.chosen_data_dir,
+            sight.adoptable_member(service, &server),
+            ClusterName::parse(name),
+        ) {
             (Some(chosen), ..) if wanted.is_null() => planned.set(MEMBER.data_dir(), chosen.as_str()),
             (None, Ok((old, _)), Ok(name)) => return hand_over(&server.name, &name, sight, &old, planned, wanted),
             _ => {}
@@ -79,17 +83,20 @@ fn hand_over(
     wanted: &Value,
 ) -> Diagnostics {
     let mut findings: Vec<Diagnostic> = Vec::new();
-    match sight.data.place(cluster, wanted.as_str()) {
+    match sight.data_dir.choose_destination(cluster, wanted.as_str()) {
         Err(why) => findings.push(MemberBlockRefusal::AdoptionDataUnplaced { server, why }.into()),
         Ok(place) if wanted.is_null() => planned.set(MEMBER.data_dir(), place),
         Ok(_) => {}
     }
-    let commands = sight.etc.as_ref().and_then(|etc| etc.commands(cluster.as_str()));
+    let commands = sight
+        .etc_dir_permissions
+        .as_ref()
+        .and_then(|etc| etc.commands_to_fix_permissions(cluster.as_str()));
     findings.extend(commands.map(|commands| MemberBlockRefusal::AdoptionFolderUnfit { server, commands }.into()));
     findings.extend(check_lost_options(server, &old.config, planned));
     findings.extend(lost_revocations_error(server, old, planned));
-    let paths = sight.data.path.as_deref().zip(planned.known(MEMBER.data_dir()));
-    let (moves, settings) = (paths.filter(|(from, to)| from != to), &sight.extras);
+    let paths = sight.data_dir.path.as_deref().zip(planned.known(MEMBER.data_dir()));
+    let (moves, settings) = (paths.filter(|(from, to)| from != to), &sight.extra_unit_settings);
     findings.push(
         Warning::AdoptionFirstSteps {
             server,
@@ -98,14 +105,14 @@ fn hand_over(
         }
         .into(),
     );
-    let now = topology_in(planned, MEMBER.cluster(), &mut Diagnostics::new());
+    let now = topology_of_cluster_argument(planned, MEMBER.cluster(), &mut Diagnostics::new());
     if let Some((now, (_, own))) = now.as_ref().and_then(|now| Some((now, now.find_server(server).ok()?))) {
         findings.extend(check_opened_listeners(old, now, own));
         findings.extend(closed_listeners_warning(old, own));
     }
     let installation = OtherInstallation {
-        package: sight.package,
-        data_dir: sight.data.path,
+        has_package: sight.has_etcd_package,
+        data_dir: sight.data_dir.path,
     };
     findings.extend(other_installation_warnings(&installation, planned, false));
     findings.into_iter().collect()
@@ -136,23 +143,23 @@ fn quoted(text: &str) -> String {
 
 /// Without TLS, everybody who reaches a port has all data. So no member may come to listen at more addresses without a word.
 fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Server) -> Option<Diagnostic> {
-    let listened = |urls: &[Endpoint], at: Option<IpAddr>| {
+    let listened = |urls: &[ListenUrl], at: Option<IpAddr>| {
         urls.iter()
-            .filter_map(Endpoint::address)
+            .filter_map(ListenUrl::ip_address)
             .any(|old| old.is_unspecified() || Some(old) == at)
     };
     let (peers, name) = (server.peer_listen_address(), server.name.as_str());
     let everywhere = peers.ip().is_unspecified();
     let peers_open = !listened(
-        &old.listen_peer,
+        &old.listen_peer_urls,
         if everywhere {
             server.public_ip()
         } else {
             Some(peers.ip())
         },
     );
-    let clients_open = !listened(&old.listen_client, Some(server.private_address));
-    if old.tls || !(peers_open || clients_open) {
+    let clients_open = !listened(&old.listen_client_urls, Some(server.private_address));
+    if old.uses_tls || !(peers_open || clients_open) {
         return None;
     }
     if peers_open && everywhere && !topology.has_several_networks() {
@@ -180,13 +187,18 @@ fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Ser
 
 /// The addresses at which clients reach the old service, and will not reach the member.
 fn closed_listeners_warning(old: &ForeignMember, server: &Server) -> Option<Diagnostic> {
-    let new = client_listeners(server, old.tls);
-    let stays = |url: &&Endpoint| {
-        let address = url.address().unwrap_or(server.loopback_address());
+    let new = client_listeners(server, old.uses_tls);
+    let stays = |url: &&ListenUrl| {
+        let address = url.ip_address().unwrap_or(server.loopback_address());
         url.port == server.client_port && new.iter().any(|new| new.is_unspecified() || *new == address)
     };
-    let socket = |url: &Endpoint| SocketAddr::new(url.address().unwrap_or(server.loopback_address()), url.port);
-    let closed: Vec<SocketAddr> = old.listen_client.iter().filter(|url| !stays(url)).map(socket).collect();
+    let socket = |url: &ListenUrl| SocketAddr::new(url.ip_address().unwrap_or(server.loopback_address()), url.port);
+    let closed: Vec<SocketAddr> = old
+        .listen_client_urls
+        .iter()
+        .filter(|url| !stays(url))
+        .map(socket)
+        .collect();
     let remaining = new
         .iter()
         .map(|address| (*address, server.client_port).into())
@@ -220,17 +232,17 @@ pub(super) fn other_installation_warnings(
     let cluster = block.known(MEMBER.cluster().name()).unwrap_or_default();
     let folder = block
         .known(MEMBER.data_dir())
-        .and_then(|data_dir| installation.owning(data_dir));
+        .and_then(|data_dir| installation.owned_dir_containing(data_dir));
     let of_data = folder.map(|folder| Warning::DataInOtherInstallationDir {
         server,
         cluster,
         folder,
-        is_package: installation.package && folder == PACKAGE_DATA,
+        is_package: installation.has_package && folder == PACKAGE_DATA_DIR,
         is_there,
     });
     let path = block.known(MEMBER.binary().host_path());
     let of_binary = path
-        .filter(|path| installation.has_binary(path))
+        .filter(|path| installation.owns_binary_at(path))
         .map(|_| Warning::BinaryBelongsToPackage { server });
     of_data.into_iter().chain(of_binary).map(Diagnostic::from).collect()
 }

@@ -17,8 +17,8 @@ use crate::backend::etcd::member::outcome::Up;
 use crate::backend::etcd::member::{Decoded, member_resource_key};
 use crate::blocks::ownership::change::Request;
 use crate::blocks::ownership::{ordering, size};
-use crate::config::model::keys::Keys;
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::ca_keys::CaKeys;
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::download_password;
 use crate::config::schema::member::MEMBER;
@@ -90,7 +90,7 @@ impl<'a> Change<'a> {
         }
         snapshots::add_secret(&mut decoded.member, config);
         if let Some(binary) = &mut decoded.member.binary {
-            download_password::add(&mut binary.url, config.get(MEMBER.binary()));
+            download_password::insert_into_url(&mut binary.url, config.get(MEMBER.binary()));
         }
         Ok(Self {
             request,
@@ -109,7 +109,7 @@ impl<'a> Change<'a> {
         session.member_changes.announce_incoming(&self.member().server);
     }
 
-    fn member_apply<'b>(&'b self, keys: &'b Keys) -> MemberApply<'b> {
+    fn member_apply<'b>(&'b self, keys: &'b CaKeys) -> MemberApply<'b> {
         let (prior, planned, decoded) = (&self.request.prior, &self.request.planned, &self.decoded);
         MemberApply {
             connections: self.request.connections,
@@ -138,13 +138,14 @@ impl<'a> Change<'a> {
 
     fn needs_verification(&self) -> bool {
         // Changing a running, verified member does not affect its connections to peers.
-        let verified = ServiceState::Running.is_in(&self.request.prior) && !self.request.private.has(Note::Unverified);
+        let verified = ServiceState::Running.is_recorded_in(&self.request.prior)
+            && !self.request.private.has_flag(PrivateFlag::CreateNotVerified);
         // One that may have joined again is asked who it is now.
         !verified || self.request.planned.get(MEMBER.member_id()).is_unknown() || drift::is_copied(&self.request.prior)
     }
 
     fn had_quorum(&self) -> bool {
-        self.request.private.has(Note::HadQuorum)
+        self.request.private.has_flag(PrivateFlag::HadQuorum)
             && self.request.prior.get(MEMBER.cluster().token()) == self.request.planned.get(MEMBER.cluster().token())
     }
 
@@ -183,7 +184,7 @@ impl<'a> Change<'a> {
         }
         ApplyResponse {
             state: state_after_apply(&self.request.prior, self.request.planned.clone(), up),
-            private: self.private_after(up.responded_with_quorum).write(),
+            private: self.private_after(up.responded_with_quorum).encode(),
             diagnostics,
         }
     }
@@ -196,14 +197,17 @@ impl<'a> Change<'a> {
         let (server, error) = (&self.member().server, error.to_string());
         ApplyResponse {
             state,
-            private: self.private_after(false).with(Note::Unverified).write(),
+            private: self
+                .private_after(false)
+                .with_flag(PrivateFlag::CreateNotVerified)
+                .encode(),
             diagnostics: Diagnostic::from(Warning::MemberNotVerified { server, error }).into(),
         }
     }
 
     fn can_be_postponed(&self, error: &MemberApplyError) -> bool {
         error.is_connection_failure()
-            && !self.request.connections.stopped()
+            && !self.request.connections.is_stop_requested()
             && plan::only_views_differ(&self.request.prior, &self.request.planned)
     }
 
@@ -224,7 +228,10 @@ impl<'a> Change<'a> {
             .postponement((self.member().cluster.token(), server), warning);
         ApplyResponse {
             state: state.unknown_as_null(),
-            private: self.private_after(false).with(Note::Unreached).write(),
+            private: self
+                .private_after(false)
+                .with_flag(PrivateFlag::ViewNotWritten)
+                .encode(),
             diagnostics,
         }
     }
@@ -233,7 +240,7 @@ impl<'a> Change<'a> {
         self.request
             .claim
             .private_state()
-            .with_if(self.had_quorum() || answered, Note::HadQuorum)
+            .with_flag_set_to(self.had_quorum() || answered, PrivateFlag::HadQuorum)
     }
 
     fn should_report_once(&self, message: &str) -> bool {

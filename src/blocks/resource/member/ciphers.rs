@@ -19,7 +19,7 @@ pub(super) fn check(planned: &Value) -> Option<Diagnostic> {
         return None;
     }
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
-    let lacks_1_3 = matches!(version.triple(), (3, 4, ..25) | (3, 5, ..8));
+    let lacks_1_3 = matches!(version.major_minor_patch(), (3, 4, ..25) | (3, 5, ..8));
     let line = format!(
         "\"cipher-suites\" = \"{suites},TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384\""
     );

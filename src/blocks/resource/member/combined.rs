@@ -11,9 +11,9 @@ use crate::blocks::snapshot::planned::planned_restore;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::member::{MemberVersionReport, can_join_without_restart};
-use crate::etcd::restoring::can_bump;
+use crate::etcd::restore::can_bump_revision;
 use crate::etcd::version::Version;
-use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -29,7 +29,7 @@ pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Va
 }
 
 async fn check_restart_and_join_order(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let minor = |block: &Value, field: Field<String>| Some(Version::parse(block.known(field)?).ok()?.number().1);
+    let minor = |block: &Value, field: Field<String>| Some(Version::parse(block.known(field)?).ok()?.major_minor().1);
     let token = planned.known(MEMBER.cluster().token())?;
     // After a recovery or a restore, the cluster has other members than the state.
     if prior.known(MEMBER.cluster().token()) != Some(token) {
@@ -81,7 +81,9 @@ async fn query_remaining_members(
     let servers = planned.get(MEMBER.cluster().servers());
     member.cluster.servers.retain(|name, _| !servers.entry(name).is_null());
     let staying: Vec<String> = member.cluster.servers.keys().cloned().collect();
-    let etcd_client = borrow(connections, &member.cluster, &topology, READ).await.ok()?;
+    let etcd_client = client_with_borrowed_certificate(connections, &member.cluster, &topology, READ)
+        .await
+        .ok()?;
     let answers = etcd_client.query_statuses(&staying, ETCD_QUERY_TIMEOUT).await;
     answers
         .iter()
@@ -104,5 +106,5 @@ fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Val
 fn rollback_not_bumped_warning(connections: &Connections, planned: &Value) -> Option<Diagnostic> {
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
     let rolls_back = planned_restore(connections, planned.get(MEMBER.cluster()))?.is_rollback;
-    (rolls_back && !can_bump(&version)).then(|| Warning::RollbackNotBumped { version }.into())
+    (rolls_back && !can_bump_revision(&version)).then(|| Warning::RollbackNotBumped { version }.into())
 }

@@ -103,7 +103,7 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
             let layout = ClusterName::parse(cluster).ok();
             let layout = layout.and_then(|name| Layout::new(&name, Some(&data)).ok());
             layout.map_or_else(String::new, |layout| {
-                let command = manual_cleanup::command(&layout);
+                let command = manual_cleanup::cleanup_command(&layout);
                 format!("\nTo move that data aside, run as root on the server:\n\n  {command}")
             })
         }

@@ -4,7 +4,7 @@ use super::refusals::MemberBlockRefusal;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::topology::Address;
-use crate::etcd::version::{Minor, Version};
+use crate::etcd::version::{MinorVersion, Version};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
@@ -29,7 +29,7 @@ fn refuse_source(planned: &Value, diagnostics: &mut Diagnostics) {
         .unwrap_or_default();
     let sources: Vec<&str> = sources.iter().filter_map(Value::as_str).collect();
     let tls = planned.known(MEMBER.cluster().tls().enabled()).unwrap_or(true);
-    if sources.is_empty() || !tls || version.minor() > Minor::V3_4 {
+    if sources.is_empty() || !tls || version.minor() > MinorVersion::V3_4 {
         return;
     }
     diagnostics.push(MemberBlockRefusal::VersionRejectsSourceAddress { server, sources }.into());
@@ -54,7 +54,7 @@ fn refuse_links(planned: &Value, diagnostics: &mut Diagnostics) {
         .flatten()
         .find_map(|(name, server)| Some((name, why(server)?)));
     if let (Some(Ok(version)), Some((name, why))) = (version, found)
-        && version.minor() == Minor::V3_4
+        && version.minor() == MinorVersion::V3_4
     {
         diagnostics.push(MemberBlockRefusal::VersionUnsupportedServer { name, why }.into());
     }

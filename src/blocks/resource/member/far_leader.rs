@@ -20,7 +20,7 @@ pub(super) fn warning(
         .measurements
         .leader_preference()
         .unwrap_or_else(|| cluster.leader_preference());
-    let leader = names.get(&status.leader).filter(|_| !status.is_learner)?;
+    let leader = names.get(&status.leader_id).filter(|_| !status.is_learner)?;
     let (far, near) = preference.round_trips_if_much_faster(leader, &member.server)?;
     let near_servers = cluster
         .servers

@@ -14,11 +14,11 @@ use crate::backend::etcd::member::{copied, transfer};
 use crate::config::distribution::Distribution;
 use crate::config::model::service_state::ServiceState;
 use crate::core::membership::damage::DataDamage;
-use crate::etcd::api::{Api, Status};
-use crate::fleet::members::ahead::InitialResponses;
+use crate::etcd::api::{MemberApi, Status};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::health_checks::ClusterHealthChecks;
 use crate::fleet::members::observe_service;
+use crate::fleet::members::preconnect::InitialResponses;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -53,10 +53,10 @@ impl MemberHealthChecks<'_> {
 
     /// Of a member whose service does not run.
     pub(super) async fn stopped_member_warnings(&self) -> Diagnostics {
-        self.cluster_health_checks().quorum().await.into_iter().collect()
+        self.cluster_health_checks().check_quorum().await.into_iter().collect()
     }
 
-    pub(super) async fn warnings_for_status(&self, api: &Api, status: &Status) -> Diagnostics {
+    pub(super) async fn warnings_for_status(&self, api: &MemberApi, status: &Status) -> Diagnostics {
         self.cluster_health_checks()
             .warnings_for_status(&self.decoded.member.server, api, status)
             .await
@@ -68,7 +68,10 @@ impl MemberHealthChecks<'_> {
         let standing = of_cluster.observe_member_states().await;
         let has_quorum = standing.has_quorum();
         if has_quorum == Some(false) {
-            return (None, of_cluster.lack(&standing).await.into_iter().collect());
+            return (
+                None,
+                of_cluster.no_quorum_warning(&standing).await.into_iter().collect(),
+            );
         }
         let server = &self.decoded.member.server;
         let warning = Diagnostic::from(match transfer::arrived(host, &self.decoded.member.cluster.name).await {
@@ -76,11 +79,13 @@ impl MemberHealthChecks<'_> {
             None => Warning::MemberSilent {
                 server,
                 has_quorum_without: has_quorum.is_some(),
-                log: observe_service::log(host, &self.decoded.layout.unit_name()).await.lines,
+                log: observe_service::read_start_log(host, &self.decoded.layout.unit_name())
+                    .await
+                    .excerpt,
             },
         });
         // A member may be silent for lack of a quorum, and then nothing is wrong with it.
-        (has_quorum.map(|_| ServiceState::Silent), warning.into())
+        (has_quorum.map(|_| ServiceState::Unresponsive), warning.into())
     }
 
     /// Whether a running member that does not answer has another member's data. Only its log can tell.
@@ -102,7 +107,11 @@ impl MemberHealthChecks<'_> {
 
     /// Connecting and asking may each take `within`.
     pub(super) async fn query_member(&self, within: Duration) -> Option<Box<InitialResponses>> {
-        let api = self.etcd_client.to(&self.decoded.member.server, within).await.ok()?;
+        let api = self
+            .etcd_client
+            .member_api(&self.decoded.member.server, within)
+            .await
+            .ok()?;
         let session = self.connections.session(self.decoded.member.cluster.token());
         InitialResponses::query(&session, api, within).await.map(Box::new)
     }
@@ -121,7 +130,11 @@ impl MemberHealthChecks<'_> {
             }
             if !seen.young
                 || Instant::now() >= until
-                || self.connections.pause(Duration::from_millis(300)).await.is_err()
+                || self
+                    .connections
+                    .sleep_unless_stopped(Duration::from_millis(300))
+                    .await
+                    .is_err()
             {
                 return Settled::Unresponsive;
             }
@@ -133,9 +146,9 @@ impl MemberHealthChecks<'_> {
         ClusterHealthChecks {
             connections: self.connections,
             cluster,
-            name: &cluster.name,
+            configured_name: &cluster.name,
             etcd_client: self.etcd_client,
-            unit: self.decoded.layout.unit_name(),
+            unit_name: self.decoded.layout.unit_name(),
             distribution: Distribution::Etcd,
         }
     }
@@ -159,7 +172,7 @@ impl MemberHealthChecks<'_> {
     /// A warning if the member's data is wrong, with what to do.
     pub(super) async fn damaged_data_warning(&self, damage: &DataDamage) -> Diagnostic {
         let server = &self.decoded.member.server;
-        let advice = self.cluster_health_checks().replacing(server, damage).await;
+        let advice = self.cluster_health_checks().data_repair_advice(server, damage).await;
         Warning::MemberNotItself { server, advice }.into()
     }
 

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::{MemberResource, drift, model, plan};
 use crate::backend::etcd::member::parts::configuration::COMPACTION;
 use crate::blocks::import::{ImportedMember, find, given, hindered, response};
-use crate::config::refusals::Code;
+use crate::config::refusals::RefusalCode;
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::etcd::config::extra_options;
-use crate::etcd::layout::{binaries_dir, other_binaries_dir};
+use crate::etcd::layout::{binaries_dir, fallback_binaries_dir};
 use crate::etcd::version::Version;
 use crate::etcd::yaml;
 use crate::plugin::block::{ImportRequest, ImportResponse};
@@ -48,7 +48,8 @@ impl MemberResource {
             Some(_) => Ok(foreign_state(&given.server, found.cluster, &member)),
             None => member_state(&given.server, found.cluster, &member),
         };
-        let state = with_defaults(state.map_err(|problem| hindered(Code::ImportMemberUnusable, &what, &problem))?);
+        let state =
+            with_defaults(state.map_err(|problem| hindered(RefusalCode::ImportMemberUnusable, &what, &problem))?);
         // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
         let (state, diagnostics) = plan::refine(&Value::Null, state);
         if diagnostics.has_errors() {
@@ -113,7 +114,7 @@ fn foreign_state(server: &str, cluster: Value, found: &ImportedMember) -> Value 
 /// The attribute `binary`. A program in the provider's own folders needs none; any other was preinstalled.
 fn binary(executable: &str, version: &Version) -> Value {
     let folder = executable.trim_end_matches("/etcd");
-    if folder == binaries_dir(version).as_str() || folder == other_binaries_dir(version).as_str() {
+    if folder == binaries_dir(version).as_str() || folder == fallback_binaries_dir(version).as_str() {
         Value::Null
     } else {
         object!(BINARY { host_path: folder })
@@ -145,7 +146,7 @@ fn member_state(server: &str, cluster: Value, found: &ImportedMember) -> Result<
              see why, repair it, and import again."
         ));
     };
-    let file = yaml::options(configuration).map_err(|error| {
+    let file = yaml::parse_options(configuration).map_err(|error| {
         format!(
             "The member's configuration file can't be read: {error}. Repair that file on the server, and import again."
         )

@@ -8,7 +8,7 @@ use crate::config::schema::member::MEMBER;
 use crate::core::membership::joining::{JoinPreconditions, JoinRefusal, join_refusal};
 use crate::core::reconcile::session::Session;
 use crate::etcd::version::Version;
-use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -56,12 +56,14 @@ impl MemberResource {
         let is_asked = |name: &String| *name != member.server && servers.entry(name).is_wholly_known();
         member.cluster.servers.retain(|name, _| is_asked(name));
         let others: Vec<String> = member.cluster.servers.keys().cloned().collect();
-        let etcd_client = borrow(&self.connections, &member.cluster, &topology, READ).await.ok()?;
+        let etcd_client = client_with_borrowed_certificate(&self.connections, &member.cluster, &topology, READ)
+            .await
+            .ok()?;
         let answers = etcd_client.query_statuses(&others, ETCD_QUERY_TIMEOUT).await;
         let versions = answers
             .iter()
             .filter_map(|(_, _, status)| Version::parse(&status.version).ok());
-        let minors = versions.map(|version| version.number().1).collect();
+        let minors = versions.map(|version| version.major_minor().1).collect();
         Some((
             join_preconditions::query_join_preconditions(&etcd_client, quota(planned), &answers).await,
             minors,

@@ -2,21 +2,21 @@
 
 use super::MemberResource;
 use super::model::MemberModel;
-use crate::config::model::keys::Keys;
+use crate::config::model::ca_keys::CaKeys;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::config::schema::member::MEMBER;
 use crate::etcd::certificates::PrivateKeyPem;
 use crate::plugin::value::Value;
 
 impl MemberResource {
-    pub(super) fn keys(&self, config: &Value, member: &MemberModel) -> Keys {
+    pub(super) fn keys(&self, config: &Value, member: &MemberModel) -> CaKeys {
         let [peer, client] = self.sources(config, &member.cluster.name).map(|sources| {
             sources
                 .iter()
                 .find_map(Value::as_str)
                 .map(|key| PrivateKeyPem::new(key.to_owned()))
         });
-        Keys { peer, client }
+        CaKeys { peer, client }
     }
 
     /// Whether it has both keys. `None` if that depends on a value that is not known yet.

@@ -7,43 +7,46 @@ use super::{Decoded, MemberResource};
 use crate::backend::etcd::member::leave::Leave;
 use crate::backend::etcd::member::parts::revocations;
 use crate::config::distribution::Distribution;
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::warnings;
 use crate::core::membership::leaving::{ClusterPlan, DeleteReason};
 use crate::etcd::manual_cleanup;
-use crate::fleet::members::claim::Owner;
-use crate::fleet::members::leave::Delete;
-use crate::fleet::members::leaving::{Departed, failed};
-use crate::fleet::members::observe_service::leave_out_strangers;
-use crate::fleet::servers::mounted;
+use crate::fleet::members::member_removal::DeleteRequest;
+use crate::fleet::members::observe_service::exclude_other_cluster_servers;
+use crate::fleet::members::ownership_claim::Owner;
+use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
+use crate::fleet::servers::mounts;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 impl MemberResource {
     pub(super) async fn leave(
         &self,
         mut decoded: Decoded,
-        (private, plan): (&PrivateState, ClusterPlan),
-        within: Duration,
+        (private, cluster_plan): (&PrivateState, ClusterPlan),
+        timeout: Duration,
     ) -> Diagnostics {
-        let (reason, owner) = match private.has(Note::Created) {
-            true => (DeleteReason::Replacement, Owner::Itself),
+        let (reason, owner) = match private.has_flag(PrivateFlag::PlannedCreate) {
+            true => (DeleteReason::Replacement, Owner::ThisObject),
             false => (DeleteReason::PermanentRemoval, self.owner(&decoded, private).await),
         };
         // A member whose own server went to another cluster may still be in the member list of this one.
-        if !matches!(owner, Owner::Itself | Owner::OtherCluster) {
+        if !matches!(owner, Owner::ThisObject | Owner::OtherCluster) {
             let server = &decoded.member.server;
             tracing::info!(
                 server,
                 ?owner,
                 "the member belongs to a newer Terraform resource: it stays as it is"
             );
-            return owner.remark(Distribution::Etcd.member(), server).into_iter().collect();
+            return owner
+                .delete_warning(Distribution::Etcd.member_noun(), server)
+                .into_iter()
+                .collect();
         }
-        let strangers = leave_out_strangers(&self.connections, &mut decoded.member.cluster).await;
+        let strangers = exclude_other_cluster_servers(&self.connections, &mut decoded.member.cluster).await;
         let member = &decoded.member;
         if strangers.no_own_member_is_left {
-            let warning = warnings::Warning::NotDeletedFromOtherCluster {
-                what: &format!("The member {}", member.server),
+            let warning = warnings::SharedWarning::NotDeletedFromOtherCluster {
+                resource_description: &format!("The member {}", member.server),
                 servers: &strangers.servers,
             };
             return Diagnostic::from(warning).into();
@@ -54,12 +57,12 @@ impl MemberResource {
             topology: &decoded.topology,
             layout: &decoded.layout,
         };
-        let delete = Delete {
+        let delete = DeleteRequest {
             reason,
-            plan,
-            plan_allows_unreachable: private.has(Note::AllowsUnreachable),
-            object: private.object.clone(),
-            within,
+            cluster_plan,
+            plan_allows_unreachable: private.has_flag(PrivateFlag::AllowsUnreachable),
+            object_id: private.object_id.clone(),
+            timeout,
         };
         delete
             .run(&steps, |departed| removal_diagnostic(&steps, departed))
@@ -67,23 +70,25 @@ impl MemberResource {
     }
 }
 
-fn removal_diagnostic(leave: &Leave<'_>, departed: Departed) -> Option<Diagnostic> {
+fn removal_diagnostic(leave: &Leave<'_>, departed: RemovalOutcome) -> Option<Diagnostic> {
     let (member, data) = (leave.member, leave.layout.data_dir().to_string());
     let (name, cluster) = (&member.server, &member.cluster.name);
     match departed {
-        Departed::Gone | Departed::Runs => None,
-        Departed::Unreached { was_last, error } => Some(Diagnostic::from(Warning::ServerLeftBehind {
-            name,
-            was_last,
-            to_revoke: revocations::listed(member),
-            command: manual_cleanup::command(leave.layout),
-            data,
-            error,
-        })),
-        Departed::Mounted(mounts) => {
-            let detail = mounted::refusal(name, &mounts, "The member was removed from its cluster.")?;
-            Some(mounted::coded(failed(Distribution::Etcd, name, detail)))
+        RemovalOutcome::Removed | RemovalOutcome::LeftRunning => None,
+        RemovalOutcome::ServerUnreachable { is_still_listed, error } => {
+            Some(Diagnostic::from(Warning::ServerLeftBehind {
+                name,
+                was_last: is_still_listed,
+                to_revoke: revocations::listed(member),
+                command: manual_cleanup::cleanup_command(leave.layout),
+                data,
+                error,
+            }))
         }
-        Departed::Rests => Some(Warning::LastMemberStopped { name, cluster, data }.into()),
+        RemovalOutcome::BlockedByMounts(mounts) => {
+            let detail = mounts::blocking_mounts_message(name, &mounts, "The member was removed from its cluster.")?;
+            Some(mounts::with_mounts_code(delete_error(Distribution::Etcd, name, detail)))
+        }
+        RemovalOutcome::StoppedWithData => Some(Warning::LastMemberStopped { name, cluster, data }.into()),
     }
 }

@@ -6,10 +6,10 @@ use time::format_description::well_known::Rfc3339;
 
 use super::warnings::Warning;
 use crate::ambient::clock;
-use crate::config::model::cluster::{certificate_lifetime, parse_rfc3339};
+use crate::config::model::cluster::{parse_certificate_lifetime, parse_rfc3339};
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
-use crate::etcd::certificates::{CLOCK_SKEW, parse};
+use crate::etcd::certificates::{CLOCK_SKEW_ALLOWANCE, parse};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -20,7 +20,7 @@ const MOST_RECORDED: usize = 2000;
 pub(super) fn is_other(prior: &Value, planned: &Value) -> bool {
     let wanted = planned
         .known(MEMBER.cluster().tls().certificate_lifetime())
-        .and_then(certificate_lifetime);
+        .and_then(parse_certificate_lifetime);
     let kinds = [
         (CERTIFICATES.peer(), AUTHORITIES.peer()),
         (CERTIFICATES.client(), AUTHORITIES.client()),
@@ -33,7 +33,7 @@ pub(super) fn is_other(prior: &Value, planned: &Value) -> bool {
             .known(kind)
             .and_then(parse_rfc3339);
         end.zip(authority).is_some_and(|(end, authority)| match wanted {
-            Some(lifetime) => end > clock::now() + lifetime + CLOCK_SKEW,
+            Some(lifetime) => end > clock::now() + lifetime + CLOCK_SKEW_ALLOWANCE,
             None => end < authority.not_after,
         })
     })

@@ -39,14 +39,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::backend::etcd::member::Decoded;
+use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster;
-use crate::config::model::keys::Keys;
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::timeouts;
 use crate::etcd::version::Version;
-use crate::fleet::servers::blind;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::unreachable;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -79,7 +79,7 @@ impl MemberResource {
         let mut said = Diagnostics::new();
         if lifetime::is_other(prior, planned)
             && let Ok(Decoded { member, .. }) = decoded(prior)
-            && let Keys {
+            && let CaKeys {
                 peer: Some(_),
                 client: Some(_),
             } = self.keys(config, &member)
@@ -109,7 +109,7 @@ impl MemberResource {
 fn decoded(block: &Value) -> Result<Decoded, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
     let unreadable = |what: String| Diagnostics::from(Diagnostic::error("The member can't be read", what));
-    let topology = cluster::topology_in(block, MEMBER.cluster(), &mut diagnostics);
+    let topology = cluster::topology_of_cluster_argument(block, MEMBER.cluster(), &mut diagnostics);
     let Some(topology) = topology else {
         return Err(if diagnostics.has_errors() {
             diagnostics
@@ -182,15 +182,15 @@ impl Resource for MemberResource {
         diagnostics.append(plan::wrong_keys(&planned, &request.config));
         snapshots::refine(&request.config, &mut planned);
         diagnostics.extend(snapshots::encryption_warning(&request.prior, &planned));
-        if PrivateState::read(&request.private).has(Note::Unverified) {
+        if PrivateState::decode(&request.private).has_flag(PrivateFlag::CreateNotVerified) {
             // The last apply was stopped before it had seen the member at work: this one shall.
             planned.set(MEMBER.service(), Value::Unknown);
         }
         diagnostics.append(self.plan_lifetime(&request.prior, &mut planned, &request.config));
-        let mut private = PrivateState::read(&request.private);
+        let mut private = PrivateState::decode(&request.private);
         restarts::refine(&request.prior, &mut planned, &request.config, &mut private);
         diagnostics.extend(restarts::announce(&request.prior, &planned));
-        let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, private.write());
+        let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, private.encode());
         diagnostics.append(twice);
         let moves = plan::changes_data_dir(&request.prior, &planned);
         PlanResponse {
@@ -208,7 +208,12 @@ impl Resource for MemberResource {
         let lost = token
             .zip(server)
             .is_some_and(|(token, server)| self.connections.session(token).plans.is_server_lost(server));
-        (private.with_if(lost, Note::Lost).write(), twice)
+        (
+            private
+                .with_flag_set_to(lost, PrivateFlag::ServerLostInRecovery)
+                .encode(),
+            twice,
+        )
     }
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
@@ -217,46 +222,46 @@ impl Resource for MemberResource {
             session.plans.record_member_refresh();
             state::remember_measurements(&mut request.state, &session);
         }
-        let mut private = PrivateState::read(&request.private).with(Note::Unobserved);
+        let mut private = PrivateState::decode(&request.private).with_flag(PrivateFlag::ServerNotObserved);
         let (state, diagnostics) = self.refresh(request.state, &mut private).await;
         self.note_member(&state);
         ReadResponse {
             state,
-            private: private.write(),
+            private: private.encode(),
             diagnostics,
         }
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, MEMBER.timeouts().create(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, MEMBER.timeouts().create(), CREATE);
         self.create_or_update(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, MEMBER.timeouts().update(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, MEMBER.timeouts().update(), CREATE);
         self.create_or_update(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.prior, MEMBER.timeouts().delete(), DELETE);
-        let (plan, private) = PrivateState::read(&request.private).take_cluster();
-        let replaced = private.has(Note::Created);
+        let within = timeouts::get_or_default(&request.prior, MEMBER.timeouts().delete(), DELETE);
+        let (plan, private) = PrivateState::decode(&request.private).take_cluster_plan();
+        let replaced = private.has_flag(PrivateFlag::PlannedCreate);
         let (cluster, allowed) = (
             request.prior.get(MEMBER.cluster()),
-            private.has(Note::AllowsUnreachable),
+            private.has_flag(PrivateFlag::AllowsUnreachable),
         );
-        let unreached = blind::refuse_delete(&self.connections, cluster, allowed).await;
+        let unreached = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await;
         let diagnostics = match unreached.map_or_else(|| decoded(&request.prior), |refusal| Err(refusal.into())) {
             Ok(decoded) if drift::is_to_be_adopted(&request.prior) => {
                 let name = &decoded.member.server;
                 let service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
                 Diagnostic::from(MemberBlockRefusal::LeavingNotAdopted { name, service }).into()
             }
-            Ok(decoded) if private.has(Note::Lost) => self.forget(&decoded).await,
+            Ok(decoded) if private.has_flag(PrivateFlag::ServerLostInRecovery) => self.forget(&decoded).await,
             Ok(decoded) => {
                 let server = decoded.member.server.clone();
                 let leave = Box::pin(self.leave(decoded, (&private, plan), within));
-                crate::fleet::members::leaving::in_time(
+                crate::fleet::members::removal_outcome::with_delete_timeout(
                     crate::config::distribution::Distribution::Etcd,
                     &server,
                     within,
@@ -268,12 +273,12 @@ impl Resource for MemberResource {
         };
         // The mark of a replacement belongs to the plan, and must not be stored.
         let mut private = if replaced {
-            PrivateState::for_object(private.object)
+            PrivateState::for_object(private.object_id)
         } else {
             private
         };
         if replaced
-            && private.object.is_none()
+            && private.object_id.is_none()
             && diagnostics.has_errors()
             && let Ok(decoded) = decoded(&request.prior)
         {
@@ -281,6 +286,6 @@ impl Resource for MemberResource {
             let owner = tokio::time::timeout(READ, self.belongs_to(&decoded)).await;
             private = PrivateState::for_object(owner.ok().flatten());
         }
-        ApplyResponse::deleted(request.prior, private.write(), diagnostics)
+        ApplyResponse::deleted(request.prior, private.encode(), diagnostics)
     }
 }

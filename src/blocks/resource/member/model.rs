@@ -3,13 +3,13 @@
 use super::warnings::version_warning;
 use super::{metrics, snapshots};
 use crate::backend::etcd::member::model::window;
-use crate::config::model::reference::remember_cluster;
+use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::schema::download_password;
 use crate::config::schema::member::{BINARY, MEMBER};
 pub use crate::config::schema::member::{BinaryModel, MemberModel};
-use crate::etcd::config::{OptionError, check_option, owned_option};
-use crate::etcd::layout::hidden_above;
-use crate::etcd::release::{Arch, Sha256Sum, carried_sum};
+use crate::etcd::config::{OptionError, check_option, option_reservation};
+use crate::etcd::layout::hidden_ancestor_dir;
+use crate::etcd::release::{Arch, Sha256Sum, built_in_checksum};
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -26,7 +26,7 @@ pub fn schema() -> Schema {
     Schema {
         version: 1,
         description: "The etcd that runs on one server of a cluster.",
-        attributes: remember_cluster(MEMBER.attributes()),
+        attributes: with_remembered_cluster(MEMBER.attributes()),
     }
 }
 
@@ -70,9 +70,9 @@ fn validate_options(config: &Value, version: Option<&Version>, diagnostics: &mut
     for (key, value) in config.known(MEMBER.config()).into_iter().flatten() {
         let problem = match (version, value.as_str()) {
             (Some(version), Some(text)) => check_option(key, text, version).err(),
-            _ => owned_option(key).map(|owned| OptionError::Owned {
+            _ => option_reservation(key).map(|reservation| OptionError::ManagedByProvider {
                 key: key.clone(),
-                owned,
+                reservation,
             }),
         };
         if let Some(problem) = problem {
@@ -109,7 +109,7 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
             "One of host_path, upload, url and sha256 has to be set. For the official release leave binary out.".into(),
         );
     }
-    let known = version.is_none_or(|version| carried_sum(version, Arch::Amd64).is_some());
+    let known = version.is_none_or(|version| built_in_checksum(version, Arch::Amd64).is_some());
     if binary.known(BINARY.url()).is_some() && sum.is_none() && !known {
         let text = "With `url`, set `sha256` to the checksum of the archive. The provider contains no checksum for this version.";
         wrong(at.join(BINARY.sha256()), text.into());
@@ -129,7 +129,7 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
         );
     }
     let place = binary.known(BINARY.host_path());
-    if let Some((path, hidden)) = place.and_then(|path| Some((path, hidden_above(path)?))) {
+    if let Some((path, hidden)) = place.and_then(|path| Some((path, hidden_ancestor_dir(path)?))) {
         wrong(
             at.join(BINARY.host_path()),
             format!(

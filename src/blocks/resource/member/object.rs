@@ -8,7 +8,7 @@ use crate::blocks::ownership::objects::Members;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::object_id::TerraformObjectId;
-use crate::fleet::members::claim::{OnServer, Owner};
+use crate::fleet::members::ownership_claim::{ClaimOnServer, Owner};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// Its members, for what concerns all kinds of them.
@@ -19,12 +19,12 @@ pub(super) const MEMBERS: Members = Members {
 };
 
 impl Decoded {
-    fn on_server(&self) -> Option<OnServer<'_>> {
+    fn on_server(&self) -> Option<ClaimOnServer<'_>> {
         let (member, token) = (&self.member, self.member.cluster.token());
-        Some(OnServer {
+        Some(ClaimOnServer {
             resource_key: member_resource_key(token, &member.server),
             server: member.server()?,
-            folder: self.layout.etc_dir().as_str(),
+            config_dir: self.layout.etc_dir().as_str(),
             cluster_marker: ("token", token),
         })
     }
@@ -34,12 +34,12 @@ impl MemberResource {
     pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {
         match decoded.on_server() {
             Some(on_server) => on_server.owner(&self.connections, private).await,
-            None => Owner::Itself,
+            None => Owner::ThisObject,
         }
     }
 
     pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<TerraformObjectId> {
-        decoded.on_server()?.belongs_to(&self.connections).await
+        decoded.on_server()?.recorded_owner(&self.connections).await
     }
 
     /// A member whose server is gone for good: there is no quorum to take it out of the cluster, and the one that its cluster becomes

@@ -11,14 +11,14 @@ use crate::backend::etcd::member::model::default_data_dir;
 use crate::backend::etcd::member::parts::certificates::issued;
 use crate::backend::etcd::member::parts::configuration::configurations;
 use crate::config::model::service_state::ServiceState;
-use crate::config::model::{another_server, ca_checks, cluster, reference, server};
+use crate::config::model::{ca_checks, cluster, cluster_reference, server, server_change};
 use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::{ClusterName, ServerName, Topology};
-use crate::etcd::config::restarting;
+use crate::etcd::config::needs_restart;
 use crate::etcd::layout::Layout;
-use crate::etcd::release::{Arch, carried_sum};
+use crate::etcd::release::{Arch, built_in_checksum};
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -44,10 +44,10 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     if same_version(prior.get(MEMBER.version()), planned.get(MEMBER.version())) {
         planned.set(MEMBER.version(), prior.get(MEMBER.version()).clone());
     }
-    ServiceState::Running.set(&mut planned);
+    ServiceState::Running.write_to(&mut planned);
     planned.set(MEMBER.drift(), BTreeMap::new());
     // The cluster reports problems with the servers, so they appear only once.
-    let topology = cluster::topology_in(&planned, MEMBER.cluster(), &mut Diagnostics::new());
+    let topology = cluster::topology_of_cluster_argument(&planned, MEMBER.cluster(), &mut Diagnostics::new());
     diagnostics.extend(metrics::refine(&mut planned, topology.as_ref()));
     if let Some(topology) = &topology {
         views(&mut planned, topology, &mut diagnostics);
@@ -211,7 +211,7 @@ pub(super) fn unknown_release(prior: &Value, planned: &Value, arch: Arch) -> Opt
         .iter()
         .all(|source| binary.get(source).is_null());
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
-    if !comes || !fetched || carried_sum(&version, arch).is_some() {
+    if !comes || !fetched || built_in_checksum(&version, arch).is_some() {
         return None;
     }
     Some(Warning::ChecksumNotPinned { version, arch }.into())
@@ -225,7 +225,7 @@ pub(super) fn wrong_keys(planned: &Value, config: &Value) -> Diagnostics {
     ];
     let wrong = given.iter().filter_map(|(kind, attribute)| {
         let keys = config.known(attribute);
-        ca_checks::key(planned.get(MEMBER.cluster()), *kind, keys, Some(*attribute))
+        ca_checks::check_ca_private_key(planned.get(MEMBER.cluster()), *kind, keys, Some(*attribute))
     });
     wrong.collect()
 }
@@ -253,7 +253,7 @@ fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
     };
     let own = |block: &Value| block.get(MEMBER.cluster().servers()).entry(name).clone();
     let (before, after) = (own(prior), own(planned));
-    server::is_elsewhere(&before, &after)
+    server::may_be_another_machine(&before, &after)
         || (!before.is_null() && before.get(SERVER.host_key()) != after.get(SERVER.host_key()))
 }
 
@@ -286,9 +286,9 @@ pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
     let unchanged = |attribute: &str, value: &Value| match attribute {
         _ if attribute == MEMBER.cluster().as_str() => same_cluster(),
         // They say of the cluster what is compared above.
-        _ if reference::accompanies(attribute) => true,
+        _ if cluster_reference::is_cluster_reference_attribute(attribute) => true,
         _ if attribute == MEMBER.configuration().as_str() => {
-            value.is_unknown() || !restarting::is_needed(&configuration(prior), &configuration(planned))
+            value.is_unknown() || !needs_restart::is_restart_needed(&configuration(prior), &configuration(planned))
         }
         // How long a change may take is no change.
         _ if may_differ.contains(&attribute) => true,
@@ -310,7 +310,7 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
     // The version that wrote its data: the running one, or the one that ran last.
     let before = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
     if let (Some(before), Some(after)) = (before, version(planned, MEMBER.version()))
-        && let Err(refusal) = before.change_to(&after)
+        && let Err(refusal) = before.classify_change_to(&after)
     {
         diagnostics.push(version_change_error(&refusal));
     }
@@ -322,7 +322,11 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
     {
         diagnostics.push(MemberBlockRefusal::AdoptionWithUpgrade { before, after }.into());
     }
-    diagnostics.append(another_server::refuse("etcd_member", prior, planned));
+    diagnostics.append(server_change::refuse_move_to_other_server(
+        "etcd_member",
+        prior,
+        planned,
+    ));
     if let (Some(before), Some(after)) = (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
         && changes_data_dir(prior, planned)
     {
@@ -333,7 +337,7 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
 /// Whether the certificates are to say something else than before, or to be issued by another authority.
 fn other_certificates(prior: &Value, planned: &Value) -> bool {
     let issued = |block: &Value| {
-        let topology = cluster::topology_in(block, MEMBER.cluster(), &mut Diagnostics::new())?;
+        let topology = cluster::topology_of_cluster_argument(block, MEMBER.cluster(), &mut Diagnostics::new())?;
         let member: MemberModel = from_value(&block.unknown_as_null()).ok()?;
         let version = Version::parse(&member.version).ok()?;
         // A member that was adopted has the hosts on its certificates at which the others dial it.

@@ -10,7 +10,7 @@ use crate::config::schema::member::MEMBER;
 use crate::etcd::api::{Alarm, Status};
 use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
 use crate::etcd::version::Version;
-use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -40,7 +40,7 @@ impl MemberResource {
         let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
         let too_old = version
             .zip(snapshot.min_minor_version)
-            .filter(|(version, needs)| version.number().1 < *needs)
+            .filter(|(version, needs)| version.major_minor().1 < *needs)
             .map(|(version, needs)| MemberBlockRefusal::VersionOlderThanSnapshot { version, needs });
         let too_small = quota(block).filter(|quota| *quota <= snapshot.size_bytes).map(|quota| {
             MemberBlockRefusal::QuotaBelowSize {
@@ -57,13 +57,16 @@ impl MemberResource {
         let Decoded { member, topology, .. } = &decoded(prior).ok()?;
         // Before an adoption, no server has a certificate to lend.
         let authorities = member.cluster.certificate_authorities.as_ref();
-        let etcd_client = match authorities.and_then(|all| self.keys(config, member).for_this_run(all).ok()) {
-            Some(tls) => EtcdClient::new(&self.connections, &member.cluster, topology, Some(tls)),
-            None => borrow(&self.connections, &member.cluster, topology, READ).await.ok()?,
-        };
+        let etcd_client =
+            match authorities.and_then(|all| self.keys(config, member).issue_provider_certificate(all).ok()) {
+                Some(tls) => EtcdClient::new(&self.connections, &member.cluster, topology, Some(tls)),
+                None => client_with_borrowed_certificate(&self.connections, &member.cluster, topology, READ)
+                    .await
+                    .ok()?,
+            };
         let size = match etcd_client.query_status(&member.server, ETCD_QUERY_TIMEOUT).await {
             Ok((_, status)) => status.db_size?,
-            Err(_) => member.survey(&etcd_client, topology).await?.largest_database()?,
+            Err(_) => member.survey(&etcd_client, topology).await?.largest_database_size()?,
         };
         let is_snapshot_size = false;
         (quota <= size).then_some(MemberBlockRefusal::QuotaBelowSize {
@@ -97,7 +100,7 @@ impl MemberResource {
             for (id, alarm) in alarms {
                 if alarm == Alarm::NoSpace && !listed.contains(&id) {
                     // If that fails, the warning names the alarm.
-                    api.disarm(id, alarm, ETCD_QUERY_TIMEOUT).await.ok();
+                    api.disarm_alarm(id, alarm, ETCD_QUERY_TIMEOUT).await.ok();
                 }
             }
         }

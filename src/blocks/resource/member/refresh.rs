@@ -15,7 +15,7 @@ use crate::backend::etcd::member::drift::drift;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{binary, copied};
-use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::core::membership::damage::detect_copied_data;
@@ -23,11 +23,11 @@ use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::object_id::is_superseded_by_newer_object;
 use crate::etcd::certificates::{self, parse};
-use crate::fleet::members::ahead::{self, InitialResponses, PreconnectedQuery};
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::warnings::Finding;
+use crate::fleet::members::preconnect::{self, InitialResponses, PreconnectedQuery};
+use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::servers;
-use crate::fleet::servers::blind;
+use crate::fleet::servers::unreachable;
 use crate::host::{Host, remote_text};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -41,11 +41,11 @@ fn ended(seen: &ObservedMemberServer) -> BTreeMap<&'static str, OffsetDateTime> 
         ("operator", "etcd's user root"),
     ];
     let there = purposes.map(|(file, purpose)| (purpose, seen.certificates.get(file).map(String::as_str)));
-    certificates::ended(there, clock::now())
+    certificates::expired_by_purpose(there, clock::now())
 }
 
 impl MemberResource {
-    /// Takes [`Note::Unobserved`] out of `private` if it observes the server.
+    /// Takes [`PrivateFlag::ServerNotObserved`] out of `private` if it observes the server.
     pub(super) async fn refresh(&self, mut state: Value, private: &mut PrivateState) -> (Value, Diagnostics) {
         let decoded = match decoded(&state) {
             Ok(decoded) => decoded,
@@ -62,7 +62,7 @@ impl MemberResource {
         let host = match self.connections.connect(model, READ, false).await {
             Ok(host) => host,
             Err(error) => {
-                if private.has(Note::Unreached) {
+                if private.has_flag(PrivateFlag::ViewNotWritten) {
                     // Nothing else would make the next plan show that changes are still to be made there.
                     state.set(MEMBER.drift(), drift::unreachable_server_drift());
                 }
@@ -70,7 +70,7 @@ impl MemberResource {
                 let named = (cluster.name.as_str(), cluster.token(), &cluster.servers);
                 return (
                     state,
-                    blind::member_unreachable_diagnostics(&self.connections, named, server, &error).await,
+                    unreachable::member_unreachable_diagnostics(&self.connections, named, server, &error).await,
                 );
             }
         };
@@ -84,13 +84,13 @@ impl MemberResource {
         };
         let (seen, asked) = tokio::join!(
             observe::observe(&host, &decoded.member, &decoded.layout, look),
-            ahead::query_preconnected(&self.connections, &decoded.member.cluster, server, ETCD_QUERY_TIMEOUT)
+            preconnect::query_preconnected(&self.connections, &decoded.member.cluster, server, ETCD_QUERY_TIMEOUT)
         );
         let seen = match seen {
             Ok(seen) => seen,
             Err(error) => return (state, unknown(&error).into()),
         };
-        *private = std::mem::take(private).without(Note::Unobserved);
+        *private = std::mem::take(private).without_flag(PrivateFlag::ServerNotObserved);
         // An apply that did not end has begun the hand-over, and the state lacks the directory that its plan chose.
         if drift::awaits_hand_over(&state)
             && (seen.adopting || seen.token.is_some())
@@ -104,15 +104,16 @@ impl MemberResource {
         }
         // A create would found the cluster again with that permit.
         let is_set_back =
-            private.has(Note::HadQuorum) && seen.permit.as_deref() == Some(decoded.member.cluster.token());
+            private.has_flag(PrivateFlag::HadQuorum) && seen.permit.as_deref() == Some(decoded.member.cluster.token());
         if seen.is_nothing() && !is_set_back && !drift::awaits_adoption(&state, &seen) {
             // The state is about to forget them.
             let to_revoke = crate::backend::etcd::member::parts::revocations::listed(&decoded.member);
             let warning = to_revoke.map(|listed| Diagnostic::from(Warning::CertificatesLeftBehind { server, listed }));
             return (Value::Null, warning.into_iter().collect());
         }
-        let other = is_superseded_by_newer_object(private.object.as_ref(), seen.object.as_ref());
-        let without_wal = (seen.data == DataDirState::WalDeleted).then(|| Finding::MemberWalDeleted { server }.into());
+        let other = is_superseded_by_newer_object(private.object_id.as_ref(), seen.object.as_ref());
+        let without_wal =
+            (seen.data == DataDirState::WalDeleted).then(|| MemberWarning::MemberWalDeleted { server }.into());
         let locked_out = seen
             .closed
             .iter()
@@ -141,7 +142,7 @@ impl MemberResource {
         }
         let cluster = &decoded.member.cluster;
         if cluster.tls_enabled() {
-            let far_off = servers::clock::warning(&self.connections, cluster.token(), &host, server).await;
+            let far_off = servers::clock::clock_skew_warning(&self.connections, cluster.token(), &host, server).await;
             diagnostics.extend(far_off);
         }
         if other {
@@ -166,7 +167,7 @@ impl MemberResource {
             MemberServiceState::Stopped => ServiceState::Stopped,
             MemberServiceState::Failed => ServiceState::Failed,
         };
-        service.set(&mut state);
+        service.write_to(&mut state);
         if decoded.member.cluster.tls_enabled() {
             let end = |file: &str| {
                 seen.certificates
@@ -196,7 +197,7 @@ impl MemberResource {
         }
         let awaits_adoption = drift::awaits_adoption(&state, &seen);
         state.set(MEMBER.drift(), drift::value(drift(decoded, &seen, awaits_adoption)));
-        let etcd_client = EtcdClient::borrow(
+        let etcd_client = EtcdClient::with_borrowed_certificate(
             &self.connections,
             &decoded.member.cluster,
             &decoded.topology,
@@ -212,7 +213,7 @@ impl MemberResource {
         };
         let mut diagnostics: Diagnostics = looked.detect_crash_loop(host, &seen).await.into_iter().collect();
         if !diagnostics.is_empty() {
-            ServiceState::Restarting.set(&mut state);
+            ServiceState::Restarting.write_to(&mut state);
             return (state, diagnostics);
         }
         diagnostics.extend(looked.expired_certificates_warning(&ended));
@@ -225,7 +226,7 @@ impl MemberResource {
                 // A member that was taken out of the cluster ends by itself, and can't come back with its data.
                 let removed =
                     |list: &MemberList| list.own_id.is_none() || seen.data_id.is_some_and(|id| !list.contains_id(id));
-                if survey.as_ref().is_some_and(|survey| removed(&survey.list)) {
+                if survey.as_ref().is_some_and(|survey| removed(&survey.member_list)) {
                     drift::note_removed(&mut state);
                 }
                 if let Some(damage) =
@@ -240,8 +241,8 @@ impl MemberResource {
         }
         let answer = match asked {
             PreconnectedQuery::Responded(answer) => Some(answer),
-            PreconnectedQuery::InVain => None,
-            PreconnectedQuery::Not => looked.query_member(ETCD_QUERY_TIMEOUT).await,
+            PreconnectedQuery::NoResponse => None,
+            PreconnectedQuery::NoConnection => looked.query_member(ETCD_QUERY_TIMEOUT).await,
         };
         let settled = match answer {
             Some(answer) => Settled::Responded(answer),
@@ -249,7 +250,7 @@ impl MemberResource {
         };
         match settled {
             Settled::Ended => {
-                ServiceState::Restarting.set(&mut state);
+                ServiceState::Restarting.write_to(&mut state);
                 diagnostics.push(looked.crash_loop_warning(host).await);
             }
             // It may well be part of a quorum: a client that checks its certificate can't tell.
@@ -257,7 +258,7 @@ impl MemberResource {
             Settled::Unresponsive => {
                 let (service, said) = looked.diagnose_unresponsive(host).await;
                 if let Some(service) = service {
-                    service.set(&mut state);
+                    service.write_to(&mut state);
                 }
                 diagnostics.append(said);
                 if !awaits_adoption && let Some(damage) = looked.detect_damage_from_log(host).await {
@@ -312,7 +313,7 @@ impl MemberResource {
                 .into(),
             );
         }
-        if let Some(target) = status.downgrade_minor
+        if let Some(target) = status.downgrade_target_minor
             && looked
                 .connections
                 .session(cluster.token())
@@ -330,7 +331,7 @@ impl MemberResource {
         state.set(MEMBER.running_version(), status.version.as_str());
         if status.is_learner {
             // An apply that was cut off left it so; the next one makes a voter of it.
-            ServiceState::Learner.set(state);
+            ServiceState::Learner.write_to(state);
         }
         state.set(MEMBER.cluster_id(), format!("{:x}", status.cluster_id));
         let members = match drift::is_to_be_adopted(state) {
@@ -348,7 +349,7 @@ impl MemberResource {
         diagnostics.extend(
             looked
                 .cluster_health_checks()
-                .stalled_writes_warning(answer.probing, &status, &members)
+                .stalled_writes_warning(answer.write_probe, &status, &members)
                 .await,
         );
         diagnostics.extend(looked.cluster_health_checks().unknown_members_warning(&members));

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::warnings::Warning;
 use super::{decoded, drift, plan};
 use crate::backend::etcd::member::parts::planned_restarts;
-use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::model::reference::REFERENCE;
+use crate::config::model::cluster_reference::REFERENCE;
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
@@ -29,7 +29,7 @@ impl Effect {
         if drift::joins_again(prior) {
             return Self::JoinsAgain;
         }
-        if ServiceState::Stopped.is_in(prior) || ServiceState::Failed.is_in(prior) {
+        if ServiceState::Stopped.is_recorded_in(prior) || ServiceState::Failed.is_recorded_in(prior) {
             return Self::Starts;
         }
         let [reasons_from_changes, reasons_from_drift] = match (decoded(prior), decoded(planned)) {
@@ -90,13 +90,13 @@ impl Effect {
 
 /// Whether the plan promised that the member keeps running.
 pub(super) fn is_ruled_out(private: &PrivateState) -> bool {
-    private.restarts.as_ref().is_some_and(BTreeSet::is_empty)
+    private.planned_restart_reasons.as_ref().is_some_and(BTreeSet::is_empty)
 }
 
 /// Plans `last_change`, whose number makes each change differ from the one before, so that Terraform shows it. Records the reasons for a restart in
 /// `private`, if the refresh has inspected the machine that the apply will change.
 pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private: &mut PrivateState) {
-    private.restarts = None;
+    private.planned_restart_reasons = None;
     let before = prior.get(MEMBER.last_change());
     planned.set(MEMBER.last_change(), before.clone());
     // The private state is lost, as after a provider was killed. Nothing was refreshed, and the last `cluster` is unknown.
@@ -121,8 +121,8 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private
     };
     let reasons = effect
         .reasons()
-        .filter(|_| doubt.is_none() && !private.has(Note::Unobserved));
-    private.restarts = reasons.map(|reasons| {
+        .filter(|_| doubt.is_none() && !private.has_flag(PrivateFlag::ServerNotObserved));
+    private.planned_restart_reasons = reasons.map(|reasons| {
         reasons
             .into_iter()
             .map(|reason| <&str>::from(reason).to_owned())
@@ -142,7 +142,7 @@ fn is_unchanged(prior: &Value, planned: &Value) -> bool {
 
 /// Announces a restart that `last_change` can't show yet, if the known part of the plan needs it already.
 pub(super) fn announce(prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let is_running = ServiceState::Running.is_in(prior) && !drift::joins_again(prior);
+    let is_running = ServiceState::Running.is_recorded_in(prior) && !drift::joins_again(prior);
     if !is_running || !planned.get(MEMBER.last_change()).is_unknown() {
         return None;
     }

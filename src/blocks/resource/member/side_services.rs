@@ -8,7 +8,7 @@ use crate::backend::etcd::member::parts::leader_timer::{MissingTools, missing_to
 use crate::backend::etcd::member::parts::reconnect;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::etcd::reconnect::{ObservedReconnect, unit_name};
-use crate::fleet::members::warnings::Finding;
+use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -23,11 +23,11 @@ pub(super) fn warnings(
     let (member, server) = (&decoded.member, decoded.member.server.as_str());
     let service = reconnect::desired(decoded);
     // With `tcp_retries2` the user has followed the warning's advice.
-    let fault = service.fault(observed).filter(|_| member.tcp_retries2.is_none());
-    let not_closed = fault.map(|fault| Finding::SilentConnectionsNotClosed {
+    let failure = service.failure(observed).filter(|_| member.tcp_retries2.is_none());
+    let not_closed = failure.map(|failure| MemberWarning::SilentConnectionsNotClosed {
         server,
         unit: unit_name(&service.name),
-        fault,
+        failure,
         distribution: crate::config::distribution::Distribution::Etcd,
     });
     let missing = MissingTools {

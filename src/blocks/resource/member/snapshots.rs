@@ -4,7 +4,7 @@ use crate::blocks::snapshot::encryption;
 use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, SCHEDULED};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
-use crate::etcd::scheduled;
+use crate::etcd::scheduled_snapshots;
 use crate::host::Secret;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -27,7 +27,7 @@ pub(crate) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
         .filter(|_| !data.is_unknown())
         .and_then(|cluster| Layout::new(&cluster, data.as_str()).ok());
     if let (Some(layout), Some(directory)) = (layout, snapshots.known(SCHEDULED.directory()))
-        && let Err(error) = scheduled::directory(&layout, directory)
+        && let Err(error) = scheduled_snapshots::validate_directory(&layout, directory)
     {
         diagnostics.push(
             Diagnostic::error("Invalid directory for snapshots", error.to_string()).at(MEMBER.snapshots().directory()),
@@ -41,7 +41,7 @@ pub(crate) fn refine(config: &Value, planned: &mut Value) {
     let cluster = cluster.and_then(|name| ClusterName::parse(name).ok());
     let directory = MEMBER.snapshots().directory();
     if let Some(cluster) = cluster.filter(|_| config.get(directory).is_null()) {
-        planned.set(directory, scheduled::default_directory(&cluster));
+        planned.set(directory, scheduled_snapshots::default_directory(&cluster));
     }
 }
 

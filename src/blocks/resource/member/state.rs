@@ -28,7 +28,7 @@ pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &Up) -> Value
         }
     }
     state.set(MEMBER.configuration(), up.configuration.as_str());
-    ServiceState::Running.set(&mut state);
+    ServiceState::Running.write_to(&mut state);
     state.set(MEMBER.drift(), BTreeMap::new());
     if state.get(MEMBER.certificate_expiry()).is_unknown() {
         state.set(MEMBER.certificate_expiry(), expiry(&up.expiry));

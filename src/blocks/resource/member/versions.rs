@@ -6,8 +6,8 @@ use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::backend::etcd::member::versions::{Examined, OldApi};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::DowngradePath;
-use crate::etcd::version::{Minor, Version, VersionChange, VersionRefusal};
-use crate::fleet::members::borrowing::borrow;
+use crate::etcd::version::{MinorVersion, Version, VersionChange, VersionRefusal};
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
@@ -22,7 +22,7 @@ impl MemberResource {
         let (Some(from), Some(to)) = (from, version(planned, MEMBER.version())) else {
             return Diagnostics::new();
         };
-        let goes_back = match from.change_to(&to) {
+        let goes_back = match from.classify_change_to(&to) {
             Ok(VersionChange::NextMinor) => false,
             Ok(VersionChange::PreviousMinor) => true,
             _ => return Diagnostics::new(),
@@ -49,7 +49,10 @@ impl MemberResource {
                 .once_per_run
                 .should_report(what)
         };
-        if !goes_back && to.minor() == Minor::V3_6 && from.triple() < ADVISED_BEFORE_3_6 && is_first("old patch level")
+        if !goes_back
+            && to.minor() == MinorVersion::V3_6
+            && from.major_minor_patch() < ADVISED_BEFORE_3_6
+            && is_first("old patch level")
         {
             said.push(Warning::UpgradeFromOldPatch { from }.into());
         }
@@ -62,7 +65,7 @@ impl MemberResource {
 
     /// `None` if the server does not answer.
     async fn examine(&self, decoded: &Decoded, (from, to): (&Version, &Version), allowed: bool) -> Option<Diagnostics> {
-        if to > from && to.minor() > Minor::V3_6 {
+        if to > from && to.minor() > MinorVersion::V3_6 {
             return Some(Diagnostics::new());
         }
         let Decoded {
@@ -72,7 +75,9 @@ impl MemberResource {
             ..
         } = decoded;
         let host = self.connections.connect(member.server()?, READ, false).await.ok()?;
-        let etcd_client = borrow(&self.connections, &member.cluster, topology, READ).await.ok();
+        let etcd_client = client_with_borrowed_certificate(&self.connections, &member.cluster, topology, READ)
+            .await
+            .ok();
         let examined = Examined {
             etcd_client: etcd_client.as_ref(),
             host: &host,
@@ -87,8 +92,8 @@ impl MemberResource {
         };
         let cluster = member.cluster.name.as_str();
         let said: Option<Diagnostic> = if to < from {
-            let versions = examined.versions(topology, Some(from.number().1)).await.ok()?;
-            let way = |allowed| versions.downgrade_path(to.number().1, allowed);
+            let versions = examined.versions(topology, Some(from.major_minor().1)).await.ok()?;
+            let way = |allowed| versions.downgrade_path(to.major_minor().1, allowed);
             let (from, to) = (from.clone(), to.clone());
             match (way(allowed), way(false)) {
                 (DowngradePath::NotPossible, _) => Some(version_change_error(&VersionRefusal::Downgrade { from, to })),
@@ -97,7 +102,7 @@ impl MemberResource {
                 }
                 _ => None,
             }
-        } else if to.minor() == Minor::V3_6 {
+        } else if to.minor() == MinorVersion::V3_6 {
             match examined.old_api(false).await.ok()? {
                 OldApi::Keys => Some(version_change_error(&member.v2_refusal(layout))),
                 OldApi::Traces => is_first("v2").then(|| Warning::UpgradeRestartsTwice { cluster }.into()),
@@ -106,7 +111,7 @@ impl MemberResource {
         } else {
             let api = etcd_client
                 .as_ref()?
-                .to(&member.server, ETCD_QUERY_TIMEOUT)
+                .member_api(&member.server, ETCD_QUERY_TIMEOUT)
                 .await
                 .ok()?;
             let warns = api.auth_enabled(ETCD_QUERY_TIMEOUT).await.ok()? && is_first("upgrade with access control");

@@ -6,7 +6,7 @@ use crate::backend::etcd::member::parts::leader_timer::MissingTools;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::health::HealthWarning;
 use crate::etcd::release::Arch;
-use crate::etcd::version::{Minor, Version, VersionWarning};
+use crate::etcd::version::{MinorVersion, Version, VersionWarning};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -273,15 +273,15 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
             Warning::NoWayBack { cluster, after } => {
-                let twice = if after.minor() == Minor::V3_7 {
+                let twice = if after.minor() == MinorVersion::V3_7 {
                     " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its \
                      old version, to write a snapshot."
                 } else {
                     ""
                 };
-                let (from, to) = (after.number().1 - 1, after.number().1);
+                let (from, to) = (after.major_minor().1 - 1, after.major_minor().1);
                 let back = match after.minor() {
-                    Minor::V3_4 | Minor::V3_5 => "After that, a downgrade is not possible",
+                    MinorVersion::V3_4 | MinorVersion::V3_5 => "After that, a downgrade is not possible",
                     _ => {
                         "After that, you can go back only with etcd's downgrade (`allow_downgrade`), which needs all members healthy"
                     }
@@ -562,7 +562,7 @@ pub(super) fn version_warning(warning: &VersionWarning) -> Diagnostic {
         VersionWarning::NewerThanKnown { .. } => {
             Diagnostic::warning(code, "This version of etcd is newer than the provider", detail)
         }
-        VersionWarning::BelowFloor { .. } => {
+        VersionWarning::BelowSecurePatchLevel { .. } => {
             Diagnostic::warning(code, "This version of etcd has a known vulnerability", detail)
         }
     };

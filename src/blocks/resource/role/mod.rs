@@ -12,10 +12,10 @@ use crate::blocks::access::warnings::Warning;
 use crate::blocks::access::{
     AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
 };
-use crate::config::model::reference::remember_cluster;
+use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::schema::access::ROLE;
 use crate::core::access::{self, Permissions};
-use crate::etcd::api::Api;
+use crate::etcd::api::MemberApi;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -58,7 +58,7 @@ impl RoleResource {
         }))
     }
 
-    async fn make(api: &Api, request: &ApplyRequest, claim: &mut Claim<'_>) -> Result<(), AccessError> {
+    async fn make(api: &MemberApi, request: &ApplyRequest, claim: &mut Claim<'_>) -> Result<(), AccessError> {
         let (prior, planned) = (&request.prior, &request.planned);
         claim.take(api, true).await?;
         if Cause::from_plan(prior, planned, &request.private) == Cause::Claim {
@@ -82,7 +82,8 @@ impl RoleResource {
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
         let what = format!("The role {}", name(&request.planned));
-        let work = async |_: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| Self::make(api, &request, claim).await;
+        let work =
+            async |_: &Cluster<'_>, api: &MemberApi, claim: &mut Claim<'_>| Self::make(api, &request, claim).await;
         updating::apply(
             &self.connections,
             (KIND, &what, ROLE.permissions().to_path()),
@@ -114,8 +115,8 @@ impl RoleResource {
     }
 }
 
-async fn observe(api: &Api, name: &str) -> Result<Option<Permissions>, AccessError> {
-    Ok(api.role(name, READ).await?)
+async fn observe(api: &MemberApi, name: &str) -> Result<Option<Permissions>, AccessError> {
+    Ok(api.role_permissions(name, READ).await?)
 }
 
 fn name(block: &Value) -> String {
@@ -133,7 +134,7 @@ impl Resource for RoleResource {
             version: 0,
             description: "An etcd role: key ranges, and the access that the role's users have to them. It applies while authentication (RBAC) is \
                 enabled with `etcd_auth`.",
-            attributes: remember_cluster(ROLE.attributes()),
+            attributes: with_remembered_cluster(ROLE.attributes()),
         }
     }
 

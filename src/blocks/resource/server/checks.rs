@@ -6,7 +6,7 @@ use super::refusals::ServerRefusal;
 use crate::config::model::server::{self as model, ServerModel};
 use crate::config::refusals;
 use crate::config::schema::server::SERVER;
-use crate::fleet::links::way_in;
+use crate::fleet::links::ssh_access;
 use crate::fleet::servers::connections::Connections;
 use crate::host::HostFacts;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -30,7 +30,7 @@ pub(super) fn check(server: &ServerModel, facts: &HostFacts) -> Diagnostics {
         );
     }
     if !facts.supports_tunnels {
-        diagnostics.push(refusals::SharedRefusal::NoTunnels { name }.into());
+        diagnostics.push(refusals::SharedRefusal::SshForwardingDisabled { server: name }.into());
     }
     if let Some((summary, detail)) = facts.init_system.unsupported_error(name) {
         diagnostics.push(ServerRefusal::InitUnsupported { summary, detail }.into());
@@ -45,7 +45,7 @@ pub(super) fn refuse_lockout(connections: &Connections, prior: &Value, planned: 
     };
     let port = near_end(prior)??;
     let mut reached = planned.clone();
-    way_in::resolve(connections, &mut reached);
+    ssh_access::resolve_ssh_route(connections, &mut reached);
     let uses_it = reached.known(SERVER.ssh().port()) == Some(port.into())
         && matches!(reached.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
     (uses_it && near_end(planned)? != Some(port)).then(|| ServerRefusal::Lockout { port }.into())

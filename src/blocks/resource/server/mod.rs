@@ -16,13 +16,13 @@ use async_trait::async_trait;
 
 use crate::config::model::server as model;
 use crate::config::model::server::ServerModel;
-use crate::config::refusals::{Code, SharedRefusal};
+use crate::config::refusals::{RefusalCode, SharedRefusal};
 use crate::config::schema::server::{SERVER, arguments};
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
-use crate::config::ssh_settings::ShownKeys;
-use crate::fleet::servers::blind::Unseen;
+use crate::config::ssh_settings::PresentedHostKeys;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
-use crate::fleet::servers::contact::Denied;
+use crate::fleet::servers::contact::AccessDenial;
+use crate::fleet::servers::unreachable::UnobservedServer;
 use crate::host::{CloudInitStatus, ConnectError, Host, HostFacts};
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -114,7 +114,7 @@ impl ServerResource {
         let facts = loop {
             let facts = match patient {
                 Some(_) => host.facts().await,
-                None => self.connections.facts(server, &host).await,
+                None => self.connections.host_facts(server, &host).await,
             };
             let facts = facts.map_err(|error| {
                 Diagnostic::error(format!("Server {} can't be used", server.name), error_chain(&error)).at(SERVER.ssh())
@@ -128,7 +128,7 @@ impl ServerResource {
                 return Err(ServerRefusal::CloudInitUnfinished { name, within }.into());
             }
             self.connections
-                .pause(Duration::from_secs(2))
+                .sleep_unless_stopped(Duration::from_secs(2))
                 .await
                 .map_err(|error| not_reached(server, &error))?;
         };
@@ -158,13 +158,13 @@ impl ServerResource {
     /// A look without patience. A server that is down must not stop the others from being managed.
     async fn observe_for_refresh(&self, server: &ServerModel) -> Result<Observed, Diagnostics> {
         if let Err(error) = self.connections.connect(server, READ, false).await {
-            let unseen = Unseen {
+            let unseen = UnobservedServer {
                 connections: &self.connections,
                 name: &server.name,
                 server: Some(server),
-                what: "Keeping the last known state.".to_owned(),
+                consequence: "Keeping the last known state.".to_owned(),
             };
-            return Err(unseen.explain(&error));
+            return Err(unseen.report_connection_error(&error));
         }
         let observed = self.observe(server, None).await;
         observed.map_err(|error| Diagnostic::from(Warning::ServerNotObserved(error)).into())
@@ -200,7 +200,7 @@ impl ServerResource {
             server.bastion_host_key = prior.known(FACTS.bastion_host_key()).map(str::to_owned);
         }
         let may_be_new = planned.get(FACTS.machine_revision()).is_unknown();
-        let patience = timeouts::get(planned, FACTS.timeouts().create(), CREATE);
+        let patience = timeouts::get_or_default(planned, FACTS.timeouts().create(), CREATE);
         // A machine that was there is not being created.
         let patience = if may_be_new { patience } else { patience.min(KNOWN) };
         // The key that an earlier apply pinned is planned again, unless it may be another machine.
@@ -276,7 +276,7 @@ impl Observed {
     fn into_state(self, mut state: Value, server: &ServerModel) -> Value {
         let facts = self.facts;
         state.set(FACTS.id(), server.name.as_str());
-        ShownKeys::from_host(&self.host).pin(&mut state);
+        PresentedHostKeys::from_host(&self.host).pin_in_state(&mut state);
         state.set(FACTS.os(), facts.os_name.as_str());
         state.set(FACTS.arch(), facts.arch.as_str());
         state.set(FACTS.init_system(), facts.init_system.name());
@@ -313,9 +313,9 @@ fn is_global(address: &IpAddr) -> bool {
 fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
     let (ssh, key) = (SERVER.ssh().to_path(), SERVER.ssh().host_key().to_path());
     let (path, code) = match error {
-        ConnectionError::Connect(ConnectError::HostKeyChanged { .. }) => (key, Some(Code::HostKeyChanged)),
-        ConnectionError::Connect(ConnectError::HostKeyUnknown { .. }) => (key, Some(Code::HostKeyUnknown)),
-        ConnectionError::Connect(_) => (ssh, Some(Code::ServerUnreached)),
+        ConnectionError::Connect(ConnectError::HostKeyChanged { .. }) => (key, Some(RefusalCode::HostKeyChanged)),
+        ConnectionError::Connect(ConnectError::HostKeyUnknown { .. }) => (key, Some(RefusalCode::HostKeyUnknown)),
+        ConnectionError::Connect(_) => (ssh, Some(RefusalCode::ServerUnreachable)),
         _ => (ssh, None),
     };
     let name = &server.name;
@@ -413,9 +413,10 @@ impl Resource for ServerResource {
                 Ok(observed) => {
                     // The cluster's plan fails for it. An error here would also stop the plan that removes this server.
                     if !observed.facts.supports_tunnels {
-                        self.connections.note_refusal(&server, Denied::Tunnels);
+                        self.connections
+                            .record_access_denial(&server, AccessDenial::TcpForwarding);
                         if self.connections.allows_unreachable() {
-                            let error = Diagnostic::from(SharedRefusal::NoTunnels { name: &server.name });
+                            let error = Diagnostic::from(SharedRefusal::SshForwardingDisabled { server: &server.name });
                             diagnostics.push(Warning::NoTunnels(error).into());
                         }
                     }

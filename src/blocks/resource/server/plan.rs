@@ -6,9 +6,9 @@ use super::{CREATE, FACTS, KNOWN, READ, ServerResource};
 use crate::config::model::server::{self as model, ServerModel};
 use crate::config::schema::server::SERVER;
 use crate::config::schema::timeouts;
-use crate::fleet::command;
-use crate::fleet::run_notes::{self, Event, Subject};
+use crate::fleet::run_notes::{self, NoteSubject, PlanEvent};
 use crate::fleet::servers::connections::ConnectionError;
+use crate::fleet::terraform_command;
 use crate::host::ConnectError;
 use crate::plugin::block::PlanRequest;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -30,7 +30,7 @@ impl ServerResource {
             planned.set(kept, prior.get(kept).clone());
         }
         planned.set(FACTS.bastion_host_key(), model::planned_bastion_key(prior, &planned));
-        let elsewhere = model::is_elsewhere(prior, &planned);
+        let elsewhere = model::may_be_another_machine(prior, &planned);
         if elsewhere {
             // It may be another machine, with another key. Whether that one is right known_hosts says, as for a new server.
             planned.set(FACTS.host_key(), Value::Unknown);
@@ -59,9 +59,9 @@ impl ServerResource {
     /// Warns if the SSH port of a new server is closed. The plan that Terraform makes again during the apply does not try: the apply itself waits.
     async fn try_port(&self, config: &Value) -> Option<Diagnostic> {
         let name = config.known(SERVER.name())?;
-        let subject = Subject::NewServer(name.to_owned());
-        let is_again = run_notes::is_noted_elsewhere(&subject);
-        run_notes::note(&subject, Event::Comes);
+        let subject = NoteSubject::NewServer(name.to_owned());
+        let is_again = run_notes::is_noted_by_other_process(&subject);
+        run_notes::note(&subject, PlanEvent::Comes);
         let way = [
             SERVER.public_address().untyped(),
             SERVER.private_address().untyped(),
@@ -76,9 +76,9 @@ impl ServerResource {
         }
         let address = self
             .connections
-            .closed_port(&from_value(&known).ok()?, PORT_PROBE_TIMEOUT)
+            .find_closed_ssh_port(&from_value(&known).ok()?, PORT_PROBE_TIMEOUT)
             .await?;
-        let wait = timeouts::get(config, FACTS.timeouts().create(), CREATE);
+        let wait = timeouts::get_or_default(config, FACTS.timeouts().create(), CREATE);
         Some(Warning::ServerPortClosed { name, address, wait }.into())
     }
 
@@ -87,11 +87,11 @@ impl ServerResource {
         let (Some(before), Ok(server)) = (Machine::read(private), from_value::<ServerModel>(prior)) else {
             return false;
         };
-        let wait = |default| Some(timeouts::get(prior, FACTS.timeouts().create(), default));
+        let wait = |default| Some(timeouts::get_or_default(prior, FACTS.timeouts().create(), default));
         // The protocol does not say whether this plan is part of an apply. One with `-refresh=false` must not wait for a dead server.
-        let patience = match command::has_refresh_false_option() {
+        let patience = match terraform_command::has_refresh_false_option() {
             Some(true) => None,
-            None if run_notes::none_refreshed() => wait(KNOWN),
+            None if run_notes::no_process_has_refreshed() => wait(KNOWN),
             _ => wait(CREATE),
         };
         let connected = self

@@ -40,19 +40,19 @@ impl SnapshotResource {
 
     /// The private state of a snapshot that was just written.
     fn written(&self, taken: &Taken) -> Vec<u8> {
-        if let Some(newest) = self.connections.newest() {
-            newest.note(&taken.file, taken.written.clone());
+        if let Some(newest) = self.connections.newest_objects() {
+            newest.record_owner(&taken.file, taken.written.clone());
         }
-        PrivateState::for_object(taken.written.clone()).write()
+        PrivateState::for_object(taken.written.clone()).encode()
     }
 
     /// Deletes the file, unless it is a newer snapshot. A warning says so, unless this run has taken that one.
     async fn delete_file(&self, file: &str, request: &ApplyRequest) -> std::io::Result<Diagnostics> {
         let (store, own) = (
-            self.connections.stores().for_path(file),
-            PrivateState::read(&request.private).object,
+            self.connections.snapshot_stores().for_path(file),
+            PrivateState::decode(&request.private).object_id,
         );
-        let newest = self.connections.newest();
+        let newest = self.connections.newest_objects();
         if newest.and_then(|newest| newest.is_superseded(file, own.as_ref())) == Some(true) {
             tracing::info!("{file} is a newer snapshot: it stays");
             return Ok(Diagnostics::new());
@@ -73,7 +73,7 @@ impl SnapshotResource {
         match (state.known(SNAPSHOT.file()), state.known(SNAPSHOT.directory())) {
             (Some(file), Some(_)) => {
                 self.connections
-                    .stores()
+                    .snapshot_stores()
                     .for_path(file)
                     .set_protected(file, protected)
                     .await
@@ -89,7 +89,7 @@ impl SnapshotResource {
             diagnostics,
         };
         let mut diagnostics = Diagnostics::new();
-        let topology = cluster::topology_in(&request.planned, SNAPSHOT.cluster(), &mut diagnostics);
+        let topology = cluster::topology_of_cluster_argument(&request.planned, SNAPSHOT.cluster(), &mut diagnostics);
         let model = from_value::<SnapshotModel>(&request.planned.unknown_as_null());
         let (topology, model, place) = match (topology, model) {
             (Some(topology), Ok(model)) => match model.place() {
@@ -122,9 +122,14 @@ impl SnapshotResource {
                     let file = &taken.file;
                     diagnostics.push(Warning::NotProtected { file, error }.into());
                 }
-                let store = self.connections.stores().for_path(&taken.file);
+                let store = self.connections.snapshot_stores().for_path(&taken.file);
                 let pruned = store
-                    .prune(&place, model.cluster.own_snapshots(), model.retention(), &taken.file)
+                    .prune(
+                        &place,
+                        model.cluster.snapshot_name_and_cutoff(),
+                        model.retention(),
+                        &taken.file,
+                    )
                     .await;
                 diagnostics.append(warnings(&taken, &released.and(pruned)));
                 ApplyResponse {
@@ -198,7 +203,7 @@ impl Resource for SnapshotResource {
             true => Some(found) == size,
             false => Some(found) > size,
         };
-        let (there, diagnostics) = match self.connections.stores().for_path(file).metadata(file).await {
+        let (there, diagnostics) = match self.connections.snapshot_stores().for_path(file).metadata(file).await {
             Ok(found) => (found.is_some_and(|found| is_complete(found.size)), Diagnostics::new()),
             // An outage of the store must not block the repair of a cluster.
             Err(error) => (true, Diagnostic::from(Warning::NotChecked { file, error }).into()),
@@ -235,13 +240,13 @@ impl Resource for SnapshotResource {
     }
 
     async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, SNAPSHOT.timeouts().create(), TAKE);
+        let within = timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().create(), TAKE);
         self.take(context, request, within).await
     }
 
     async fn update(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
         if request.planned.get(SNAPSHOT.revision()).is_unknown() {
-            let within = timeouts::get(&request.planned, SNAPSHOT.timeouts().update(), TAKE);
+            let within = timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().update(), TAKE);
             return self.take(context, request, within).await;
         }
         // Only the retention can concern the files that there are.
@@ -249,13 +254,13 @@ impl Resource for SnapshotResource {
             .iter()
             .any(|name| request.prior.get(name) != request.planned.get(name));
         let own = request.planned.known(SNAPSHOT.file()).unwrap_or_default();
-        let store = self.connections.stores().for_path(own);
+        let store = self.connections.snapshot_stores().for_path(own);
         let mut diagnostics = Diagnostics::new();
         if changed
             && let Ok(model) = from_value::<SnapshotModel>(&request.planned.unknown_as_null())
             && let Some(place) = model.place()
             && let Err(error) = store
-                .prune(&place, model.cluster.own_snapshots(), model.retention(), own)
+                .prune(&place, model.cluster.snapshot_name_and_cutoff(), model.retention(), own)
                 .await
         {
             let text = format!("Old snapshots in {} could not be deleted: {error}", place.path());

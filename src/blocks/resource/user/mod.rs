@@ -10,11 +10,11 @@ use crate::blocks::access::updating::{self, Cause, has_other_data};
 use crate::blocks::access::{
     AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
 };
+use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::model::private_state::PrivateState;
-use crate::config::model::reference::remember_cluster;
 use crate::config::schema::access::USER;
 use crate::core::access::{self, DesiredUser};
-use crate::etcd::api::Api;
+use crate::etcd::api::MemberApi;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Secret;
 use crate::plugin::block::{
@@ -45,7 +45,7 @@ impl UserResource {
             .await?;
         let (name, thing) = (name(state), AccessEntity::from_block(KIND, state));
         let (observed, private) = tokio::try_join!(
-            api.user(&name, READ),
+            api.user_roles(&name, READ),
             thing.refreshed_private_state(&api, &request.private)
         )?;
         Ok(observed.map(|observed| {
@@ -59,7 +59,7 @@ impl UserResource {
 
     async fn make(
         cluster: &Cluster<'_>,
-        api: &Api,
+        api: &MemberApi,
         request: &ApplyRequest,
         claim: &mut Claim<'_>,
     ) -> Result<(), AccessError> {
@@ -68,7 +68,7 @@ impl UserResource {
         if Cause::from_plan(prior, planned, &request.private) == Cause::Claim {
             return Ok(());
         }
-        let observed = api.user(&name(planned), READ).await?;
+        let observed = api.user_roles(&name(planned), READ).await?;
         let password = request.config.known(USER.password_wo()).map(Secret::from);
         let version = |block: &Value| block.get(USER.password_wo_version()).clone();
         let updates = !prior.is_null();
@@ -85,8 +85,8 @@ impl UserResource {
         };
         let ours = updates || claim.is_inherited();
         // Users of earlier releases have no note in etcd. A replacement or a restore may meet one.
-        let may_lack_note =
-            PrivateState::read(&request.private).object.is_some() || !planned.get(USER.cluster().restored()).is_null();
+        let may_lack_note = PrivateState::decode(&request.private).object_id.is_some()
+            || !planned.get(USER.cluster().restored()).is_null();
         match observed {
             None => claim.keep_note(),
             Some(_) if claim.is_first() && !may_lack_note => access::check_user_takeover(wanted)?,
@@ -103,7 +103,7 @@ impl UserResource {
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
         let what = format!("The user {}", name(&request.planned));
-        let work = async |cluster: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| {
+        let work = async |cluster: &Cluster<'_>, api: &MemberApi, claim: &mut Claim<'_>| {
             Self::make(cluster, api, &request, claim).await
         };
         updating::apply(&self.connections, (KIND, &what, USER.name().to_path()), &request, work).await
@@ -119,7 +119,7 @@ impl UserResource {
         if thing.is_replaced(private) {
             return Ok(thing.leave_to_successor(api).await?);
         }
-        let there = api.user(name, READ).await?.is_some();
+        let there = api.user_roles(name, READ).await?.is_some();
         perform(
             api,
             access::calls_to_delete_user(name, there, is_enabled(api).await?)?,
@@ -159,7 +159,7 @@ impl Resource for UserResource {
             version: 0,
             description: "An etcd user, who logs in with a client certificate that has the user's name as common name, or with a password. The \
                 user's roles apply while authentication (RBAC) is enabled with `etcd_auth`.",
-            attributes: remember_cluster(USER.attributes()),
+            attributes: with_remembered_cluster(USER.attributes()),
         }
     }
 

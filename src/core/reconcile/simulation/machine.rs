@@ -276,7 +276,7 @@ impl Machine {
         files.map(|files| files.minor_version)
     }
 
-    /// `fleet/members/claim.rs`: its member belongs to this object.
+    /// `fleet/members/ownership_claim.rs`: its member belongs to this object.
     pub(super) fn set_owner(&mut self, object: Option<TerraformObjectId>) {
         self.owning_object = object;
         self.left_running = false;

@@ -26,7 +26,7 @@ pub(super) struct RecoveryBackend<'a> {
 }
 
 impl Simulation {
-    /// `ask` of `fleet/members/own_list.rs`.
+    /// `ask` of `fleet/members/local_member_list.rs`.
     pub(super) fn query_membership_report(&self, server: ServerId) -> Option<MembershipReport> {
         let log = self.machines[server].data_if_running()?;
         if log.log_length == 0 {

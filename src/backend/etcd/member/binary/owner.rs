@@ -3,11 +3,11 @@
 use super::{BinaryError, local_files};
 use crate::backend::etcd::member::model::{BinaryModel, MemberModel};
 use crate::etcd::layout::ServerPath;
-use crate::fleet::scripts::BINARIES;
+use crate::fleet::scripts::BINARIES_FUNCTIONS;
 use crate::host::shell::quote;
 use crate::host::{Fragment, Host, Script};
 
-const NOT_OURS: Fragment = Fragment::commands(include_str!("not_ours.sh"), &[BINARIES]);
+const NOT_OURS: Fragment = Fragment::commands(include_str!("not_ours.sh"), &[BINARIES_FUNCTIONS]);
 
 /// The programs that a member's state says were uploaded.
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ pub(super) async fn check_replaceable(
     let script = Script::new("looking for the user's files among the binaries")
         .set("folder", folder.as_str())
         .set("uploads", uploads.join(" "))
-        .include(BINARIES);
+        .include(BINARIES_FUNCTIONS);
     let script = note(script, member, before).include(NOT_OURS);
     match host.run_checked(&script).await?.value("not-ours") {
         None => Ok(()),

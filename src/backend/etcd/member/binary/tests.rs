@@ -9,7 +9,7 @@ fn an_archive_has_a_sum_before_it_is_fetched() {
         let block = json!({ "server": "a1", "version": "3.6.14", "binary": binary, "cluster": cluster });
         serde_json::from_value::<MemberModel>(block).unwrap()
     };
-    let carried = carried_sum(&Version::parse("3.6.14").unwrap(), Arch::Amd64).unwrap();
+    let carried = built_in_checksum(&Version::parse("3.6.14").unwrap(), Arch::Amd64).unwrap();
     let own = "b".repeat(64);
     let url = || json!({ "url": "http://mirror.test/etcd.tar.gz" });
     let of = |binary, version: &str, arch| archive(&member(binary), &Version::parse(version).unwrap(), arch);

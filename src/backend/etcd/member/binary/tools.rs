@@ -1,6 +1,6 @@
 //! The programs with which a server downloads etcd.
 
-use crate::etcd::layout::{Layout, binaries_dir, other_binaries_dir};
+use crate::etcd::layout::{Layout, binaries_dir, fallback_binaries_dir};
 use crate::etcd::version::Version;
 use crate::host::{Host, RunError, Script};
 
@@ -12,7 +12,7 @@ pub(crate) async fn missing(
 ) -> Result<Vec<&'static str>, RunError> {
     let script = Script::new("looking for the programs that download etcd")
         .set("usual", binaries_dir(version).as_str())
-        .set("other", other_binaries_dir(version).as_str())
+        .set("other", fallback_binaries_dir(version).as_str())
         .set(
             "replaced",
             created

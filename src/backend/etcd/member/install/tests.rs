@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use crate::etcd::{program, restoring};
+use crate::etcd::{binary, restore};
 use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS};
 
 const OTHER_USER: Option<u32> = Some(65534);
@@ -48,7 +48,7 @@ impl Taken {
             "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{ANSWERS}{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}{script}",
             self.folder.path().display(),
             data.display(),
-            program::SCRIPT
+            binary::BINARY_VERSION_FUNCTIONS
         );
         let ran = Command::new("sh").arg("-euc").arg(text).output();
         ran.expect("the shell runs")
@@ -105,7 +105,7 @@ fn the_token_is_written_through_no_swapped_folder() {
     );
     let tool = taken.program("etcdutl", &swap);
     let given = format!("{GIVEN} tool={}", tool.display());
-    let script = format!("{}restore_data {}", restoring::RESTORE_DATA, snapshot.display());
+    let script = format!("{}restore_data {}", restore::RESTORE_DATA_FUNCTION, snapshot.display());
     let ran = taken.run(&given, &script);
     assert!(!ran.status.success(), "{ran:?}");
     assert_eq!(
@@ -128,11 +128,11 @@ fn data_is_put_in_its_place_or_nowhere() {
     own(&data.join("restoring"));
     own(&data.join("restoring/member"));
     symlink(&roots, data.join("member")).expect("made");
-    let ran = taken.run(GIVEN, &format!("{}put_restored", restoring::RESTORE_DATA));
+    let ran = taken.run(GIVEN, &format!("{}put_restored", restore::RESTORE_DATA_FUNCTION));
     assert!(!ran.status.success(), "{ran:?}");
     assert_eq!(fs::read_dir(&roots).expect("readable").count(), 0);
     fs::remove_file(data.join("member")).expect("removed");
-    let ran = taken.run(GIVEN, &format!("{}put_restored", restoring::RESTORE_DATA));
+    let ran = taken.run(GIVEN, &format!("{}put_restored", restore::RESTORE_DATA_FUNCTION));
     assert!(ran.status.success(), "{ran:?}");
     assert!(data.join("member").is_dir() && !data.join("restoring").exists());
 }

@@ -13,15 +13,15 @@ use crate::backend::etcd::member::file::CertificateFiles;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
+use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster::{CaModel, ClusterCas};
-use crate::config::model::keys::Keys;
 use crate::config::schema::member::CERTIFICATES;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
 use crate::core::topology::{Domain, Topology, ViewError};
 use crate::etcd::certificates::{
-    CertificateError, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, ROOT, has_other_lifetime, have_ended, needs_renewal,
-    parse,
+    CertificateError, ETCD_ROOT_USER, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, are_all_expired, has_other_lifetime,
+    needs_renewal, parse,
 };
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
@@ -78,7 +78,7 @@ impl Part for Certificates {
 /// If one has to be issued and the authority's key is not there.
 pub(in crate::backend::etcd::member) fn issue(
     decoded: &Decoded,
-    keys: &Keys,
+    keys: &CaKeys,
     seen: &ObservedMemberServer,
     hosts: &[String],
 ) -> Result<CertificateFiles, DesiredFilesError> {
@@ -96,7 +96,7 @@ pub(in crate::backend::etcd::member) fn issue(
     for (file, certificate) in ca_files(authorities) {
         let before = seen.certificates.get(file);
         let replaced = before.filter(|before| before.as_str() != certificate);
-        certificates.replaces_expired_ca |= replaced.is_some_and(|before| have_ended(before, now));
+        certificates.replaces_expired_ca |= replaced.is_some_and(|before| are_all_expired(before, now));
         certificates
             .files
             .push(secret(layout, &format!("{file}.crt"), certificate));
@@ -118,7 +118,7 @@ pub(in crate::backend::etcd::member) fn issue(
                 && ca().is_ok()
         };
         // Without the old key, a rotation's first step leaves the renewal to its second.
-        let window = match authority.trusted() != authority.certificate && ca().is_err() {
+        let window = match authority.trusted_pem() != authority.certificate && ca().is_err() {
             true => Duration::ZERO,
             false => member.renew_before(),
         };
@@ -184,8 +184,8 @@ fn drift(decoded: &Decoded, seen: &ObservedMemberServer) -> Drift {
 
 fn ca_files(authorities: &ClusterCas) -> [(&'static str, &str); 2] {
     [
-        ("peer-ca", authorities.peer.trusted()),
-        ("client-ca", authorities.client.trusted()),
+        ("peer-ca", authorities.peer.trusted_pem()),
+        ("client-ca", authorities.client.trusted_pem()),
     ]
 }
 
@@ -220,17 +220,18 @@ fn leaves(
         leaf(
             CERTIFICATES.peer().as_str(),
             "peer",
-            LeafRequest::peer_server(server, domain, version.minor()).valid_for(hosts),
+            LeafRequest::for_incoming_peers(server, domain, version.minor()).with_extra_hosts(hosts),
         ),
         leaf(
             CERTIFICATES.peer_client().as_str(),
             "peer-client",
-            LeafRequest::peer_client(name),
+            LeafRequest::for_outgoing_peers(name),
         ),
         leaf(
             CERTIFICATES.client().as_str(),
             "server",
-            LeafRequest::client_server(server, domain).valid_for(&member.cluster.extra_names()),
+            LeafRequest::for_serving_clients(server, domain)
+                .with_extra_hosts(&member.cluster.extra_certificate_names()),
         ),
         // Only root on the server can read it. A refresh or a delete borrows it, since they have no keys of authorities.
         DesiredLeaf {
@@ -238,7 +239,7 @@ fn leaves(
             ..leaf(
                 CERTIFICATES.operator().as_str(),
                 "operator",
-                LeafRequest::operator(ROOT),
+                LeafRequest::for_client(ETCD_ROOT_USER),
             )
         },
     ])

@@ -14,9 +14,9 @@ use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
 use crate::core::topology::{Server, ServerName, Topology, timing};
-use crate::etcd::config::{GATEWAY, InitialClusterState, MemberConfig, render, restarting};
+use crate::etcd::config::{GRPC_GATEWAY_OPTION, InitialClusterState, MemberConfig, needs_restart, render};
 use crate::etcd::layout::Layout;
-use crate::etcd::version::{Minor, Version};
+use crate::etcd::version::{MinorVersion, Version};
 use crate::fleet::members::survey::Survey;
 
 pub(super) struct Configuration;
@@ -72,7 +72,7 @@ impl Part for Configuration {
 }
 
 fn restart(before: &str, after: &str) -> Option<RestartReason> {
-    restarting::is_needed(before, after).then_some(RestartReason::Configuration)
+    needs_restart::is_restart_needed(before, after).then_some(RestartReason::Configuration)
 }
 
 /// The options of a cluster that was founded empty, unless the user sets one of them. Without compaction, every cluster fills its quota.
@@ -121,17 +121,21 @@ fn normal_config(
     server: &Server,
 ) -> Result<MemberConfig, DesiredFilesError> {
     let tls = member.cluster.tls_enabled();
-    let mut extra = member.config.clone().unwrap_or_default();
-    if member.cluster.founded_empty_at.is_some() && !COMPACTION.iter().any(|(option, _)| extra.contains_key(*option)) {
-        extra.extend(COMPACTION.map(|(option, value)| (option.to_owned(), value.to_owned())));
+    let mut extra_options = member.config.clone().unwrap_or_default();
+    if member.cluster.founded_empty_at.is_some()
+        && !COMPACTION.iter().any(|(option, _)| extra_options.contains_key(*option))
+    {
+        extra_options.extend(COMPACTION.map(|(option, value)| (option.to_owned(), value.to_owned())));
     }
     // Most adopted members were started by flags, and their clients may need the gateway.
-    let is_3_4 = Version::parse(&member.version).is_ok_and(|version| version.minor() == Minor::V3_4);
+    let is_3_4 = Version::parse(&member.version).is_ok_and(|version| version.minor() == MinorVersion::V3_4);
     if is_3_4 && member.cluster.adopted_from.is_some() {
-        extra.entry(GATEWAY.into()).or_insert_with(|| "true".into());
+        extra_options
+            .entry(GRPC_GATEWAY_OPTION.into())
+            .or_insert_with(|| "true".into());
     }
     if let Some(wanted) = member.metrics {
-        extra.insert(METRICS_OPTION.into(), format!("http://{}", wanted.address(server)));
+        extra_options.insert(METRICS_OPTION.into(), format!("http://{}", wanted.address(server)));
     }
     Ok(MemberConfig {
         name: name.to_string(),
@@ -152,7 +156,7 @@ fn normal_config(
         initial_cluster: topology.peer_address_view(name)?.initial_cluster,
         initial_cluster_state: InitialClusterState::Existing,
         initial_cluster_token: member.cluster.token().to_owned(),
-        revoked_file: revocations::needs_revocation_list(member).then(|| PathBuf::from(&layout.revoked_file())),
+        crl_file: revocations::needs_revocation_list(member).then(|| PathBuf::from(&layout.crl_file())),
         peer_tls: tls.then(|| layout.peer_tls()),
         client_tls: tls.then(|| layout.client_tls()),
         heartbeat_interval_ms: member
@@ -163,7 +167,7 @@ fn normal_config(
             .cluster
             .election_timeout
             .unwrap_or(timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
-        extra,
+        extra_options,
     })
 }
 
@@ -184,7 +188,7 @@ pub(in crate::backend::etcd::member) fn joining(
     } = decoded;
     let (name, viewer) = topology.find_server(&member.server)?;
     let peers = survey.members.iter().flat_map(|one| {
-        let name = survey.names.get(&one.id).unwrap_or(&one.name);
+        let name = survey.servers_by_member_id.get(&one.id).unwrap_or(&one.name);
         one.peer_urls.iter().map(move |url| format!("{name}={url}"))
     });
     let mut peers: Vec<String> = peers.collect();
@@ -195,7 +199,7 @@ pub(in crate::backend::etcd::member) fn joining(
     };
     let contents = render(&config, version).map_err(DesiredFilesError::Config)?;
     Ok(DesiredFile {
-        path: layout.joining_file().to_string(),
+        path: layout.join_config_file().to_string(),
         mode: 0o640,
         contents: contents.into(),
     })

@@ -10,9 +10,9 @@ use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
-use crate::etcd::leader_timer::{paths, texts, timer_name};
-use crate::etcd::reconnect::HAS_SS;
-use crate::fleet::scripts::LEADER_TIMER;
+use crate::etcd::leader_timer::{file_contents, file_paths, timer_name};
+use crate::etcd::reconnect::HAS_SS_FUNCTION;
+use crate::fleet::scripts::LEADER_TIMER_FUNCTION;
 use crate::host::{Host, RunError, Script};
 
 /// The key of a timer that does nothing, in `drift`.
@@ -26,7 +26,7 @@ impl Part for LeaderTimer {
     }
 
     fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        paths(layout).into()
+        file_paths(layout).into()
     }
 
     fn observe(&self, script: Script, member: &MemberModel, layout: &Layout, _: bool) -> Script {
@@ -62,7 +62,7 @@ pub(crate) struct MissingTools {
 pub(crate) async fn missing_tools(host: &Host, host_path: &str) -> Result<MissingTools, RunError> {
     let script = Script::new("looking for the programs of the leader timer")
         .set("binary", host_path)
-        .include(HAS_SS)
+        .include(HAS_SS_FUNCTION)
         .line("has_ss || tell lacks-ss yes")
         .line(r#"if [ -d "$binary" ]; then binary=$binary/etcd; fi"#)
         .line(r#"if [ -f "$binary" ] && [ ! -x "${binary%/*}/etcdctl" ]; then tell lacks-etcdctl yes; fi"#);
@@ -75,12 +75,15 @@ pub(crate) async fn missing_tools(host: &Host, host_path: &str) -> Result<Missin
 
 fn desired_files(member: &MemberModel, layout: &Layout) -> Option<Vec<DesiredFile>> {
     let networks = Some(member.cluster.leader_networks()).filter(|networks| !networks.is_empty())?;
-    let texts = texts(layout, &networks, &member.cluster.leader_preference().preferred_servers);
-    let files = paths(layout).into_iter().zip(texts).map(|(path, text)| DesiredFile {
-        path,
-        mode: 0o644,
-        contents: text.into(),
-    });
+    let texts = file_contents(layout, &networks, &member.cluster.leader_preference().preferred_servers);
+    let files = file_paths(layout)
+        .into_iter()
+        .zip(texts)
+        .map(|(path, text)| DesiredFile {
+            path,
+            mode: 0o644,
+            contents: text.into(),
+        });
     Some(files.collect())
 }
 
@@ -88,7 +91,7 @@ fn desired_files(member: &MemberModel, layout: &Layout) -> Option<Vec<DesiredFil
 fn differences(member: &MemberModel, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     let Some(files) = desired_files(member, layout) else {
-        for path in paths(layout).iter().filter(|path| seen.files.contains_key(*path)) {
+        for path in file_paths(layout).iter().filter(|path| seen.files.contains_key(*path)) {
             found.note(path, Kind::ShouldNotExist);
         }
         return found;
@@ -104,7 +107,7 @@ fn differences(member: &MemberModel, layout: &Layout, seen: &ObservedMemberServe
 fn put(script: Script, member: &MemberModel, layout: &Layout) -> Script {
     let script = script
         .set("cluster", layout.cluster().as_str())
-        .include(LEADER_TIMER)
+        .include(LEADER_TIMER_FUNCTION)
         .line("remove_leader_timer \"$cluster\"");
     let Some(files) = desired_files(member, layout) else {
         return script;

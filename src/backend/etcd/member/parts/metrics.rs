@@ -10,7 +10,7 @@ use crate::backend::etcd::member::{Decoded, file};
 use crate::config::schema::member::MEMBER;
 use crate::etcd::certificates::parse;
 use crate::etcd::layout::Layout;
-use crate::etcd::textfile::{FOLDER, member_file, render_member_metrics};
+use crate::etcd::textfile_metrics::{METRICS_DIR, member_file, render_member_metrics};
 use crate::host::{PRIVILEGE_FUNCTIONS, Script};
 
 pub(super) struct Metrics;
@@ -39,7 +39,7 @@ impl Part for Metrics {
     fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
         let layout = &on.decoded.layout;
         let script = script
-            .set("metrics", FOLDER)
+            .set("metrics", METRICS_DIR)
             .include(PRIVILEGE_FUNCTIONS)
             .line("only_roots \"$metrics\"");
         Ok(match desired_metrics_file(on) {

@@ -26,8 +26,8 @@ use super::observation::ObservedMemberServer;
 use crate::core::membership::restart_reason::RestartReason;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
-use crate::etcd::restoring::snapshot_folder;
-use crate::fleet::scripts::REMOVE_MEMBER;
+use crate::etcd::restore::snapshot_upload_dir;
+use crate::fleet::scripts::REMOVE_MEMBER_FUNCTIONS;
 use crate::host::Script;
 
 /// In the order of their writes, which decides what a power cut leaves. An apply first writes the [`Differences::files`] of all parts, and then has
@@ -148,7 +148,7 @@ pub(super) enum Stage {
     AfterStart,
 }
 
-/// A shell command that removes a part. It gets the arguments of `remove_member`, and may call the functions of [`REMOVE_MEMBER`].
+/// A shell command that removes a part. It gets the arguments of `remove_member`, and may call the functions of [`REMOVE_MEMBER_FUNCTIONS`].
 pub(super) enum Removal {
     /// For what would act on the member, so it goes before the member stops.
     BeforeStop(&'static str),
@@ -186,9 +186,9 @@ pub(crate) fn with_removal(script: Script, cluster: &ClusterName) -> Script {
         }
     }
     script
-        .set("restore_folder", snapshot_folder(cluster))
-        .set("metrics_files", crate::etcd::textfile::files(cluster))
-        .include(REMOVE_MEMBER)
+        .set("restore_folder", snapshot_upload_dir(cluster))
+        .set("metrics_files", crate::etcd::textfile_metrics::all_files_glob(cluster))
+        .include(REMOVE_MEMBER_FUNCTIONS)
         .line(format!("remove_before_stop() {{\n{}\n}}", before_stop.join("\n")))
         .line(format!("remove_after_data() {{\n{}\n}}", after_data.join("\n")))
 }

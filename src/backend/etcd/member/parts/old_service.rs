@@ -8,8 +8,8 @@ use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
-use crate::etcd::installation::{drop_in, drop_in_file};
 use crate::etcd::layout::Layout;
+use crate::etcd::other_installation::{blocking_drop_in_path, blocking_drop_in_text};
 use crate::host::{FileSpec, Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script};
 
 const SUCCESSOR: Fragment = Fragment::commands(include_str!("successor.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
@@ -54,9 +54,9 @@ impl DropIn {
     pub(in crate::backend::etcd::member) fn for_member(member: &MemberModel) -> Option<Self> {
         let (service, cluster) = (member.cluster.adopted_from.as_ref()?, &member.cluster.name);
         Some(Self(DesiredFile {
-            path: drop_in_file(service, cluster),
+            path: blocking_drop_in_path(service, cluster),
             mode: 0o644,
-            contents: drop_in(service, cluster).into(),
+            contents: blocking_drop_in_text(service, cluster).into(),
         }))
     }
 

@@ -8,11 +8,11 @@ use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
-use crate::etcd::reconnect::{self, Reconnect, ReconnectDrift, Watched};
-use crate::etcd::version::Minor;
+use crate::etcd::reconnect::{self, DesiredReconnect, ReconnectDrift, WatchedConnections};
+use crate::etcd::version::MinorVersion;
 use crate::host::Script;
 
-/// k3s has the same [`Reconnect`] on its servers.
+/// k3s has the same [`DesiredReconnect`] on its servers.
 pub(super) struct ReconnectService;
 
 impl Part for ReconnectService {
@@ -21,7 +21,7 @@ impl Part for ReconnectService {
     }
 
     fn observe(&self, script: Script, member: &MemberModel, _: &Layout, _: bool) -> Script {
-        reconnect::observe(script, &member.cluster.name)
+        reconnect::add_observe_steps(script, &member.cluster.name)
     }
 
     fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
@@ -37,7 +37,7 @@ impl Part for ReconnectService {
     }
 
     fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
-        Ok(desired(on.decoded).put(script))
+        Ok(desired(on.decoded).add_apply_steps(script))
     }
 
     fn removal(&self) -> Option<Removal> {
@@ -46,24 +46,24 @@ impl Part for ReconnectService {
 }
 
 /// etcd 3.4 gives up a silent stream by itself, and gets no service.
-pub(crate) fn desired(decoded: &Decoded) -> Reconnect {
+pub(crate) fn desired(decoded: &Decoded) -> DesiredReconnect {
     let Decoded {
         member,
         topology,
         layout,
         version,
     } = decoded;
-    let is_needed = member.cluster.closes_silent_connections() && version.minor() != Minor::V3_4;
+    let is_needed = member.cluster.closes_silent_connections() && version.minor() != MinorVersion::V3_4;
     let watched = member.server().filter(|_| is_needed).map(|server| {
         let own_ports = [server.peer_port, server.client_port];
-        Watched::to_ports(
+        WatchedConnections::to_ports(
             &topology.peer_ports(),
             own_ports,
-            layout.user(),
-            member.cluster.silent_after_ms(),
+            layout.user_name(),
+            member.cluster.peer_idle_timeout_ms(),
         )
     });
-    Reconnect {
+    DesiredReconnect {
         name: member.cluster.name.clone(),
         watched,
     }
@@ -73,7 +73,7 @@ impl From<ReconnectDrift> for Kind {
     fn from(drift: ReconnectDrift) -> Self {
         match drift {
             ReconnectDrift::Missing => Self::Missing,
-            ReconnectDrift::Differs => Self::Differs,
+            ReconnectDrift::FilesDiffer => Self::Differs,
             ReconnectDrift::NotDesired => Self::ShouldNotExist,
             ReconnectDrift::Stopped => Self::Stopped,
             ReconnectDrift::NotEnabled => Self::NotEnabled,

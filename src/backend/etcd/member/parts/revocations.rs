@@ -23,7 +23,7 @@ pub(crate) const FILES: [(&str, &str); 4] = [
 
 /// Whether the member is given a list.
 pub(super) fn needs_revocation_list(member: &MemberModel) -> bool {
-    member.cluster.tls_enabled() && !member.cluster.revoked().is_empty()
+    member.cluster.tls_enabled() && !member.cluster.revoked_serials().is_empty()
 }
 
 pub(super) struct Revocations;
@@ -34,7 +34,7 @@ impl Part for Revocations {
     }
 
     fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        vec![layout.revoked_file().to_string()]
+        vec![layout.crl_file().to_string()]
     }
 
     fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
@@ -43,9 +43,9 @@ impl Part for Revocations {
             return Ok(found);
         }
         let list = DesiredFile {
-            path: decoded.layout.revoked_file().to_string(),
+            path: decoded.layout.crl_file().to_string(),
             mode: 0o640,
-            contents: revocation_list(cluster.token(), &cluster.revoked()).map_err(DesiredFilesError::from)?,
+            contents: revocation_list(cluster.token(), &cluster.revoked_serials()).map_err(DesiredFilesError::from)?,
         };
         if let Some(kind) = list.difference(observed) {
             let text = if kind == Kind::Missing { "is missing" } else { "differs" };
@@ -62,7 +62,7 @@ impl Part for Revocations {
     }
 
     fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
-        (before.member.cluster.revoked() != after.member.cluster.revoked())
+        (before.member.cluster.revoked_serials() != after.member.cluster.revoked_serials())
             .then_some(RestartReason::RevokedCertificates)
     }
 }

@@ -10,14 +10,14 @@ use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::{ObservedMemberServer, Setting};
 use crate::backend::etcd::member::{Decoded, binary, file};
-use crate::config::schema::member::KEEP;
+use crate::config::schema::member::DEFAULT_SNAPSHOTS_KEPT;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
-use crate::etcd::restoring;
-use crate::etcd::scheduled::bucket::{self as copying, ca_file, secret_file};
-use crate::etcd::scheduled::{self, Scheduled};
+use crate::etcd::restore;
+use crate::etcd::scheduled_snapshots::bucket::{self as copying, ca_file, secret_key_file};
+use crate::etcd::scheduled_snapshots::{self, SnapshotSchedule};
 use crate::etcd::version::Version;
-use crate::fleet::scripts::SCHEDULED_SNAPSHOTS;
+use crate::fleet::scripts::SCHEDULED_SNAPSHOT_FUNCTIONS;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script};
 
 /// The key of a timer that does nothing, in `drift`.
@@ -40,10 +40,10 @@ impl Part for Snapshots {
         let directory = model.map(|model| model.directory(layout)).unwrap_or_default();
         let version = Version::parse(&member.version).ok();
         script
-            .set("timer", scheduled::timer_name(layout.cluster()))
+            .set("timer", scheduled_snapshots::timer_name(layout.cluster()))
             .set("schedule", schedule.unwrap_or_default())
             .set("snapshot_directory", directory)
-            .set("reader", version.as_ref().map_or("etcdctl", restoring::tool))
+            .set("reader", version.as_ref().map_or("etcdctl", restore::restore_tool_name))
     }
 
     fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
@@ -105,16 +105,16 @@ fn desired_setup(
         std::net::IpAddr::V4(address) => address.to_string(),
         std::net::IpAddr::V6(address) => format!("[{address}]"),
     };
-    let what = Scheduled {
+    let what = SnapshotSchedule {
         schedule: model.schedule.clone(),
-        keep: model.keep.unwrap_or(KEEP),
-        directory: scheduled::directory(layout, &model.directory(layout))?,
-        binary: binary::executable(member, version, seen)?,
+        keep: model.keep.unwrap_or(DEFAULT_SNAPSHOTS_KEPT),
+        directory: scheduled_snapshots::validate_directory(layout, &model.directory(layout))?,
+        etcd_binary: binary::executable(member, version, seen)?,
         version: version.clone(),
         endpoint: format!("{}://{loopback}:{}", topology.scheme(), server.client_port),
-        tls: member.cluster.tls_enabled(),
+        uses_tls: member.cluster.tls_enabled(),
         bucket: model.s3.as_ref().map(|s3| s3.settings_for_server(&member.server)),
-        metrics: member.metrics.is_some(),
+        publishes_metrics: member.metrics.is_some(),
     };
     let cluster = layout.cluster();
     let [script, service, timer, .., copy_script, copy_service] = snapshot_paths(layout);
@@ -127,7 +127,7 @@ fn desired_setup(
     let s3 = model.s3.as_ref();
     let secret = s3.and_then(|s3| {
         Some(file(
-            secret_file(layout),
+            secret_key_file(layout),
             0o600,
             s3.secret_key.as_ref()?.expose().into(),
         ))
@@ -141,19 +141,19 @@ fn desired_setup(
     });
     let mut files: Vec<DesiredFile> = secret.into_iter().chain(authority).collect();
     if let Some(bucket) = &what.bucket {
-        files.push(file(copy_script, 0o700, bucket.script(layout, &what)));
-        files.push(file(copy_service, 0o644, copying::service(layout, &what)));
+        files.push(file(copy_script, 0o700, bucket.render_copy_script(layout, &what)));
+        files.push(file(copy_service, 0o644, copying::render_service(layout, &what)));
     }
     files.extend([
-        file(script, 0o755, scheduled::script(layout, &what)),
-        file(service, 0o644, scheduled::service(layout, &what)),
-        file(timer, 0o644, scheduled::timer(cluster, &what.schedule)),
+        file(script, 0o755, scheduled_snapshots::render_script(layout, &what)),
+        file(service, 0o644, scheduled_snapshots::render_service(layout, &what)),
+        file(timer, 0o644, scheduled_snapshots::render_timer(cluster, &what.schedule)),
     ]);
     Ok(Some(DesiredSnapshotSetup {
         files,
         unread: s3
             .filter(|s3| s3.access_key.is_some() && s3.secret_key.is_none())
-            .map(|_| secret_file(layout)),
+            .map(|_| secret_key_file(layout)),
         directory: seen.scheduled.unmounted.is_none().then(|| what.directory.to_string()),
     }))
 }
@@ -162,10 +162,10 @@ fn desired_setup(
 fn snapshot_paths(layout: &Layout) -> [String; 7] {
     let cluster = layout.cluster();
     [
-        scheduled::script_file(layout),
-        scheduled::service_file(cluster),
-        scheduled::timer_file(cluster),
-        secret_file(layout),
+        scheduled_snapshots::script_file(layout),
+        scheduled_snapshots::service_file(cluster),
+        scheduled_snapshots::timer_file(cluster),
+        secret_key_file(layout),
         ca_file(layout),
         copying::script_file(layout),
         copying::service_file(cluster),
@@ -196,7 +196,7 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
 ) -> Result<Option<String>, MemberApplyError> {
     let (Decoded { member, layout, .. }, wanted) = (decoded, desired_setup(decoded, seen)?);
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
-    let settings = [copying::script_file(layout), secret_file(layout), ca_file(layout)];
+    let settings = [copying::script_file(layout), secret_key_file(layout), ca_file(layout)];
     let mut files = wanted.iter().flat_map(|wanted| &wanted.files);
     let changes = files.any(|file| settings.contains(&file.path) && !file.is_up_to_date(seen));
     let Some(s3) = s3.filter(|_| changes) else {
@@ -244,7 +244,7 @@ fn put(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -
     let cluster = layout.cluster();
     let script = script
         .set("snapshots_of", cluster.as_str())
-        .include(SCHEDULED_SNAPSHOTS);
+        .include(SCHEDULED_SNAPSHOT_FUNCTIONS);
     let Some(wanted) = wanted else {
         return script.line("remove_snapshots \"$snapshots_of\" keep_data");
     };
@@ -257,7 +257,7 @@ fn put(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -
         .fold(script, |script, path| {
             script.set("left", path).line("remove_files \"$left\"")
         })
-        .set("timer", scheduled::timer_name(cluster));
+        .set("timer", scheduled_snapshots::timer_name(cluster));
     let script = wanted
         .directory
         .iter()

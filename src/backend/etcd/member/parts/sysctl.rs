@@ -3,7 +3,7 @@
 use super::{Differences, OnServer, Part, Removal};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::config::schema::member::MEMBER;
-use crate::fleet::scripts::TCP_RETRIES;
+use crate::fleet::scripts::TCP_RETRIES_FUNCTIONS;
 use crate::host::Script;
 
 pub(super) struct Sysctl;
@@ -23,7 +23,9 @@ impl Part for Sysctl {
 
     fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
         let member = &on.decoded.member;
-        let script = script.set("cluster", &member.cluster.name).include(TCP_RETRIES);
+        let script = script
+            .set("cluster", &member.cluster.name)
+            .include(TCP_RETRIES_FUNCTIONS);
         Ok(script.line(match member.tcp_retries2 {
             Some(number) => format!("set_retries \"$cluster\" {number}"),
             None => "forget_retries \"$cluster\"".to_owned(),

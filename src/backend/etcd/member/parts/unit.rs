@@ -10,7 +10,7 @@ use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::{Decoded, binary};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
-use crate::etcd::command;
+use crate::etcd::etcdctl_wrapper;
 use crate::etcd::layout::Layout;
 use crate::etcd::layout::ServerPath;
 use crate::etcd::release::Arch;
@@ -42,7 +42,7 @@ impl Part for Unit {
         .map(|path| path.to_string());
         let others = watcher::unit_paths(layout.cluster())
             .into_iter()
-            .chain([command::file(layout)]);
+            .chain([etcdctl_wrapper::wrapper_path(layout)]);
         own.into_iter().chain(others).collect()
     }
 
@@ -87,7 +87,7 @@ impl Part for Unit {
         }
         Ok(script
             .set("cluster", &on.decoded.member.cluster.name)
-            .include(command::SCRIPT)
+            .include(etcdctl_wrapper::WRAPPER_LINK_FUNCTIONS)
             .line("link_command \"$cluster\""))
     }
 
@@ -127,9 +127,9 @@ fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<DesiredFi
         std::net::SocketAddr::new(server.loopback_address(), server.client_port)
     );
     let command = DesiredFile {
-        path: command::file(layout),
+        path: etcdctl_wrapper::wrapper_path(layout),
         mode: 0o700,
-        contents: command::text(layout, executable.as_str(), &endpoint).into(),
+        contents: etcdctl_wrapper::render_wrapper(layout, executable.as_str(), &endpoint).into(),
     };
     let spec = spec(decoded, executable, binary::arch(&member.server, seen)?)?;
     let unit = DesiredFile {
@@ -158,6 +158,6 @@ pub(in crate::backend::etcd::member) fn guard_file(layout: &Layout) -> DesiredFi
     DesiredFile {
         path: layout.guard_file().to_string(),
         mode: 0o755,
-        contents: unit::guard(layout).into(),
+        contents: unit::render_guard(layout).into(),
     }
 }

@@ -18,13 +18,13 @@ use crate::core::reconcile::member::k3s::ObservedFleet;
 use crate::core::reconcile::member::{self, Backend as _};
 use crate::etcd::api::Member;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::each::on_each;
+use crate::fleet::servers::parallel::run_on_each_server;
 
 #[async_trait]
 impl member::k3s::K3sFleet for Reached<'_, '_> {
     async fn observe_all_servers(&self) -> ObservedFleet {
         let cluster = &self.up.server.cluster;
-        let observed = on_each(
+        let observed = run_on_each_server(
             self.up.connections,
             &cluster.servers,
             QUERY_TIMEOUT * 3,
@@ -51,7 +51,7 @@ impl member::k3s::K3sFleet for Reached<'_, '_> {
 
     async fn observe_other_servers(&self) -> Vec<OtherServerState> {
         let server = self.up.server;
-        let mut looked = on_each(
+        let mut looked = run_on_each_server(
             self.up.connections,
             &server.cluster.servers,
             QUERY_TIMEOUT * 3,
@@ -129,9 +129,15 @@ impl member::k3s::Backend for Reached<'_, '_> {
                 .rsplit_once('-')
                 .is_some_and(|(name, _)| name == self.up.server.node())
         };
-        match survey.list.own_id {
+        match survey.member_list.own_id {
             None if survey.members.iter().any(named) => UnlistedReason::ListedAtOtherAddress,
-            None if survey.healthy.keys().any(|id| !survey.list.contains_id(*id)) => UnlistedReason::SplitBrain,
+            None if survey
+                .healthy_statuses
+                .keys()
+                .any(|id| !survey.member_list.contains_id(*id)) =>
+            {
+                UnlistedReason::SplitBrain
+            }
             _ => UnlistedReason::Removed,
         }
     }

@@ -68,7 +68,7 @@ fn the_k3s_config_file_matches_its_snapshot() {
         ("tls-san", "k3s.example.org"),
         ("flannel-backend", "vxlan"),
     ]);
-    let pool = VirtualAddressPool::parse(k3s::POOL).unwrap();
+    let pool = VirtualAddressPool::parse(k3s::DEFAULT_ADDRESS_POOL).unwrap();
     let all = AddressTranslation::new(&topology, pool, &BTreeMap::new(), &[]).unwrap();
     insta::assert_snapshot!(configuration(&server, &topology, Some(&all)).unwrap());
 }
@@ -112,7 +112,7 @@ fn dual_stack_ranges_are_refused_unless_k3s_has_them() {
     let with = |ranges: &str| {
         let (server, topology) = server(&[("cluster-cidr", ranges)]);
         super::super::Decoded {
-            etcd: server.cluster.as_etcd(),
+            etcd: server.cluster.as_etcd_cluster(),
             server,
             topology,
             translation: None,

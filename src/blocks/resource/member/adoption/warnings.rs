@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::config::schema::member::MEMBER;
-use crate::etcd::layout::data_dir_apart;
+use crate::etcd::layout::data_dir_outside_package;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -91,7 +91,7 @@ impl From<Warning<'_>> for Diagnostic {
                     true => format!(
                         "Set `data_dir` of one member at a time to a directory outside of it, such as {:?}, and run `terraform taint` for that member \
                          and `terraform apply`. A single-member cluster needs a second server first.",
-                        data_dir_apart(cluster)
+                        data_dir_outside_package(cluster)
                     ),
                     false => "Leave `data_dir` out, so that the adoption renames the data. If a mount point keeps the data there, the plans after \
                               the adoption say how to move it.".to_owned(),

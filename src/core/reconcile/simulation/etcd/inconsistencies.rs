@@ -33,7 +33,7 @@ impl Simulation {
         (all.iter().filter(is_damaged).copied().collect(), all.len())
     }
 
-    /// `fleet/members/comparison.rs`.
+    /// `fleet/members/data_comparison.rs`.
     pub(crate) fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
         let answering = voters(&survey.member_list).filter(|(id, _)| survey.healthy_members.contains_key(id));
         let readings = answering.map(|(id, one)| VoterDataSample {

@@ -1,4 +1,4 @@
-//! The advice in the warnings of a plan, as `fleet/members/down.rs` chooses it.
+//! The advice in the warnings of a plan, as `fleet/members/member_states.rs` chooses it.
 
 use std::collections::BTreeMap;
 

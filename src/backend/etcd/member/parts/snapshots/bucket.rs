@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crate::config::model::cluster::ClusterModel;
-use crate::config::schema::durations::SNAPSHOT_AGE;
-use crate::config::schema::member::{BucketModel, FOLDER, REGION};
+use crate::config::schema::durations::SNAPSHOT_MAX_AGE_RANGE;
+use crate::config::schema::member::{BucketModel, DEFAULT_BUCKET_DIRECTORY, DEFAULT_S3_REGION};
 use crate::etcd::layout::Layout;
-use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS, service_name};
-use crate::etcd::scheduled::sandbox;
+use crate::etcd::scheduled_snapshots::bucket::{Bucket, S3_FUNCTIONS, service_name};
+use crate::etcd::scheduled_snapshots::sandbox;
 use crate::host::shell::quote;
 use crate::host::{ANSWERS, Fragment, Host, Output, RunError, Script, Secret, TRY_AS_SERVICE_FUNCTION};
 
@@ -21,13 +21,19 @@ impl BucketModel {
     pub fn settings_for_server(&self, server: &str) -> Bucket {
         Bucket {
             endpoint: self.endpoint.clone(),
-            region: self.region.clone().unwrap_or_else(|| REGION.into()),
+            region: self.region.clone().unwrap_or_else(|| DEFAULT_S3_REGION.into()),
             name: self.bucket.clone(),
-            folder: format!("{}/{server}", self.folder.as_deref().unwrap_or(FOLDER)),
+            directory: format!(
+                "{}/{server}",
+                self.folder.as_deref().unwrap_or(DEFAULT_BUCKET_DIRECTORY)
+            ),
             access_key: self.access_key.clone(),
             keep: self.keep,
-            recipients: self.age_recipients.clone().unwrap_or_default(),
-            max_age: self.max_age.as_deref().and_then(|text| SNAPSHOT_AGE.parse(text).ok()),
+            age_recipients: self.age_recipients.clone().unwrap_or_default(),
+            max_age: self
+                .max_age
+                .as_deref()
+                .and_then(|text| SNAPSHOT_MAX_AGE_RANGE.parse(text).ok()),
             has_custom_ca: self.ca_certificate.is_some(),
         }
     }
@@ -57,12 +63,12 @@ impl BucketModel {
             ("founded_empty", cluster.founded_empty_at.clone().unwrap_or_default()),
             ("server", server.to_owned()),
         ];
-        let variables = bucket.settings().into_iter().chain(more);
+        let variables = bucket.shell_variables().into_iter().chain(more);
         let variables: Vec<String> = variables
             .map(|(name, value)| format!("{name}={}\n", quote(&value)))
             .collect();
         let trial = format!(
-            "set -eu; export LC_ALL=C\n{}{ANSWERS}{FUNCTIONS}{TRY_BUCKET}",
+            "set -eu; export LC_ALL=C\n{}{ANSWERS}{S3_FUNCTIONS}{TRY_BUCKET}",
             variables.concat()
         );
         let script = Script::new("writing to the bucket for snapshots")

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::{Layout, ServerPath};
-use crate::etcd::scheduled::Scheduled;
-use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS, secret_file};
+use crate::etcd::scheduled_snapshots::SnapshotSchedule;
+use crate::etcd::scheduled_snapshots::bucket::{Bucket, S3_FUNCTIONS, secret_key_file};
 use crate::etcd::version::Version;
 use crate::host::{ANSWERS, test_shells};
 
@@ -30,7 +30,7 @@ fn a_folder_belongs_to_one_server() {
             ]
             .concat(),
             include_str!("../../../../../host/init/units.sh"),
-            crate::etcd::snapshot::name::SCRIPT
+            crate::etcd::snapshot::name::SNAPSHOT_NAME_FUNCTIONS
         );
         let output = Command::new("sh").args(["-c", &text, "sh"]).arg(&shared).output();
         output.unwrap()
@@ -111,26 +111,26 @@ fn bucket_scripts(access_key: Option<&str>) -> [(String, &'static str); 2] {
         endpoint: "https://s3.example.com".into(),
         region: "eu".into(),
         name: "backups".into(),
-        folder: "a1".into(),
+        directory: "a1".into(),
         access_key: access_key.map(str::to_owned),
-        recipients: vec!["age1".into()],
+        age_recipients: vec!["age1".into()],
         max_age: None,
         keep: Some(1),
         has_custom_ca: false,
     };
-    let what = Scheduled {
+    let what = SnapshotSchedule {
         schedule: "hourly".into(),
         keep: 1,
         directory: ServerPath::parse("/snapshots").unwrap(),
-        binary: ServerPath::parse("/tools/etcd").unwrap(),
+        etcd_binary: ServerPath::parse("/tools/etcd").unwrap(),
         version: Version::parse("3.6.16").unwrap(),
         endpoint: "https://127.0.0.1:2379".into(),
-        tls: true,
+        uses_tls: true,
         bucket: None,
-        metrics: false,
+        publishes_metrics: false,
     };
     let settings = bucket
-        .settings()
+        .shell_variables()
         .map(|(name, value)| format!("{name}={value}\n"))
         .concat();
     let given = "set -eu; s3_secret_key=${s3_own_key:+hunter2-own} authority= cluster=main server=a1\n";
@@ -138,13 +138,13 @@ fn bucket_scripts(access_key: Option<&str>) -> [(String, &'static str); 2] {
         settings.as_str(),
         given,
         ANSWERS,
-        FUNCTIONS,
+        S3_FUNCTIONS,
         include_str!("try_bucket.sh"),
     ]
     .concat();
     let copy = bucket
-        .script(&layout, &what)
-        .replace(&secret_file(&layout), "secret")
+        .render_copy_script(&layout, &what)
+        .replace(&secret_key_file(&layout), "secret")
         .replace("directory=/", "directory=")
         .replace("/var/lib/etcd-metrics/", "")
         .replace("$(service_state ", "$(: ")

@@ -1,0 +1,310 @@
+//! The connections that a cluster needs, as data for firewalls.
+
+use std::collections::BTreeMap;
+
+use crate::config::model::k3s::API_PORT;
+use crate::config::model::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT};
+use crate::config::schema::server::SERVER;
+use crate::core::topology::links::K3S_LINK_PORT;
+use crate::core::topology::translation::{ETCD_PORTS, KUBELET_PORT, WIREGUARD_PORT};
+use crate::core::topology::{Address, LINK_PORT};
+use crate::plugin::codec::attributes_type;
+use crate::plugin::declare::{attributes, object};
+use crate::plugin::field::Field;
+use crate::plugin::schema::Type;
+use crate::plugin::value::Value;
+
+const SSH_PORT: i64 = 22;
+/// flannel's default backend, which a cluster in one network has. Source: <https://docs.k3s.io/installation/requirements>.
+const VXLAN_PORT: i64 = 8472;
+/// k3s' default `cluster-cidr`.
+const POD_CIDR: &str = "10.42.0.0/16";
+/// Marks an entry of `k3s_flows` that is no server of the cluster.
+const AGENT_ATTRIBUTE: &str = "agent";
+
+/// A service that listens on a server.
+pub(crate) struct Service {
+    /// Its name in a flow's `purpose`.
+    pub(crate) purpose: &'static str,
+    protocol: &'static str,
+    port: ServicePort,
+}
+
+enum ServicePort {
+    /// The same port on every server.
+    Fixed(i64),
+    /// An attribute of the server, with its default.
+    FromAttribute(Field<i64>, i64),
+}
+
+impl ServicePort {
+    fn value_for_server(&self, server: &Value) -> Value {
+        match self {
+            Self::Fixed(port) => (*port).into(),
+            Self::FromAttribute(field, default) => match server.get(field) {
+                Value::Null => (*default).into(),
+                port => port.clone(),
+            },
+        }
+    }
+}
+
+const fn tcp_service(purpose: &'static str, port: ServicePort) -> Service {
+    Service {
+        purpose,
+        protocol: "tcp",
+        port,
+    }
+}
+
+pub(crate) const PEER_SERVICE: Service = tcp_service(
+    "peer",
+    ServicePort::FromAttribute(SERVER.peer_port(), DEFAULT_PEER_PORT),
+);
+
+/// The service to which servers that are `outbound_only` connect.
+pub(crate) const LINK_SERVICE: Service = tcp_service("link", ServicePort::Fixed(LINK_PORT as i64));
+
+const K3S_SERVICES: [Service; 6] = [
+    tcp_service(LINK_SERVICE.purpose, ServicePort::Fixed(K3S_LINK_PORT as i64)),
+    tcp_service("client", ServicePort::Fixed(ETCD_PORTS[0] as i64)),
+    tcp_service("peer", ServicePort::Fixed(ETCD_PORTS[1] as i64)),
+    tcp_service("kubernetes", ServicePort::Fixed(API_PORT as i64)),
+    tcp_service("kubelet", ServicePort::Fixed(KUBELET_PORT as i64)),
+    Service {
+        purpose: "wireguard",
+        protocol: "udp",
+        port: ServicePort::Fixed(WIREGUARD_PORT as i64),
+    },
+];
+
+/// What a node's own pods connect to. They have purposes of their own, since configurations index the flows of one pair by purpose.
+const SERVICES_FOR_PODS: [Service; 2] = [
+    tcp_service("pod-kubernetes", ServicePort::Fixed(API_PORT as i64)),
+    tcp_service("pod-kubelet", ServicePort::Fixed(KUBELET_PORT as i64)),
+];
+/// The services that machines outside the cluster connect to.
+pub(crate) const EXTERNAL_SERVICES: [Service; 3] = [
+    tcp_service(
+        "client",
+        ServicePort::FromAttribute(SERVER.client_port(), DEFAULT_CLIENT_PORT),
+    ),
+    tcp_service("kubernetes", ServicePort::Fixed(API_PORT as i64)),
+    tcp_service("ssh", ServicePort::FromAttribute(SERVER.ssh().port(), SSH_PORT)),
+];
+
+/// One connection, without what listens at its end.
+pub(crate) struct Flow<'a> {
+    pub(crate) from: (&'a str, &'a Value),
+    pub(crate) to: (&'a str, &'a Value),
+    pub(crate) source_cidr: Value,
+    pub(crate) destination_address: &'a Value,
+}
+
+impl Flow<'_> {
+    pub(crate) fn add_for_service(self, service: &Service, source: &str, flows: &mut BTreeMap<String, Value>) {
+        let key = format!("{} {} from {source}", self.to.0, service.purpose);
+        let flow = object!(FLOW {
+            from: self.from.0,
+            from_network: self.from.1.get(SERVER.network()).clone(),
+            to: self.to.0,
+            to_network: self.to.1.get(SERVER.network()).clone(),
+            source_cidr: self.source_cidr,
+            address: self.destination_address.clone(),
+            port: service.port.value_for_server(self.to.1),
+            protocol: service.protocol,
+            purpose: service.purpose
+        });
+        flows.insert(key, flow);
+    }
+}
+
+pub(crate) fn flows_type() -> Type {
+    Type::Map(Box::new(attributes_type(&FLOW.attributes())))
+}
+
+/// Every server connects to every other one.
+pub(crate) fn flows_between_servers(servers: &BTreeMap<String, Value>, services: &[Service]) -> Result<Value, String> {
+    let mut flows = BTreeMap::new();
+    for (to, server) in servers {
+        for (from, other) in servers.iter().filter(|(from, _)| *from != to) {
+            let same = server.get(SERVER.network()) == other.get(SERVER.network());
+            let destination_address = server.get(if same {
+                SERVER.private_address()
+            } else {
+                SERVER.public_address()
+            });
+            let Some(sources) = source_addresses(other, same) else {
+                return Ok(Value::Unknown);
+            };
+            for (index, source) in sources.into_iter().enumerate() {
+                let name = match index {
+                    0 => from.clone(),
+                    _ => format!("{from} ({})", index + 1),
+                };
+                // Other networks do not connect to an `outbound_only` server. It connects to the servers that can be reached.
+                let by_link = !same && is_outbound_only(server);
+                let keeps =
+                    is_outbound_only(other) && !is_outbound_only(server) && has_peers_in_other_networks(servers, other);
+                let services = services.iter().filter(|service| {
+                    if service.purpose == LINK_SERVICE.purpose {
+                        keeps
+                    } else {
+                        !by_link
+                    }
+                });
+                for service in services {
+                    let flow = Flow {
+                        from: (from, other),
+                        to: (to, server),
+                        source_cidr: match source.is_null() && is_outbound_only(other) {
+                            true => "0.0.0.0/0".into(),
+                            false => single_address_cidr(source)?,
+                        },
+                        destination_address,
+                    };
+                    flow.add_for_service(service, &name, &mut flows);
+                }
+            }
+        }
+    }
+    Ok(Value::Map(flows))
+}
+
+/// The flows between the nodes of a k3s cluster, and those from each node's own pods. `remote_agents` is the cluster's, if the caller gave it.
+pub(crate) fn flows_between_k3s_nodes(
+    nodes: &BTreeMap<String, Value>,
+    remote_agents: Option<bool>,
+) -> Result<Value, String> {
+    let share_network = |with_agents: bool| {
+        let counted = nodes
+            .values()
+            .filter(|node| with_agents || *node.entry(AGENT_ATTRIBUTE) != Value::from(true));
+        let networks: Vec<&Value> = counted.map(|node| node.get(SERVER.network())).collect();
+        networks.windows(2).all(|pair| pair.first() == pair.last())
+    };
+    if remote_agents == Some(false) && share_network(false) && !share_network(true) {
+        return Err("an agent is in a different network than the servers, but remote_agents is false: set it to true in the options of this function \
+            call and in etcd_k3s_cluster".into());
+    }
+    let is_one_network = share_network(true) && remote_agents != Some(true);
+    let vxlan = Service {
+        purpose: "vxlan",
+        protocol: "udp",
+        port: ServicePort::Fixed(VXLAN_PORT),
+    };
+    let services: Vec<Service> = K3S_SERVICES
+        .into_iter()
+        .chain(is_one_network.then_some(vxlan))
+        .collect();
+    let is_known = nodes.values().all(|node| !node.entry(AGENT_ATTRIBUTE).is_unknown());
+    let (Value::Map(mut flows), true) = (flows_between_servers(nodes, &services)?, is_known) else {
+        return Ok(Value::Unknown);
+    };
+    let is_agent = |name: &str| {
+        nodes
+            .get(name)
+            .is_some_and(|node| *node.entry(AGENT_ATTRIBUTE) == Value::from(true))
+    };
+    for (to, node) in nodes {
+        for service in &SERVICES_FOR_PODS {
+            let flow = Flow {
+                from: (to, node),
+                to: (to, node),
+                source_cidr: POD_CIDR.into(),
+                destination_address: node.get(SERVER.private_address()),
+            };
+            flow.add_for_service(service, to, &mut flows);
+        }
+        // An agent has no translation: across networks it dials public addresses, also those of its own network.
+        let is_near = |(from, other): &(&String, &Value)| {
+            let has_public = [node, *other]
+                .iter()
+                .all(|one| !one.get(SERVER.public_address()).is_null());
+            let same = other.get(SERVER.network()) == node.get(SERVER.network());
+            *from != to && same && has_public && !is_one_network && (is_agent(from) || is_agent(to))
+        };
+        for (from, other) in nodes.iter().filter(is_near) {
+            for service in services
+                .iter()
+                .filter(|service| service.purpose != LINK_SERVICE.purpose)
+            {
+                let flow = Flow {
+                    from: (from, other),
+                    to: (to, node),
+                    source_cidr: single_address_cidr(other.get(SERVER.public_address()))?,
+                    destination_address: node.get(SERVER.public_address()),
+                };
+                flow.add_for_service(service, &format!("{from} (public)"), &mut flows);
+            }
+        }
+    }
+    flows.retain(|_, flow| {
+        let [from, to] = [FLOW.from(), FLOW.to()].map(|end| flow.known(end).is_some_and(is_agent));
+        // Across networks, etcd uses the links of an `outbound_only` server. It has no pods that would dial a kubelet.
+        let source = flow.known(FLOW.from()).and_then(|name| nodes.get(name));
+        let is_linked =
+            source.is_some_and(is_outbound_only) && flow.get(FLOW.from_network()) != flow.get(FLOW.to_network());
+        match flow.known(FLOW.purpose()) {
+            Some("client" | "peer" | "kubelet") if is_linked => false,
+            Some("client" | "peer" | "link") => !from && !to,
+            Some("kubernetes" | "pod-kubernetes") => !to,
+            _ => true,
+        }
+    });
+    Ok(Value::Map(flows))
+}
+
+pub(crate) fn is_outbound_only(server: &Value) -> bool {
+    server.known(SERVER.outbound_only()) == Some(true)
+}
+
+/// Whether there are servers in other networks than this one's.
+fn has_peers_in_other_networks(servers: &BTreeMap<String, Value>, server: &Value) -> bool {
+    servers
+        .values()
+        .any(|other| other.get(SERVER.network()) != server.get(SERVER.network()))
+}
+
+/// The addresses that a server's connections come from. `None` if it is not known how many there are.
+fn source_addresses(server: &Value, same_network: bool) -> Option<Vec<&Value>> {
+    if same_network {
+        return Some(vec![server.get(SERVER.private_address())]);
+    }
+    match server.get(SERVER.egress_addresses()) {
+        Value::Unknown => None,
+        Value::List(egress) if !egress.is_empty() => Some(egress.iter().collect()),
+        // Carriers change the addresses of their customers.
+        _ if is_outbound_only(server) && server.get(SERVER.public_address()).is_null() => Some(vec![&Value::Null]),
+        _ => Some(vec![server.get(SERVER.public_address())]),
+    }
+}
+
+/// The range of one address.
+fn single_address_cidr(address: &Value) -> Result<Value, String> {
+    let Some(text) = address.as_str() else {
+        return Ok(address.clone());
+    };
+    let address: Address = text.parse()?;
+    // The address behind a name changes.
+    let Some(address) = address.to_canonical().ip() else {
+        return Ok("0.0.0.0/0".into());
+    };
+    let bits = if address.is_ipv4() { 32 } else { 128 };
+    Ok(format!("{address}/{bits}").into())
+}
+
+attributes! {
+    /// A flow as Terraform gets it.
+    pub(crate) struct FlowObject as FLOW {
+        from: String,
+        from_network: String,
+        to: String,
+        to_network: String,
+        source_cidr: String,
+        address: String,
+        protocol: String,
+        purpose: String,
+        port: i64,
+    }
+}

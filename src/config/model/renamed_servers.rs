@@ -1,0 +1,110 @@
+//! The names that a plan gives to the machines of other names.
+
+use super::server::{ServerModel, has_same_location};
+use crate::config::schema::cluster::CLUSTER;
+use crate::plugin::value::{Value, from_value};
+use std::collections::BTreeMap;
+
+/// The names that a plan gives to places where other names were, with those: as far as the plan knows. A machine whose name leaves may get
+/// a new one.
+pub fn shifted_server_names(prior: &Value, planned: &Value) -> BTreeMap<String, String> {
+    let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
+        return BTreeMap::new();
+    };
+    let mut shifted = BTreeMap::new();
+    for (name, server) in after {
+        let own = before.get(name);
+        if own.is_some_and(|own| has_same_location(own, server)) {
+            continue;
+        }
+        let there = before
+            .iter()
+            .find(|(other, there)| *other != name && has_same_location(there, server));
+        if let Some((other, _)) = there
+            && (own.is_some() || after.contains_key(other))
+        {
+            shifted.insert(name.clone(), other.clone());
+        }
+    }
+    shifted
+}
+
+/// Whether a plan gives a new name to a machine.
+pub fn renames_a_machine(prior: &Value, planned: &Value) -> bool {
+    let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
+        return false;
+    };
+    let mut new = after.iter().filter(|(name, _)| !before.contains_key(*name));
+    new.any(|(_, server)| before.values().any(|there| has_same_location(there, server)))
+}
+
+/// The servers of a plan, as far as they are known.
+pub fn planned_server_models(planned: &Value) -> BTreeMap<String, ServerModel> {
+    let servers = planned.known(CLUSTER.servers()).into_iter().flatten();
+    let known = servers.filter_map(|(name, server)| {
+        let model = from_value::<ServerModel>(&server.unknown_as_null()).ok()?;
+        Some((name.clone(), model))
+    });
+    known.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Servers by name and the last part of their address.
+    fn cluster_with_servers(servers: &[(&str, u8)]) -> Value {
+        let server = |(name, place): &(&str, u8)| {
+            let address = format!("10.0.0.{place}");
+            (
+                (*name).to_owned(),
+                Value::object([("network", "A".into()), ("private_address", address.into())]),
+            )
+        };
+        Value::object([("servers", Value::Map(servers.iter().map(server).collect()))])
+    }
+
+    fn shifted_pairs(before: &[(&str, u8)], after: &[(&str, u8)]) -> Vec<(String, String)> {
+        shifted_server_names(&cluster_with_servers(before), &cluster_with_servers(after))
+            .into_iter()
+            .collect()
+    }
+
+    #[test]
+    fn removing_the_first_of_a_count_shifts_all_names() {
+        let pair = |one: &str, other: &str| (one.to_owned(), other.to_owned());
+        let before = [("s0", 10), ("s1", 11), ("s2", 12)];
+        assert_eq!(
+            shifted_pairs(&before, &[("s0", 11), ("s1", 12)]),
+            [pair("s0", "s1"), pair("s1", "s2")]
+        );
+        assert_eq!(
+            shifted_pairs(&before, &[("s0", 11), ("s1", 10), ("s2", 12)]),
+            [pair("s0", "s1"), pair("s1", "s0")]
+        );
+        // A second name for a machine that keeps its first one.
+        assert_eq!(
+            shifted_pairs(&before, &[("s0", 10), ("s1", 11), ("s2", 12), ("t", 11)]),
+            [pair("t", "s1")]
+        );
+    }
+
+    #[test]
+    fn plain_renames_and_new_machines_shift_no_name() {
+        let before = [("s0", 10), ("s1", 11), ("s2", 12)];
+        assert_eq!(shifted_pairs(&before, &[("s1", 11), ("s2", 12)]), []);
+        assert_eq!(shifted_pairs(&before, &[("s0", 10), ("s1", 11), ("t", 12)]), []);
+        assert!(renames_a_machine(
+            &cluster_with_servers(&before),
+            &cluster_with_servers(&[("s0", 10), ("s1", 11), ("t", 12)])
+        ));
+        assert_eq!(
+            shifted_pairs(&before, &[("s0", 10), ("s1", 21), ("s2", 12), ("t", 13)]),
+            []
+        );
+        assert!(!renames_a_machine(
+            &cluster_with_servers(&before),
+            &cluster_with_servers(&[("s0", 10), ("s1", 21), ("t", 13)])
+        ));
+    }
+}

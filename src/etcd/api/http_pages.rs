@@ -1,0 +1,181 @@
+//! The text pages on a member's client port: `/metrics`, `/health`, `/version`. It answers where the API does not.
+
+use std::io::Read as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flate2::read::GzDecoder;
+use futures::FutureExt as _;
+use http_body_util::Empty;
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper_util::rt::TokioIo;
+use tokio::sync::Mutex;
+
+use super::ApiError;
+use super::response_limits::{self, MAX_HTTP_PAGE_BYTES};
+use super::transport::{AlpnProtocol, ApiTarget, Dialer, tls_error_message};
+use crate::host::{Host, remote_text};
+
+type Sender = SendRequest<Empty<Bytes>>;
+
+/// A member's pages, over one connection that is kept from one to the next.
+pub struct HttpPageClient {
+    dialer: Dialer,
+    member_name: String,
+    connection: Mutex<Option<Sender>>,
+}
+
+impl HttpPageClient {
+    /// Nothing is dialled yet.
+    ///
+    /// # Errors
+    /// If the certificates can't be used.
+    pub fn new(host: &Host, target: &ApiTarget) -> Result<Self, ApiError> {
+        Ok(Self::from_dialer(
+            Dialer::new(host, target)?,
+            target.server_name.clone(),
+        ))
+    }
+
+    pub(super) fn from_dialer(dialer: Dialer, member_name: String) -> Self {
+        let connection = Mutex::default();
+        Self {
+            dialer,
+            member_name,
+            connection,
+        }
+    }
+
+    /// Connects, TLS included, if there is no connection. Other callers wait for this one.
+    ///
+    /// # Errors
+    /// [`ApiError`] but `NoLeader` and `Rejected`.
+    pub async fn connect(&self, timeout: Duration) -> Result<(), ApiError> {
+        let connecting = async {
+            let mut open = self.connection.lock().await;
+            if open.as_ref().is_none_or(Sender::is_closed) {
+                *open = Some(self.dial().await?);
+            }
+            Ok(())
+        };
+        let late = |_| self.timeout_error("connect", timeout);
+        tokio::time::timeout(timeout, connecting.boxed()).await.map_err(late)?
+    }
+
+    /// The text at `path`.
+    ///
+    /// # Errors
+    /// [`ApiError`]; another status than 200 is `Rejected` with the text that came.
+    pub async fn get(&self, path: &str, timeout: Duration) -> Result<String, ApiError> {
+        let call = format!("GET {path}");
+        let late = |_| self.timeout_error(&call, timeout);
+        tokio::time::timeout(timeout, self.get_reusing_connection(path, &call).boxed())
+            .await
+            .map_err(late)?
+    }
+
+    async fn get_reusing_connection(&self, path: &str, call: &str) -> Result<String, ApiError> {
+        let mut open = self.connection.lock().await;
+        // A caller that gave up in the middle of an answer leaves nothing behind that the next answer could be taken for.
+        if let Some(mut cached) = open.take()
+            && cached.ready().await.is_ok()
+            && let Ok(text) = self.send_get_request(&mut cached, path, call).await
+        {
+            *open = Some(cached);
+            return Ok(text);
+        }
+        let mut fresh = self.dial().await?;
+        let text = self.send_get_request(&mut fresh, path, call).await?;
+        *open = Some(fresh);
+        Ok(text)
+    }
+
+    async fn dial(&self) -> Result<Sender, ApiError> {
+        let stream = TokioIo::new(self.dialer.dial(AlpnProtocol::Http).await?);
+        let (sender, connection) = handshake(stream).await.map_err(|error| self.connection_error(&error))?;
+        // It ends with the sender, or when the member closes it.
+        tokio::spawn(connection);
+        Ok(sender)
+    }
+
+    async fn send_get_request(&self, sender: &mut Sender, path: &str, call: &str) -> Result<String, ApiError> {
+        let request = http::Request::get(path)
+            .header(http::header::HOST, &self.member_name)
+            .header(http::header::ACCEPT_ENCODING, "gzip")
+            .body(Empty::new());
+        let request = request.map_err(|error| self.rejection_error(call, "not sent", &error.to_string()))?;
+        let answer = sender
+            .send_request(request)
+            .await
+            .map_err(|error| self.connection_error(&error))?;
+        let status = answer.status();
+        let packed = answer
+            .headers()
+            .get(http::header::CONTENT_ENCODING)
+            .is_some_and(|encoding| encoding == "gzip");
+        let too_much = || ApiError::ResponseTooLarge {
+            member: self.member_name.clone(),
+            call: call.to_owned(),
+            limit_bytes: Some(MAX_HTTP_PAGE_BYTES),
+        };
+        let body = response_limits::read_limited_body(answer.into_body()).await;
+        let body = body.map_err(|error| match response_limits::is_size_limit_error(&*error) {
+            true => too_much(),
+            false => self.connection_error(&*error),
+        })?;
+        let bytes = if packed {
+            gunzip_limited(&body)
+                .map_err(|error| self.rejection_error(call, "it can't be decompressed", &error.to_string()))?
+        } else {
+            Vec::from(body)
+        };
+        if bytes.len() > MAX_HTTP_PAGE_BYTES {
+            return Err(too_much());
+        }
+        let text = String::from_utf8(bytes).unwrap_or_else(|error| remote_text::decode_lossy(error.as_bytes()));
+        if status.is_success() {
+            Ok(text)
+        } else {
+            Err(self.rejection_error(call, status.as_str(), &text))
+        }
+    }
+
+    fn connection_error(&self, error: &(dyn std::error::Error + 'static)) -> ApiError {
+        match tls_error_message(error).or_else(|| self.dialer.last_tls_error.take()) {
+            Some(reason) => ApiError::Tls {
+                member: self.member_name.clone(),
+                reason,
+            },
+            None => ApiError::Unreachable {
+                member: self.member_name.clone(),
+                detail: remote_text::to_single_line(&error.to_string()),
+            },
+        }
+    }
+
+    fn rejection_error(&self, call: &str, code: &str, message: &str) -> ApiError {
+        ApiError::Rejected {
+            member: self.member_name.clone(),
+            call: call.to_owned(),
+            code: code.to_owned(),
+            message: remote_text::to_single_line(message),
+        }
+    }
+
+    fn timeout_error(&self, call: &str, waited: Duration) -> ApiError {
+        ApiError::Timeout {
+            member: self.member_name.clone(),
+            call: call.to_owned(),
+            waited,
+        }
+    }
+}
+
+/// Metrics are some 100 kB, which an idle connection needs several round trips for, and a tenth of that packed. No more is unpacked than tells that
+/// it is too much.
+fn gunzip_limited(body: &[u8]) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let most = MAX_HTTP_PAGE_BYTES as u64 + 1;
+    GzDecoder::new(body).take(most).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}

@@ -1,0 +1,95 @@
+//! Values in the types that etcd's configuration file wants.
+
+use serde_json::Value;
+
+use super::option_table::OptionKind;
+
+/// Converts the value to the option's type. The error describes the valid values.
+pub(super) fn to_typed_value(kind: OptionKind, value: &str) -> Result<Value, &'static str> {
+    match kind {
+        OptionKind::Bool => match value {
+            "true" => Ok(true.into()),
+            "false" => Ok(false.into()),
+            _ => Err("true or false"),
+        },
+        OptionKind::Integer => value
+            .parse::<u64>()
+            .map(Value::from)
+            .map_err(|_| "a whole number, 0 or more"),
+        OptionKind::Text => Ok(value.into()),
+        OptionKind::Duration => parse_go_duration_nanos(value)
+            .map(Value::from)
+            .ok_or("a duration with a unit, like 500ms, 30s, 5m or 1h30m"),
+        OptionKind::List => Ok(Value::Array(
+            value.split(',').map(|entry| entry.trim().into()).collect(),
+        )),
+        OptionKind::Section => Err("left to the provider"),
+    }
+}
+
+/// Go's `time.ParseDuration` for durations that aren't negative, in nanoseconds. A fraction finer than a
+/// nanosecond is cut off.
+fn parse_go_duration_nanos(text: &str) -> Option<u64> {
+    if text == "0" {
+        return Some(0);
+    }
+    let mut rest = text;
+    let mut total: u64 = 0;
+    while !rest.is_empty() {
+        let number_end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let (number, tail) = rest.split_at(number_end);
+        let unit_end = tail
+            .find(|c: char| c.is_ascii_digit() || c == '.')
+            .unwrap_or(tail.len());
+        let (unit, next) = tail.split_at(unit_end);
+        let scale: u64 = match unit {
+            "ns" => 1,
+            "us" | "µs" | "μs" => 1_000,
+            "ms" => 1_000_000,
+            "s" => 1_000_000_000,
+            "m" => 60_000_000_000,
+            "h" => 3_600_000_000_000,
+            _ => return None,
+        };
+        let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+        if integer.is_empty() && fraction.is_empty() {
+            return None;
+        }
+        let integer: u64 = if integer.is_empty() { 0 } else { integer.parse().ok()? };
+        total = total.checked_add(integer.checked_mul(scale)?)?;
+        let mut place = scale;
+        for digit in fraction.chars() {
+            place /= 10;
+            total = total.checked_add(place * u64::from(digit.to_digit(10)?))?;
+        }
+        rest = next;
+    }
+    // Go's durations are signed.
+    (!text.is_empty() && i64::try_from(total).is_ok()).then_some(total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_read_as_go_does() {
+        for (text, wanted) in [
+            ("1h30m", Some(5_400_000_000_000)),
+            ("1.5s", Some(1_500_000_000)),
+            ("100ms", Some(100_000_000)),
+            (".5us", Some(500)),
+            ("0", Some(0)),
+            ("", None),
+            ("s", None),
+            (".s", None),
+            ("5 s", None),
+            ("-5s", None),
+            ("5d", None),
+            ("1.2.3s", None),
+            ("99999999999h", None),
+        ] {
+            assert_eq!(parse_go_duration_nanos(text), wanted, "{text:?}");
+        }
+    }
+}

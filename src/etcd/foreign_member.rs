@@ -1,0 +1,429 @@
+//! A member whose service this provider did not install: its settings, and the obstacles to adopting it.
+
+mod process_options;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+pub use process_options::{Options, ProcessInvocation};
+
+use super::config::option_table::find_option;
+use super::config::{FEATURE_GATES_OPTION, check_option, default_option, option_reservation};
+use super::version::{MinorVersion, Version};
+
+/// A member of a cluster that was made by other means.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForeignMember {
+    /// Its data directory, relative to its working directory if it is not absolute.
+    pub data_dir: String,
+    /// Whether peers and clients use TLS.
+    pub uses_tls: bool,
+    pub listen_peer_urls: Vec<ListenUrl>,
+    pub listen_client_urls: Vec<ListenUrl>,
+    /// Milliseconds.
+    pub heartbeat_interval_ms: u32,
+    /// Milliseconds.
+    pub election_timeout_ms: u32,
+    /// The certificates whose keys sign those of peers and of clients, and what it shows to clients; empty without TLS.
+    pub certificates: CertificateFiles,
+    /// Its other options, as the attribute `config` has them.
+    pub config: BTreeMap<String, String>,
+    /// The options that `config` does not need: etcd ignores them, or the provider sets them in another form.
+    pub dropped_options: Vec<String>,
+    /// Whether etcd takes the common name of a client's certificate for its user.
+    pub client_cert_auth: bool,
+    /// The files with its lists of revoked certificates.
+    pub revocation_lists: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CertificateFiles {
+    pub peer_ca_file: String,
+    pub client_ca_file: String,
+    /// The certificate that it shows to clients.
+    pub cert_file: String,
+    /// The key of that.
+    pub key_file: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListenUrl {
+    pub is_https: bool,
+    pub host: String,
+    pub port: u16,
+}
+
+impl ListenUrl {
+    /// Takes a URL apart as etcd writes it: with a port, and without a path.
+    #[must_use]
+    pub fn parse(url: &str) -> Option<Self> {
+        let (scheme, place) = url.trim().split_once("://")?;
+        let (host, port) = place.trim_end_matches('/').rsplit_once(':')?;
+        Some(Self {
+            is_https: match scheme {
+                "http" => false,
+                "https" => true,
+                _ => return None,
+            },
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: port.parse().ok()?,
+        })
+    }
+
+    /// The host, if it is an address.
+    #[must_use]
+    pub fn ip_address(&self) -> Option<IpAddr> {
+        self.host.parse().ok()
+    }
+
+    /// Whether who listens here is reached at one of these addresses of the machine's.
+    #[must_use]
+    pub fn is_reachable_at(&self, addresses: &[IpAddr]) -> bool {
+        match self.ip_address() {
+            Some(own) => own.is_unspecified() || own.is_loopback() || addresses.contains(&own),
+            None => self.host == "localhost",
+        }
+    }
+}
+
+/// A reason why a member can't be adopted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(prefix = "adoption-")]
+pub enum AdoptionBlocker {
+    /// It is not said, or not said well, where it listens.
+    #[error(
+        "{option} is {value:?}, which is not a list of URLs with ports that are all http or all https. Correct that option in the member's current \
+         configuration, and restart the member before you adopt it"
+    )]
+    #[strum(serialize = "invalid-urls")]
+    InvalidListenUrls { option: &'static str, value: String },
+    #[error(
+        "the member also serves clients without TLS, at {plaintext_urls}. This provider uses TLS at every address, so a client there would be locked out. Give \
+         such clients a certificate and an https URL. Then replace http with https in listen-client-urls, and restart the members one at a time"
+    )]
+    #[strum(serialize = "plain-client-url")]
+    PlaintextClientUrl { plaintext_urls: String },
+    /// One with TLS, the other one without.
+    #[error(
+        "{} are served with TLS and {} without. This provider uses TLS for both or for neither. First enable or disable TLS for both, one member at a time",
+        .side_with_tls, .side_without_tls
+    )]
+    #[strum(serialize = "partial-tls")]
+    TlsOnOneSideOnly {
+        /// The side that has TLS.
+        side_with_tls: &'static str,
+        /// The side that has none.
+        side_without_tls: &'static str,
+    },
+    /// TLS that is not mutual, or not by files.
+    #[error(
+        "{option} is not set: a cluster with TLS can only be adopted if it uses mTLS with certificates from files. That needs a certificate \
+         and a trusted-ca-file for both clients and peers. Give all clients certificates of that CA first. Then configure the members that way{}",
+        if .option.starts_with("peer-") { ". That needs a short outage: restart all members together, since a member with a CA rejects peers without its certificates" } else { ", one at a time" }
+    )]
+    #[strum(serialize = "unsupported-tls")]
+    MissingTlsOption { option: &'static str },
+    /// A number that is none.
+    #[error(
+        "{option} is {value:?}, which is not a number of milliseconds. Correct that option in the member's current configuration, and restart the member \
+         before you adopt it"
+    )]
+    #[strum(serialize = "invalid-timing")]
+    InvalidMilliseconds { option: &'static str, value: String },
+    /// An option of which nothing could be adopted.
+    #[error("the member is started with {option}={value}, which can't be adopted: {reason}{}", advice_to_remove_option(.option, .value))]
+    #[strum(serialize = "unsupported-option")]
+    UnsupportedOption {
+        option: String,
+        value: String,
+        reason: String,
+    },
+}
+
+/// Options that the provider adopts in another form, or sets itself. `strict-reconfig-check` comes on.
+const OPTIONS_HANDLED_BY_PROVIDER: &[&str] = &[
+    "name",
+    "data-dir",
+    "listen-peer-urls",
+    "listen-client-urls",
+    "initial-advertise-peer-urls",
+    "advertise-client-urls",
+    "initial-cluster",
+    "initial-cluster-state",
+    "initial-cluster-token",
+    "heartbeat-interval",
+    "election-timeout",
+    "cert-file",
+    "key-file",
+    "client-cert-file",
+    "client-key-file",
+    "client-cert-auth",
+    "trusted-ca-file",
+    "peer-cert-file",
+    "peer-key-file",
+    "peer-client-cert-file",
+    "peer-client-key-file",
+    "peer-client-cert-auth",
+    "peer-trusted-ca-file",
+    "peer-skip-client-san-verification",
+    "experimental-peer-skip-client-san-verification",
+    "client-crl-file",
+    "peer-crl-file",
+    "strict-reconfig-check",
+    "self-signed-cert-validity",
+    "discovery-fallback",
+    "config-file",
+];
+
+impl ForeignMember {
+    /// Describes the member that runs with these options and etcd's defaults (`embed/config.go`, `NewConfig`).
+    ///
+    /// # Errors
+    /// All obstacles to adopting it.
+    pub fn from_options(options: &Options, version: &Version) -> Result<Self, Vec<AdoptionBlocker>> {
+        let mut obstacles = Vec::new();
+        let option = |key: &str, default: &str| options.get(key).cloned().unwrap_or_else(|| default.to_owned());
+        let mut urls = |key: &'static str, default: &str| {
+            let value = option(key, default);
+            let urls: Option<Vec<ListenUrl>> = value.split(',').map(ListenUrl::parse).collect();
+            match urls {
+                Some(urls) if urls.iter().all(|url| url.is_https == urls[0].is_https) => urls,
+                Some(_) if key == "listen-client-urls" => {
+                    let plain: Vec<&str> = value.split(',').filter(|url| url.trim().starts_with("http:")).collect();
+                    obstacles.push(AdoptionBlocker::PlaintextClientUrl {
+                        plaintext_urls: plain.join(", "),
+                    });
+                    Vec::new()
+                }
+                _ => {
+                    obstacles.push(AdoptionBlocker::InvalidListenUrls { option: key, value });
+                    Vec::new()
+                }
+            }
+        };
+        let listen_peer_urls = urls("listen-peer-urls", "http://localhost:2380");
+        let listen_client_urls = urls("listen-client-urls", "http://localhost:2379");
+        let mut milliseconds = |key: &'static str, default: &str| {
+            let value = option(key, default);
+            value.parse().unwrap_or_else(|_| {
+                obstacles.push(AdoptionBlocker::InvalidMilliseconds { option: key, value });
+                0
+            })
+        };
+        let heartbeat_interval_ms = milliseconds("heartbeat-interval", "100");
+        let election_timeout_ms = milliseconds("election-timeout", "1000");
+        let secured = |urls: &[ListenUrl]| urls.first().is_some_and(|url| url.is_https);
+        let uses_tls = secured(&listen_peer_urls);
+        if !listen_peer_urls.is_empty() && !listen_client_urls.is_empty() && uses_tls != secured(&listen_client_urls) {
+            let (side_with_tls, side_without_tls) = if uses_tls {
+                ("peers", "clients")
+            } else {
+                ("clients", "peers")
+            };
+            obstacles.push(AdoptionBlocker::TlsOnOneSideOnly {
+                side_with_tls,
+                side_without_tls,
+            });
+        }
+        let mut certificates = CertificateFiles::default();
+        if uses_tls {
+            // With a trusted CA, etcd demands client certificates even if client-cert-auth is off.
+            let mut file = |key: &'static str| {
+                if !options.contains_key(key) {
+                    obstacles.push(AdoptionBlocker::MissingTlsOption { option: key });
+                }
+                option(key, "")
+            };
+            certificates = CertificateFiles {
+                peer_ca_file: file("peer-trusted-ca-file"),
+                client_ca_file: file("trusted-ca-file"),
+                cert_file: file("cert-file"),
+                key_file: file("key-file"),
+            };
+            file("peer-cert-file");
+        }
+        let (config, dropped_options) = options_for_config_attribute(options, version, &mut obstacles);
+        if !obstacles.is_empty() {
+            return Err(obstacles);
+        }
+        Ok(Self {
+            data_dir: option("data-dir", &format!("{}.etcd", option("name", "default"))),
+            uses_tls,
+            listen_peer_urls,
+            listen_client_urls,
+            heartbeat_interval_ms,
+            election_timeout_ms,
+            certificates,
+            config,
+            dropped_options,
+            client_cert_auth: option("client-cert-auth", "false") == "true",
+            revocation_lists: ["client-crl-file", "peer-crl-file"]
+                .iter()
+                .filter_map(|key| options.get(*key).cloned())
+                .collect(),
+        })
+    }
+}
+
+/// The options for the attribute `config`, and the names of those that became a feature gate which the provider sets anyway.
+fn options_for_config_attribute(
+    options: &Options,
+    version: &Version,
+    obstacles: &mut Vec<AdoptionBlocker>,
+) -> (Options, Vec<String>) {
+    let (mut config, mut dropped, mut gates) = (Options::new(), Vec::new(), Vec::new());
+    let our_gates = default_option(FEATURE_GATES_OPTION, version).unwrap_or_default();
+    for (key, value) in options {
+        if OPTIONS_HANDLED_BY_PROVIDER.contains(&key.as_str()) || has_no_effect(key, value) {
+            continue;
+        }
+        if let Some(gate) = find_option(key)
+            .and_then(|option| option.feature_gate)
+            .filter(|_| version.minor() >= MinorVersion::V3_6)
+        {
+            let gate = format!("{gate}={value}");
+            match our_gates
+                .as_str()
+                .unwrap_or_default()
+                .split(',')
+                .any(|ours| ours == gate)
+            {
+                true => dropped.push(key.clone()),
+                false => gates.push(gate),
+            }
+            continue;
+        }
+        let checked = match option_reservation(key) {
+            Some(owned) => Err(owned.reason.to_owned()),
+            None => check_option(key, value, version).map_err(|error| error.to_string()),
+        };
+        match checked {
+            Err(reason) => obstacles.push(AdoptionBlocker::UnsupportedOption {
+                option: key.clone(),
+                value: value.clone(),
+                reason,
+            }),
+            Ok(typed) if default_option(key, version).as_ref() == Some(&typed) => {}
+            Ok(_) => drop(config.insert(key.clone(), value.clone())),
+        }
+    }
+    if !gates.is_empty() {
+        gates.extend(config.remove(FEATURE_GATES_OPTION));
+        config.insert(FEATURE_GATES_OPTION.to_owned(), gates.join(","));
+    }
+    (config, dropped)
+}
+
+/// The step that removes an option before the member is adopted, as the end of a sentence and one more.
+fn advice_to_remove_option(option: &str, value: &str) -> String {
+    match option {
+        // Without its log it would not start.
+        "wal-dir" => format!(
+            ". Stop the member, move {value} to `member/wal` in its data directory, and start the member without this option. Do that one member at a time"
+        ),
+        // The error about its certificates names the step.
+        "auto-tls" | "peer-auto-tls" => String::new(),
+        _ => ". Restart the members without this option first, one at a time".to_owned(),
+    }
+}
+
+/// Whether it is set, and to what it is anyway.
+fn has_no_effect(key: &str, value: &str) -> bool {
+    match key {
+        "proxy" => value == "off",
+        "force-new-cluster" | "auto-tls" | "peer-auto-tls" => value == "false",
+        // Of the old proxy, which it is not.
+        _ => key.starts_with("proxy-"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_options(text: &str) -> Options {
+        text.split_whitespace()
+            .filter_map(|one| one.split_once('='))
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect()
+    }
+
+    fn foreign_member_from(text: &str) -> Result<ForeignMember, Vec<String>> {
+        let version = Version::parse("3.5.30").unwrap();
+        ForeignMember::from_options(&parse_options(text), &version)
+            .map_err(|obstacles| obstacles.iter().map(ToString::to_string).collect())
+    }
+
+    #[test]
+    fn a_member_without_tls_is_adopted_unchanged() {
+        let foreign_member = foreign_member_from("name=n1 data-dir=/var/lib/etcd/default listen-peer-urls=http://10.0.0.11:2380 proxy=off \
+             listen-client-urls=http://10.0.0.11:2379,http://127.0.0.1:2379 initial-advertise-peer-urls=http://10.0.0.11:2380 \
+             snapshot-count=20000 auto-compaction-retention=8h experimental-initial-corrupt-check=true heartbeat-interval=150")
+        .unwrap();
+        assert_eq!(
+            (foreign_member.heartbeat_interval_ms, foreign_member.election_timeout_ms),
+            (150, 1000)
+        );
+        assert!(!foreign_member.uses_tls);
+        let expected = [("auto-compaction-retention", "8h"), ("snapshot-count", "20000")];
+        assert_eq!(
+            foreign_member.config,
+            expected.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+            "what is ours by default is no option"
+        );
+        let own = "10.0.0.11".parse().unwrap();
+        assert!(
+            foreign_member.listen_peer_urls[0].is_reachable_at(&[own])
+                && !foreign_member.listen_peer_urls[0].is_reachable_at(&["10.0.0.12".parse().unwrap()])
+        );
+        assert_eq!(foreign_member_from("").unwrap().data_dir, "default.etcd");
+    }
+
+    #[test]
+    fn a_trusted_ca_counts_as_mutual_tls() {
+        let member = foreign_member_from(
+            "listen-peer-urls=https://192.0.2.1:2380 listen-client-urls=https://192.0.2.1:2379 cert-file=a key-file=b \
+             trusted-ca-file=c peer-cert-file=d peer-trusted-ca-file=e",
+        )
+        .unwrap();
+        assert!(member.uses_tls && !member.client_cert_auth);
+    }
+
+    #[test]
+    fn options_that_became_feature_gates_are_dropped_or_translated() {
+        let given = parse_options("experimental-initial-corrupt-check=true experimental-enable-lease-checkpoint=true");
+        let member = ForeignMember::from_options(&given, &Version::parse("3.6.16").unwrap()).unwrap();
+        assert_eq!(member.dropped_options, ["experimental-initial-corrupt-check"]);
+        assert_eq!(member.config, parse_options("feature-gates=LeaseCheckpoint=true"));
+    }
+
+    #[test]
+    fn each_adoption_blocker_is_reported() {
+        let said = |text: &str| foreign_member_from(text).unwrap_err().join("\n");
+        assert!(said("wal-dir=/fast/wal").contains("wal-dir=/fast/wal, which can't be adopted: the write-ahead log"));
+        assert!(said("discovery=https://d/1").contains("discovery=https://d/1"));
+        assert!(said("proxy=on").contains("proxy=on"));
+        assert!(said("peer-auto-tls=true").contains("peer-auto-tls=true"));
+        assert!(said("no-such=1").contains("no-such=1"));
+        let half = said("listen-peer-urls=https://10.0.0.11:2380 peer-client-cert-auth=true");
+        assert!(half.contains("peers are served with TLS and clients without"), "{half}");
+        assert!(half.contains("peer-trusted-ca-file is not set"), "{half}");
+        assert!(half.contains("needs a short outage"), "{half}");
+        assert!(said("listen-peer-urls=unix://x:1").contains("listen-peer-urls is \"unix://x:1\""));
+        assert!(said("listen-peer-urls=http://192.0.2.1:1,https://192.0.2.1:2").contains("all http or all https"));
+        assert!(
+            said("listen-client-urls=https://192.0.2.1:2,http://127.0.0.1:2")
+                .contains("without TLS, at http://127.0.0.1:2.")
+        );
+        assert!(said("heartbeat-interval=1s").contains("not a number of milliseconds"));
+    }
+
+    #[test]
+    fn listen_urls_are_parsed() {
+        let endpoint = ListenUrl::parse("https://[2001:db8::1]:2380/").unwrap();
+        assert_eq!((endpoint.is_https, endpoint.port), (true, 2380));
+        assert_eq!(endpoint.ip_address(), Some("2001:db8::1".parse().unwrap()));
+        assert!(ListenUrl::parse("http://a").is_none() && ListenUrl::parse("a:1").is_none());
+        assert!(ListenUrl::parse("http://0.0.0.0:1").unwrap().is_reachable_at(&[]));
+    }
+}

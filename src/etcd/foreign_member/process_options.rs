@@ -1,0 +1,275 @@
+//! The options of a running etcd, from its flags, environment or configuration file. The keys are the names of the flags.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::super::config::option_table::{EtcdOption, OptionKind, find_option};
+use super::super::config::{GRPC_GATEWAY_OPTION, option_as_flag_value};
+use super::super::version::{MinorVersion, Version};
+use super::super::yaml;
+
+/// Options by the names of their flags, without dashes.
+pub type Options = BTreeMap<String, String>;
+
+/// The arguments, environment and configuration file of a process.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProcessInvocation {
+    /// Its arguments, the program first.
+    pub arguments: Vec<String>,
+    /// Its environment, as far as that is etcd's: `ETCD_…=…`.
+    pub environment: Vec<String>,
+    /// Its configuration file, if it was given one.
+    pub config_file_text: Option<String>,
+}
+
+impl ProcessInvocation {
+    /// The options that are in force. With a configuration file etcd looks at nothing else; a flag goes before the environment
+    /// (`etcdmain/config.go`, `parse`).
+    ///
+    /// # Errors
+    /// If the configuration file is not YAML.
+    pub fn effective_options(&self) -> Result<Options, String> {
+        let mut options = match &self.config_file_text {
+            Some(file) => from_file(file)?,
+            None => {
+                let mut options = from_environment(&self.environment);
+                options.extend(from_arguments(self.arguments.get(1..).unwrap_or_default()));
+                for (key, value) in &mut options {
+                    *value = normalize_flag_value(key, value);
+                }
+                options
+            }
+        };
+        options.retain(|_, value| !value.is_empty());
+        Ok(options)
+    }
+
+    /// Whether an argument, a variable or the configuration file has this text.
+    #[must_use]
+    pub fn mentions(&self, text: &str) -> bool {
+        let mut all = self
+            .arguments
+            .iter()
+            .chain(&self.environment)
+            .chain(&self.config_file_text);
+        all.any(|one| one.contains(text))
+    }
+
+    /// The options that this version obeys, with the defaults of a configuration file that an adoption would change. Then the names of those that it
+    /// ignores.
+    ///
+    /// # Errors
+    /// If the configuration file is not YAML.
+    pub fn options_for_version(&self, version: &Version) -> Result<(Options, Vec<String>), String> {
+        let flags = match self.config_file_text {
+            Some(_) => Options::new(),
+            None => from_arguments(self.arguments.get(1..).unwrap_or_default()),
+        };
+        // etcd does not start with a flag that it doesn't know.
+        let is_obeyed = |key: &String| match find_option(key) {
+            _ if flags.contains_key(key) => true,
+            Some(option) => option.exists_in_minor(version.minor()) || option.is_backported_to(version),
+            None => version.is_newer_than_known(),
+        };
+        let (mut options, ignored): (Options, Options) = self
+            .effective_options()?
+            .into_iter()
+            .partition(|(key, _)| is_obeyed(key));
+        if self.config_file_text.is_some() && version.minor() == MinorVersion::V3_4 {
+            options
+                .entry(GRPC_GATEWAY_OPTION.into())
+                .or_insert_with(|| "false".into());
+        }
+        Ok((options, ignored.into_keys().collect()))
+    }
+}
+
+/// A value of a flag or a variable in its plain form. Go's `strconv` reads several forms of booleans and numbers.
+fn normalize_flag_value(key: &str, value: &str) -> String {
+    let number = || {
+        let digits = value.trim_start_matches('+').replace('_', "").to_lowercase();
+        let bases = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8), ("", 10)];
+        bases
+            .iter()
+            .find_map(|(prefix, base)| u64::from_str_radix(digits.strip_prefix(prefix)?, *base).ok())
+    };
+    match (find_option(key).map(|option| option.kind), value) {
+        (Some(OptionKind::Bool), "1" | "t" | "T" | "TRUE" | "True") => "true".to_owned(),
+        (Some(OptionKind::Bool), "0" | "f" | "F" | "FALSE" | "False") => "false".to_owned(),
+        (Some(OptionKind::Integer), _) => number().map_or_else(|| value.to_owned(), |number| number.to_string()),
+        _ => value.to_owned(),
+    }
+}
+
+/// As Go's `flag` reads them.
+fn from_arguments(arguments: &[String]) -> Options {
+    let mut options = Options::new();
+    let mut rest = arguments.iter().peekable();
+    while let Some(argument) = rest.next() {
+        let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
+            break;
+        };
+        match flag.split_once('=') {
+            Some((name, value)) => options.insert(name.to_owned(), value.to_owned()),
+            // In Go, a boolean flag without a value means true.
+            None if find_option(flag).is_some_and(|option| option.kind == OptionKind::Bool) => {
+                options.insert(flag.to_owned(), "true".to_owned())
+            }
+            None => {
+                let value = rest.next().cloned().unwrap_or_default();
+                options.insert(flag.to_owned(), value)
+            }
+        };
+    }
+    options
+}
+
+/// A variable that is no option is etcd's not to heed either.
+fn from_environment(variables: &[String]) -> Options {
+    let options = variables.iter().filter_map(|variable| {
+        let (name, value) = variable.strip_prefix("ETCD_")?.split_once('=')?;
+        let name = name.to_lowercase().replace('_', "-");
+        find_option(&name).is_some().then(|| (name, value.to_owned()))
+    });
+    options.collect()
+}
+
+fn from_file(text: &str) -> Result<Options, String> {
+    let file = yaml::parse_options(text).map_err(|error| error.to_string())?;
+    let mut options = Options::new();
+    for (key, value) in &file {
+        match (key.as_str(), value) {
+            ("client-transport-security", Value::Object(security)) => {
+                options.extend(tls_section_as_options(security, client_tls_flag_name));
+            }
+            ("peer-transport-security", Value::Object(security)) => {
+                options.extend(tls_section_as_options(security, peer_tls_flag_name));
+            }
+            // etcd reads these only in their sections.
+            (key, _) if find_option(key).is_some_and(EtcdOption::is_in_tls_section) => {}
+            _ => {
+                options.insert(key.clone(), option_as_flag_value(key, value));
+            }
+        }
+    }
+    Ok(options)
+}
+
+fn tls_section_as_options(security: &yaml::Options, flag: fn(&str) -> String) -> Options {
+    let options = security.iter().map(|(key, value)| {
+        let flag = flag(key);
+        let value = option_as_flag_value(&flag, value);
+        (flag, value)
+    });
+    options.collect()
+}
+
+fn client_tls_flag_name(key: &str) -> String {
+    match key {
+        "allowed-hostname" => "client-cert-allowed-hostname".to_owned(),
+        key => key.to_owned(),
+    }
+}
+
+fn peer_tls_flag_name(key: &str) -> String {
+    match key {
+        "allowed-cn" | "allowed-hostname" => format!("peer-cert-{key}"),
+        key => format!("peer-{key}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn split_arguments(text: &str) -> Vec<String> {
+        text.split(' ').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_flag_overrides_the_environment_and_a_file_overrides_both() {
+        let mut process = ProcessInvocation {
+            arguments: split_arguments(
+                "/usr/bin/etcd --name=a --pre-vote -data-dir /srv/etcd --client-cert-auth=false",
+            ),
+            environment: split_arguments(
+                "ETCD_NAME=b ETCD_HEARTBEAT_INTERVAL=150 ETCD_VER=v3.5.1 ETCD_INITIAL_CLUSTER=",
+            ),
+            config_file_text: None,
+        };
+        let expected = [
+            ("client-cert-auth", "false"),
+            ("data-dir", "/srv/etcd"),
+            ("heartbeat-interval", "150"),
+            ("name", "a"),
+            ("pre-vote", "true"),
+        ];
+        let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        assert_eq!(process.effective_options(), Ok(expected.into()));
+        process.config_file_text = Some(
+            "name: c\ngrpc-keepalive-interval: 5000000000\npeer-transport-security:\n  cert-file: /p.crt\n  allowed-cn: x\n\
+             client-transport-security:\n  client-cert-auth: true\nlog-outputs: [stderr, /var/log/etcd]\n"
+                .to_owned(),
+        );
+        let expected = [
+            ("client-cert-auth", "true"),
+            ("grpc-keepalive-interval", "5s"),
+            ("log-outputs", "stderr,/var/log/etcd"),
+            ("name", "c"),
+            ("peer-cert-allowed-cn", "x"),
+            ("peer-cert-file", "/p.crt"),
+        ];
+        let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        assert_eq!(process.effective_options(), Ok(expected.into()));
+        process.config_file_text = Some("a: [".to_owned());
+        assert!(process.effective_options().is_err());
+    }
+
+    #[test]
+    fn values_are_read_as_go_reads_them() {
+        let process = ProcessInvocation {
+            arguments: split_arguments(
+                "etcd --pre-vote=F --snapshot-count=0x10 --max-wals=0 --max-snapshots=010 --name=True",
+            ),
+            environment: split_arguments("ETCD_PEER_CLIENT_CERT_AUTH=True ETCD_QUOTA_BACKEND_BYTES=8_589_934_592"),
+            config_file_text: None,
+        };
+        let values: Vec<String> = process.effective_options().unwrap().into_values().collect();
+        assert!(process.mentions("PEER_CLIENT") && process.mentions("max-wals") && !process.mentions("/etc/"));
+        assert_eq!(values, ["8", "0", "True", "true", "false", "8589934592", "16"]);
+    }
+
+    #[test]
+    fn options_that_the_version_ignores_are_set_apart() {
+        let mut process = ProcessInvocation {
+            environment: split_arguments("ETCD_NAME=a ETCD_PROXY=off ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=True"),
+            ..ProcessInvocation::default()
+        };
+        let ignored = |process: &ProcessInvocation, version: &str| {
+            process.options_for_version(&version.parse().unwrap()).unwrap().1
+        };
+        assert!(ignored(&process, "3.5.30").is_empty());
+        assert_eq!(
+            ignored(&process, "3.7.3"),
+            ["experimental-initial-corrupt-check", "proxy"]
+        );
+        process.config_file_text = Some("name: a\ndebug: false\nmisspelt: 1\nclient-cert-auth: true\n".to_owned());
+        assert_eq!(ignored(&process, "3.5.30"), ["debug", "misspelt"]);
+        assert!(!process.effective_options().unwrap().contains_key("client-cert-auth"));
+    }
+
+    /// Files as others write them. A change here changes how clusters of theirs are adopted.
+    #[test]
+    fn configuration_files_of_other_installers_are_parsed() {
+        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/seeds/yaml");
+        for name in ["sample", "short", "anchors", "ours"] {
+            let file = std::fs::read_to_string(folder.join(format!("{name}.yaml"))).unwrap();
+            let process = ProcessInvocation {
+                config_file_text: Some(file),
+                ..ProcessInvocation::default()
+            };
+            insta::assert_json_snapshot!(name, process.effective_options());
+        }
+    }
+}

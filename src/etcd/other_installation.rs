@@ -1,0 +1,99 @@
+//! Another installation of etcd on a member's server, such as a package or a playbook's, and what it can still do to the member. PURE.
+
+use std::path::Path;
+
+use super::layout::PACKAGE_DATA_DIR;
+use crate::host::Output;
+use crate::host::unit::{start_blocking_drop_in, unit_path};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OtherInstallation {
+    /// Whether a package of the system has etcd.
+    pub has_package: bool,
+    /// The data directory of the service that the member was adopted from, while that service exists.
+    pub data_dir: Option<String>,
+}
+
+impl OtherInstallation {
+    /// The directory of the installation that this data directory is in.
+    #[must_use]
+    pub fn owned_dir_containing(&self, data_dir: &str) -> Option<&str> {
+        let mut folders = self
+            .has_package
+            .then_some(PACKAGE_DATA_DIR)
+            .into_iter()
+            .chain(self.data_dir.as_deref());
+        folders.find(|folder| Path::new(data_dir).starts_with(folder))
+    }
+
+    /// Whether `binary.host_path` names the package's etcd.
+    #[must_use]
+    pub fn owns_binary_at(&self, host_path: &str) -> bool {
+        let folder = host_path.trim_end_matches('/').trim_end_matches("/etcd");
+        self.has_package && ["/usr/bin", "/bin"].contains(&folder)
+    }
+}
+
+/// What a server has recorded of an adoption that is not finished.
+#[derive(Clone, Debug, Default)]
+pub struct UnfinishedAdoption {
+    /// The minor version of the old service.
+    pub old_minor_version: Option<u64>,
+    /// The hosts of the member's old peer URLs.
+    pub old_peer_hosts: Vec<String>,
+    pub can_revert: bool,
+    pub is_reverting: bool,
+}
+
+impl UnfinishedAdoption {
+    #[must_use]
+    pub fn from_output(output: &Output) -> Self {
+        let hosts = output.value("hand-over.hosts").unwrap_or_default();
+        Self {
+            old_minor_version: output.value("hand-over.minor").and_then(|minor| minor.parse().ok()),
+            old_peer_hosts: hosts.split_whitespace().map(str::to_owned).collect(),
+            can_revert: output.value("way-back").is_some(),
+            is_reverting: output.value("adopting") == Some("back"),
+        }
+    }
+}
+
+/// The drop-in that keeps the service from starting which a member was adopted from. It is in none of the cluster's folders, and depends on none.
+#[must_use]
+pub fn blocking_drop_in_path(service: &str, cluster: &str) -> String {
+    format!("{}.d/adopted-by-{cluster}.conf", unit_path(service))
+}
+
+#[must_use]
+pub fn blocking_drop_in_text(service: &str, cluster: &str) -> String {
+    let comment = format!(
+        "# terraform-provider-etcd has adopted the member of this service into the cluster {cluster}, and has taken its data.\n\
+         # If this service started, it would bootstrap an empty cluster with the old addresses and certificates, and clients would write to it.\n\
+         # This file stays when the member is removed or destroyed. To lift it, delete it: see \"Undo an adoption\" in the provider's manual."
+    );
+    start_blocking_drop_in(&blocking_drop_in_path(service, cluster), &comment)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_existing_installation_owns_data_and_binary() {
+        let data_dir = Some("/data/etcd".to_owned());
+        let both = OtherInstallation {
+            has_package: true,
+            data_dir,
+        };
+        assert_eq!(both.owned_dir_containing("/var/lib/etcd/main"), Some("/var/lib/etcd"));
+        assert_eq!(both.owned_dir_containing("/data/etcd"), Some("/data/etcd"));
+        assert_eq!(both.owned_dir_containing("/var/lib/etcd-members/main"), None);
+        assert!(
+            both.owns_binary_at("/usr/bin/")
+                && both.owns_binary_at("/usr/bin/etcd")
+                && !both.owns_binary_at("/usr/local/bin")
+        );
+        let none = OtherInstallation::default();
+        assert!(none.owned_dir_containing("/var/lib/etcd/main").is_none() && !none.owns_binary_at("/usr/bin"));
+    }
+}

@@ -1,0 +1,121 @@
+//! Making a member's data of a snapshot, on its server.
+
+use super::version::{MinorVersion, Version};
+use crate::core::topology::ClusterName;
+use crate::host::{Fragment, Output, PRIVILEGE_FUNCTIONS};
+
+/// The shell functions `made_for MEMBER_FOLDER` and `tell_made_for DATA`.
+pub const RESTORED_FOR_FUNCTIONS: Fragment =
+    Fragment::functions(include_str!("restore/made_for.sh"), &[PRIVILEGE_FUNCTIONS]);
+
+/// The token of the cluster that a member's data was restored for, from the answer of `tell_made_for`.
+#[must_use]
+pub fn restored_for_token(output: &Output) -> Option<&str> {
+    output.value("restored")
+}
+
+/// Describes the snapshot that a member starts from: the lines of the file `restore`, which goes with the permits.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RestoreInstructions {
+    /// The token of the cluster that is founded with it.
+    pub token: String,
+    /// Where the snapshot is on the server.
+    pub snapshot_path: String,
+    /// By how much the revision is raised.
+    pub bump_revision: Option<u64>,
+    /// The minor version of etcd that it takes to read it.
+    pub min_minor_version: Option<u64>,
+    /// Whether the member is the only one at first, as in a rollback.
+    pub starts_as_only_member: bool,
+}
+
+impl RestoreInstructions {
+    #[must_use]
+    pub fn render(&self) -> String {
+        let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
+        format!(
+            "token={}\nsnapshot={}\nbump={}\nminor={}{}",
+            self.token,
+            self.snapshot_path,
+            number(self.bump_revision),
+            number(self.min_minor_version),
+            if self.starts_as_only_member { "\nalone=yes" } else { "" }
+        )
+    }
+
+    /// Parses the output of [`Self::render`]; `line` gives the value of a key.
+    #[must_use]
+    pub fn parse(line: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        let number = |key| line(key).and_then(|text| text.parse().ok());
+        Some(Self {
+            token: line("token")?,
+            snapshot_path: line("snapshot")?,
+            bump_revision: number("bump"),
+            min_minor_version: number("minor"),
+            starts_as_only_member: line("alone").is_some(),
+        })
+    }
+}
+
+/// Where a cluster's snapshot is on a server until its member has started with it: root's alone.
+#[must_use]
+pub fn snapshot_upload_dir(cluster: &ClusterName) -> String {
+    format!("/var/lib/etcd-restore/{cluster}")
+}
+
+/// The program beside etcd's that restores. Up to 3.4 it is etcd's client.
+#[must_use]
+pub fn restore_tool_name(version: &Version) -> &'static str {
+    if version.minor() == MinorVersion::V3_4 {
+        "etcdctl"
+    } else {
+        "etcdutl"
+    }
+}
+
+/// Whether this version's tool can raise the revision.
+#[must_use]
+pub fn can_bump_revision(version: &Version) -> bool {
+    !matches!(version.major_minor_patch(), (3, 4, ..27) | (3, 5, ..10))
+}
+
+/// The shell function `tell_database_status`.
+pub const DATABASE_STATUS_FUNCTION: Fragment =
+    Fragment::functions(include_str!("restore/database_status.sh"), &[PRIVILEGE_FUNCTIONS]);
+
+/// The revision in the answer of `tell_database_status`.
+#[must_use]
+pub fn database_revision(output: &Output) -> Option<i64> {
+    let status: serde_json::Value = serde_json::from_str(output.value("status")?).ok()?;
+    // An etcd without keys is at revision 1, and the tool says 0.
+    Some(status["revision"].as_i64()?.max(1))
+}
+
+/// The shell function `restore_data`, which makes a member's data in the folder `restoring` of its data directory. The script documents its inputs.
+pub const RESTORE_DATA_FUNCTION: Fragment =
+    Fragment::functions(include_str!("restore/restore_data.sh"), &[PRIVILEGE_FUNCTIONS]);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restore_instructions_survive_a_round_trip() {
+        for (bump_revision, min_minor_version) in [(None, None), (Some(1_000_000_000), Some(6))] {
+            let order = RestoreInstructions {
+                token: "t".into(),
+                snapshot_path: "/var/lib/etcd-restore/main/snapshot.db".into(),
+                bump_revision,
+                min_minor_version,
+                starts_as_only_member: min_minor_version.is_some(),
+            };
+            let text = order.render();
+            let line = |key: &str| {
+                let found = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+                found.map(str::to_owned)
+            };
+            assert_eq!(RestoreInstructions::parse(line).as_ref(), Some(&order));
+        }
+        assert_eq!(RestoreInstructions::parse(|_| None), None);
+    }
+}

@@ -1,0 +1,227 @@
+//! Snapshots that a server takes of its own member, by a timer of systemd's: they go on, and can be restored, whatever becomes of the
+//! machine that runs Terraform.
+//!
+//! The script does what `etcdctl` on the server can: it takes none of a member that may be behind the cluster or whose data differ, writes
+//! none that is not whole, deletes none before the next one is in place, and leaves room on the disk.
+
+pub mod bucket;
+
+use super::layout::{Layout, PathError, ServerPath};
+use super::snapshot::name;
+use super::version::Version;
+use super::{binary, restore, textfile_metrics};
+use crate::core::topology::ClusterName;
+use crate::host::sandbox::{AllowedPrograms, Sandbox, WritablePaths};
+use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
+use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTION};
+use bucket::Bucket;
+
+/// How many mebibytes are left free on the disk.
+const MIN_FREE_SPACE_MIB: u32 = 512;
+/// Folders with files of ours, which go with the member.
+const DIRS_DELETED_WITH_MEMBER: [&str; 5] = [
+    textfile_metrics::METRICS_DIR,
+    "/etc/etcd",
+    "/usr/local/lib/etcd",
+    "/opt/etcd-releases",
+    "/var/lib/etcd-restore",
+];
+
+/// The settings of a server's scheduled snapshots.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SnapshotSchedule {
+    /// When, as systemd's calendar expression.
+    pub schedule: String,
+    /// How many stay.
+    pub keep: u32,
+    pub directory: ServerPath,
+    /// The etcd that runs; its client is beside it.
+    pub etcd_binary: ServerPath,
+    pub version: Version,
+    /// Where the member listens for clients on the server itself.
+    pub endpoint: String,
+    /// Whether that takes a certificate.
+    pub uses_tls: bool,
+    /// Where copies of them go.
+    pub bucket: Option<Bucket>,
+    /// Whether their times are written to [`textfile_metrics::METRICS_DIR`].
+    pub publishes_metrics: bool,
+}
+
+impl SnapshotSchedule {
+    /// The folders that the services write to.
+    fn writable_dirs(&self) -> Vec<&str> {
+        let metrics = self.publishes_metrics.then_some(textfile_metrics::METRICS_DIR);
+        std::iter::once(self.directory.as_str()).chain(metrics).collect()
+    }
+}
+
+/// Where snapshots go unless the user says otherwise.
+#[must_use]
+pub fn default_directory(cluster: &ClusterName) -> String {
+    format!("/var/lib/etcd-snapshots/{cluster}")
+}
+
+/// The folder for snapshots.
+///
+/// # Errors
+/// [`PathError`] if the service could not write there, if it is not for them alone, or if it goes with the member.
+pub fn validate_directory(layout: &Layout, chosen: &str) -> Result<ServerPath, PathError> {
+    let path = ServerPath::parse(chosen)?;
+    let bad = |reason| PathError {
+        path: chosen.to_owned(),
+        reason,
+    };
+    path.check_visible_to_services()?;
+    if path.is_system_dir() {
+        return Err(bad(
+            "the system uses this directory; snapshots need a directory of their own",
+        ));
+    }
+    let (own, data) = (path.as_str(), layout.data_dir());
+    if path.is_within(data.as_str()) || data.is_within(own) {
+        return Err(bad(
+            "the data directory is renamed as a whole when the member leaves, but snapshots have to stay in place. Choose a directory next to the data \
+             directory",
+        ));
+    }
+    if DIRS_DELETED_WITH_MEMBER.iter().any(|ours| path.is_within(ours)) {
+        return Err(bad(
+            "the files in this directory are deleted with the member, but snapshots have to be kept",
+        ));
+    }
+    Ok(path)
+}
+
+/// The timer's name. No cluster's own unit can have it: `@` is in no cluster's name.
+#[must_use]
+pub fn timer_name(cluster: &ClusterName) -> String {
+    format!("etcd-snapshot@{cluster}.timer")
+}
+
+/// The name of the service that takes one.
+#[must_use]
+pub fn service_name(cluster: &ClusterName) -> String {
+    format!("etcd-snapshot@{cluster}.service")
+}
+
+#[must_use]
+pub fn timer_file(cluster: &ClusterName) -> String {
+    unit_path(&timer_name(cluster))
+}
+
+#[must_use]
+pub fn service_file(cluster: &ClusterName) -> String {
+    unit_path(&service_name(cluster))
+}
+
+/// The path of the script: `root`, 0755.
+#[must_use]
+pub fn script_file(layout: &Layout) -> String {
+    format!("{}/scheduled-snapshot", layout.etc_dir())
+}
+
+#[must_use]
+pub fn render_timer(cluster: &ClusterName, schedule: &str) -> String {
+    Unit::timer(format!(
+        "Snapshots of the etcd cluster {cluster}, from this server's member"
+    ))
+    .on_calendar(schedule)
+    .comment("# A member that sends a snapshot has more to do than the others: they are not to do it all at once.")
+    .random_delay("60")
+    .accuracy("1")
+    .comment("# One that was missed while the server was off is made up for.")
+    .catch_up_missed_runs()
+    .triggers_service(&service_name(cluster))
+    .to_string()
+}
+
+/// The text of the service. It runs as root, which alone can read root's certificate, and with none of root's capabilities.
+#[must_use]
+pub fn render_service(layout: &Layout, what: &SnapshotSchedule) -> String {
+    let (cluster, writable) = (layout.cluster(), what.writable_dirs());
+    let description = format!("Snapshot of the etcd cluster {cluster}, from this server's member");
+    let mut unit = Unit::service(description, StartedWhen::Finished)
+        .documentation("https://etcd.io/docs/")
+        .after(&[&layout.unit_name()]);
+    if what.bucket.is_some() {
+        unit = unit.wants(&[&bucket::service_name(cluster)]);
+    }
+    unit.requires_mounts_for(&what.directory)
+        .without_start_limit()
+        .exec_start(format!("/bin/sh {}", script_file(layout)))
+        .start_timeout("1h")
+        .syslog_identifier("etcd-snapshot")
+        .low_priority()
+        .without_proxies()
+        .sandbox(&sandbox(&writable, Some(etcd_binaries_dir(what))))
+        .to_string()
+}
+
+/// The sandbox of the services that take and copy snapshots.
+pub(crate) fn sandbox<'a>(writable: &'a [&'a str], tools: Option<&'a str>) -> Sandbox<'a> {
+    Sandbox {
+        writable_paths: WritablePaths::Dirs(writable),
+        allowed_programs: Some(AllowedPrograms {
+            unit_file_comment: None,
+            allows_system_programs: true,
+            extra_path: tools,
+            no_exec_dirs: writable,
+        }),
+        ..Sandbox::default()
+    }
+}
+
+/// The folder of etcd's programs.
+fn etcd_binaries_dir(what: &SnapshotSchedule) -> &str {
+    what.etcd_binary
+        .as_str()
+        .rsplit_once('/')
+        .map_or("", |(folder, _)| folder)
+}
+
+#[must_use]
+pub fn render_script(layout: &Layout, what: &SnapshotSchedule) -> String {
+    let tools = etcd_binaries_dir(what);
+    let pki = if what.uses_tls {
+        layout.pki_dir().to_string()
+    } else {
+        String::new()
+    };
+    let (mut first, mut after) = (String::new(), String::new());
+    if what.bucket.is_some() {
+        after += bucket::RECORD_NEWEST_SCRIPT;
+    }
+    if what.publishes_metrics {
+        first = format!("{}count_attempt server\n", textfile_metrics::PUBLISH_FUNCTIONS);
+        first.extend(what.bucket.as_ref().map(|_| "count_attempt bucket\n"));
+        after += "publish_time server \"$(date +%s)\"\n";
+    }
+    format!(
+        "#!/bin/sh
+{MANAGED_BY_TERRAFORM_HEADER}
+cluster={}
+unit={}
+directory={}
+keep={}
+reserve={MIN_FREE_SPACE_MIB}
+endpoint={}
+pki={pki}
+tools={tools}
+reader={}
+{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{SERVICE_STATE_FUNCTION}{}{}{first}{}{after}",
+        layout.cluster(),
+        layout.unit_name(),
+        what.directory,
+        what.keep,
+        what.endpoint,
+        restore::restore_tool_name(&what.version),
+        binary::BINARY_VERSION_FUNCTIONS,
+        name::SNAPSHOT_NAME_FUNCTIONS,
+        include_str!("scheduled_snapshots/snapshot.sh")
+    )
+}
+
+#[cfg(test)]
+#[path = "scheduled_snapshots/tests.rs"]
+mod tests;

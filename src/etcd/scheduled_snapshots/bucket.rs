@@ -1,0 +1,285 @@
+//! Copies of a server's snapshots in a bucket of a store that speaks S3. The server makes them by itself, with `curl`.
+//!
+//! Copying is a service of its own. So a slow or dead store never delays the next snapshot.
+
+use std::time::Duration;
+
+use super::{MIN_FREE_SPACE_MIB, SnapshotSchedule};
+use crate::core::topology::ClusterName;
+use crate::etcd::layout::Layout;
+use crate::etcd::textfile_metrics;
+use crate::host::sandbox::Sandbox;
+use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
+use crate::host::{PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTION};
+
+/// Functions of the shell that write and delete objects.
+pub const S3_FUNCTIONS: &str = concat!(include_str!("../snapshot/name.sh"), include_str!("bucket.sh"));
+const COPY_SCRIPT: &str = include_str!("copy.sh");
+/// Tells the copying service which snapshot is the newest. The names alone would mislead after the clock was wrong.
+pub(super) const RECORD_NEWEST_SCRIPT: &str =
+    "printf '%s\\n' \"${file##*/}\" >\"$draft\" && mv -T \"$draft\" \"$directory/.$cluster.newest\" || exit 1\n";
+
+/// A bucket, and what is written there. The secret key is in a file of its own ([`secret_key_file`]).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bucket {
+    /// Where the store answers, such as `https://s3.eu-central-1.amazonaws.com`.
+    pub endpoint: String,
+    pub region: String,
+    pub name: String,
+    /// The folder in it that is this server's alone.
+    pub directory: String,
+    /// The ID of the key. Without one, the server uses its instance profile.
+    pub access_key: Option<String>,
+    /// The public keys of age that copies are encrypted for.
+    pub age_recipients: Vec<String>,
+    /// How long snapshots stay there.
+    pub max_age: Option<Duration>,
+    /// How many snapshots stay there; all, unless it is set.
+    pub keep: Option<u32>,
+    /// Whether the store's certificate is checked with [`ca_file`].
+    pub has_custom_ca: bool,
+}
+
+/// A part of a [`Bucket`] that a user writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BucketSetting {
+    Endpoint,
+    Region,
+    BucketName,
+    Directory,
+    AccessKey,
+}
+
+impl BucketSetting {
+    /// Says what is wrong with a text. One without fault has only characters that mean nothing to a shell and need no encoding in a URL.
+    ///
+    /// # Errors
+    /// The rule that the text breaks.
+    pub fn check(self, text: &str) -> Result<(), &'static str> {
+        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let name = |text: &str| text.bytes().all(plain) && !["", ".", ".."].contains(&text) && !text.starts_with('-');
+        let (good, rule) = match self {
+            Self::Endpoint => (
+                text.strip_prefix("https://").is_some_and(is_valid_host_and_port),
+                "the endpoint has to be https:// with a host name or an address, and optionally a port. It must not include the bucket's name or end in \
+                 a slash",
+            ),
+            Self::Region | Self::BucketName => (
+                name(text),
+                "it may contain only letters, digits, dots, hyphens and underscores",
+            ),
+            Self::Directory => (
+                text.split('/').all(name),
+                "it may contain only letters, digits, dots, hyphens and underscores, and / between directories",
+            ),
+            Self::AccessKey => (
+                !text.is_empty() && text.bytes().all(|byte| plain(byte) || b"/+=".contains(&byte)),
+                "it may contain only letters, digits and . _ - / + =",
+            ),
+        };
+        if good && text.len() <= 255 { Ok(()) } else { Err(rule) }
+    }
+}
+
+fn is_valid_host_and_port(text: &str) -> bool {
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
+        _ => (text, None),
+    };
+    let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let named = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
+    let is_address = address.is_some_and(|address| address.parse::<std::net::Ipv6Addr>().is_ok());
+    let is_name = !host.is_empty() && host.bytes().all(named);
+    // curl leaves the usual port out of the header that is signed.
+    let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port != 0 && port != 443));
+    (is_address || is_name) && is_port
+}
+
+/// Where the secret key is on the server: root's alone.
+#[must_use]
+pub fn secret_key_file(layout: &Layout) -> String {
+    format!("{}/s3-secret-key", layout.etc_dir())
+}
+
+/// Where the certificates are that the store's is checked with.
+#[must_use]
+pub fn ca_file(layout: &Layout) -> String {
+    format!("{}/s3-ca.crt", layout.etc_dir())
+}
+
+/// The name of the service that copies.
+#[must_use]
+pub fn service_name(cluster: &ClusterName) -> String {
+    format!("etcd-snapshot-copy@{cluster}.service")
+}
+
+#[must_use]
+pub fn service_file(cluster: &ClusterName) -> String {
+    unit_path(&service_name(cluster))
+}
+
+/// Its script: `root`, 0700.
+#[must_use]
+pub fn script_file(layout: &Layout) -> String {
+    format!("{}/s3-copy", layout.etc_dir())
+}
+
+/// The text of the service. It runs as root, with none of root's capabilities. Each request has a time limit, so the service needs none.
+#[must_use]
+pub fn render_service(layout: &Layout, what: &SnapshotSchedule) -> String {
+    let (cluster, writable) = (layout.cluster(), what.writable_dirs());
+    let description = format!("Copy of the newest snapshot of the etcd cluster {cluster}, in a bucket");
+    Unit::service(description, StartedWhen::Finished)
+        .after(&[&super::service_name(cluster)])
+        .requires_mounts_for(&what.directory)
+        .without_start_limit()
+        .exec_start(format!("/bin/sh {}", script_file(layout)))
+        .syslog_identifier("etcd-snapshot-copy")
+        .low_priority()
+        .sandbox(&Sandbox {
+            inaccessible_dir: Some(layout.pki_dir().as_str()),
+            ..super::sandbox(&writable, None)
+        })
+        .to_string()
+}
+
+impl Bucket {
+    /// The variables that [`S3_FUNCTIONS`] read, without the key and the authority.
+    #[must_use]
+    pub fn shell_variables(&self) -> [(&'static str, String); 8] {
+        let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
+        [
+            ("s3_endpoint", self.endpoint.clone()),
+            ("s3_region", self.region.clone()),
+            ("s3_bucket", self.name.clone()),
+            ("s3_folder", self.directory.clone()),
+            ("s3_own_key", self.access_key.clone().unwrap_or_default()),
+            ("s3_recipients", self.age_recipients.join(",")),
+            ("s3_keep", number(self.keep.map(u64::from))),
+            ("s3_max_age", number(self.max_age.map(|age| age.as_secs()))),
+        ]
+    }
+
+    #[must_use]
+    pub fn render_copy_script(&self, layout: &Layout, what: &SnapshotSchedule) -> String {
+        let settings = self
+            .shell_variables()
+            .map(|(name, value)| format!("{name}={value}\n"))
+            .concat();
+        let authority = self.has_custom_ca.then(|| ca_file(layout));
+        let secret = self
+            .access_key
+            .as_ref()
+            .map(|_| format!("$(cat {})", secret_key_file(layout)));
+        let publish = if what.publishes_metrics {
+            textfile_metrics::PUBLISH_FUNCTIONS
+        } else {
+            "publish_time() { :; }\n"
+        };
+        format!(
+            "#!/bin/sh
+{MANAGED_BY_TERRAFORM_HEADER}
+cluster={}
+taker={}
+directory={}
+reserve={MIN_FREE_SPACE_MIB}
+{settings}s3_secret_key={}
+s3_authority={}
+{PRIVILEGE_FUNCTIONS}{SERVICE_STATE_FUNCTION}{S3_FUNCTIONS}{publish}{COPY_SCRIPT}",
+            layout.cluster(),
+            super::service_name(layout.cluster()),
+            what.directory,
+            secret.unwrap_or_default(),
+            authority.unwrap_or_default(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::host::test_shells;
+
+    fn run_in_all_shells(program: &str) -> String {
+        let text = format!("set -eu\n{S3_FUNCTIONS}{program}");
+        let mut said = Vec::new();
+        for shell in test_shells() {
+            let output = Command::new(shell[0])
+                .args(&shell[1..])
+                .args(["-c", &text])
+                .output()
+                .unwrap();
+            assert!(output.status.success(), "{shell:?}: {output:?}");
+            said.push(String::from_utf8(output.stdout).unwrap());
+        }
+        said.dedup();
+        assert_eq!(said.len(), 1, "the shells differ: {said:?}");
+        said.remove(0)
+    }
+
+    /// RFC 4231, tests 2 and 6.
+    #[test]
+    fn the_shell_computes_hmac_as_in_rfc_4231() {
+        let short = "printf 'what do ya want for nothing?' | hmac \"$(printf Jefe | hexadecimal)\"";
+        assert_eq!(
+            run_in_all_shells(short).trim(),
+            "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
+        );
+        let key = "aa".repeat(131);
+        let long = format!("printf 'Test Using Larger Than Block-Size Key - Hash Key First' | hmac {key}");
+        assert_eq!(
+            run_in_all_shells(&long).trim(),
+            "60e431591ee0b67f0d8a26aacbf5b77f8e0bc6213728c5140546040f0ee37f54"
+        );
+    }
+
+    /// The example "GET Bucket (List Objects)" of Amazon's documentation of Signature Version 4.
+    #[test]
+    fn a_request_is_signed_as_amazons_example() {
+        let example = "s3_endpoint=https://examplebucket.s3.amazonaws.com s3_region=us-east-1
+            s3_secret_key=wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY
+            s3_token= md5= now=20130524T000000Z body=$(digest </dev/null)
+            signature GET / 'max-keys=2&prefix=J'";
+        assert_eq!(
+            run_in_all_shells(example).trim(),
+            "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"
+        );
+    }
+
+    #[test]
+    fn special_characters_of_shells_and_urls_are_refused() {
+        for (part, good) in [
+            (BucketSetting::Endpoint, "https://s3.eu-central-1.amazonaws.com"),
+            (BucketSetting::Endpoint, "https://10.0.0.5:9000"),
+            (BucketSetting::Endpoint, "https://[2001:db8::5]:9000"),
+            (BucketSetting::Endpoint, "https://[2001:db8::5]"),
+            (BucketSetting::BucketName, "my.backups_1"),
+            (BucketSetting::Directory, "etcd/main"),
+            (BucketSetting::AccessKey, "AKIAIOSFODNN7EXAMPLE"),
+        ] {
+            assert_eq!(part.check(good), Ok(()), "{good}");
+        }
+        for (part, bad) in [
+            (BucketSetting::Endpoint, "http://s3.example.com"),
+            (BucketSetting::Endpoint, "s3.example.com"),
+            (BucketSetting::Endpoint, "https://s3.example.com/backups"),
+            (BucketSetting::Endpoint, "https://s3.example.com:443"),
+            (BucketSetting::Endpoint, "https://s3.example.com:"),
+            (BucketSetting::Endpoint, "https://user@s3.example.com"),
+            (BucketSetting::Endpoint, "https://$(id)"),
+            (BucketSetting::BucketName, "my backups"),
+            (BucketSetting::BucketName, ""),
+            (BucketSetting::BucketName, "-rf"),
+            (BucketSetting::Directory, "etcd//main"),
+            (BucketSetting::Directory, "/etcd"),
+            (BucketSetting::Directory, "etcd/../other"),
+            (BucketSetting::Region, "eu;id"),
+            (BucketSetting::AccessKey, "a b"),
+            (BucketSetting::AccessKey, "a\nb"),
+        ] {
+            assert!(part.check(bad).is_err(), "{bad:?}");
+        }
+    }
+}

@@ -1,0 +1,371 @@
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use sha2::{Digest as _, Sha256};
+
+use super::*;
+
+const HEALTHY_STATUS_JSON: &str = r#"[{"Endpoint":"e","Status":{"header":{"cluster_id":7,"member_id":8,"revision":41,"raft_term":2},"version":"3.6.16","dbSize":1024,"leader":8,"raftIndex":5,"raftTerm":2,"raftAppliedIndex":5,"errors":["memberID:9 alarm:CORRUPT"]}}]"#;
+
+fn hourly_schedule(keep: u32) -> (Layout, SnapshotSchedule) {
+    let layout = Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap();
+    let what = SnapshotSchedule {
+        schedule: "hourly".into(),
+        keep,
+        directory: ServerPath::parse("/snapshots").unwrap(),
+        etcd_binary: ServerPath::parse("/tools/etcd").unwrap(),
+        version: Version::parse("3.6.16").unwrap(),
+        endpoint: "https://127.0.0.1:2379".into(),
+        uses_tls: true,
+        bucket: None,
+        publishes_metrics: false,
+    };
+    (layout, what)
+}
+
+#[test]
+fn systemd_rates_the_snapshot_services_as_well_sandboxed() {
+    let (layout, what) = hourly_schedule(3);
+    crate::etcd::unit::assert_exposure_at_most(2.0, &render_service(&layout, &what));
+    crate::etcd::unit::assert_exposure_at_most(2.0, &bucket::render_service(&layout, &what));
+}
+
+#[test]
+fn the_units_keep_their_bytes() {
+    let (layout, plain) = hourly_schedule(3);
+    let copied = SnapshotSchedule {
+        publishes_metrics: true,
+        bucket: Some(Bucket {
+            endpoint: "https://s3.example.com".into(),
+            region: "eu".into(),
+            name: "backups".into(),
+            directory: "a1".into(),
+            access_key: None,
+            age_recipients: Vec::new(),
+            max_age: None,
+            keep: None,
+            has_custom_ca: false,
+        }),
+        ..plain.clone()
+    };
+    let units = [
+        render_timer(layout.cluster(), &plain.schedule),
+        render_service(&layout, &plain),
+        render_service(&layout, &copied),
+        bucket::render_service(&layout, &copied),
+    ];
+    insta::assert_snapshot!(units.concat() + "(end)");
+}
+
+/// A server below a temporary folder, with stand-ins for etcd's client, its reader of snapshots, and systemd.
+struct FakeServer {
+    root: tempfile::TempDir,
+}
+
+impl FakeServer {
+    fn new(keep: u32) -> Self {
+        let server = Self {
+            root: tempfile::tempdir().unwrap(),
+        };
+        for folder in ["snapshots", "tools"] {
+            fs::create_dir(server.path(folder)).unwrap();
+        }
+        server.set_endpoint_status(HEALTHY_STATUS_JSON);
+        let mut snapshot = vec![7; 1024];
+        snapshot.extend_from_slice(&Sha256::digest(&snapshot));
+        fs::write(server.path("sent"), snapshot).unwrap();
+        let root = server.root.path().display();
+        server.install_fake_tool(
+            "etcdctl",
+            &format!(
+                "case \"$*\" in *operator*) [ ! -e {root}/ended ] || {{ echo 'Error: certificate has expired' >&2; exit 1; }} ;; esac
+                case \"$*\" in
+                *' endpoint status '*) cat {root}/status ;;
+                *' get '*) [ ! -e {root}/no-quorum ] || {{ echo 'Error: context deadline exceeded' >&2; exit 1; }} ;;
+                *' snapshot save '*) for last; do :; done; cp {root}/sent \"$last\"; [ ! -e {root}/cut-off ] || exit 1 ;;
+                esac"
+            ),
+        );
+        server.install_fake_tool(
+            "etcdutl",
+            "echo '{\"hash\":1,\"revision\":42,\"totalKey\":5,\"totalSize\":1024}'",
+        );
+        server.install_fake_tool("systemctl", &format!("[ ! -e {root}/stopped ] && echo active"));
+        // The test must not wait, so each read of the clock advances it by a minute.
+        server.install_fake_tool(
+            "date",
+            &format!(
+                "case $* in +%s) n=$(cat {root}/now 2>/dev/null || echo 0); echo $((n + 60)) | tee {root}/now ;; *) cat {root}/stamp ;; esac"
+            ),
+        );
+        server.set_timestamp("20260101T000000Z");
+        let (layout, what) = hourly_schedule(keep);
+        let text = render_script(&layout, &what)
+            .replace("directory=/", &format!("directory={root}/"))
+            // The folders of the test are below one that is everybody's.
+            .replace("loose=$(", "loose=$(: ")
+            .replace("tools=/", &format!("tools={root}/"))
+            .replace(&format!("reserve={MIN_FREE_SPACE_MIB}"), "reserve=0");
+        fs::write(server.path("script"), text).unwrap();
+        server
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    fn install_fake_tool(&self, name: &str, body: &str) {
+        let path = self.path("tools").join(name);
+        fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    fn set_endpoint_status(&self, status: &str) {
+        fs::write(self.path("status"), status).unwrap();
+    }
+
+    fn set_timestamp(&self, stamp: &str) {
+        fs::write(self.path("stamp"), stamp).unwrap();
+    }
+
+    fn create_marker_file(&self, name: &str) {
+        fs::write(self.path(name), "").unwrap();
+    }
+
+    fn add_snapshot_file(&self, name: &str) {
+        fs::write(self.path("snapshots").join(name), "").unwrap();
+    }
+
+    fn run_script(&self) -> Output {
+        let path = format!("{}:{}", self.path("tools").display(), std::env::var("PATH").unwrap());
+        Command::new("sh")
+            .arg(self.path("script"))
+            .env("PATH", path)
+            .output()
+            .unwrap()
+    }
+
+    fn run_expecting_snapshot(&self) -> String {
+        let output = self.run_script();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Its exit status, and what it says in its last line, having left the folder as it was.
+    fn run_expecting_refusal(&self) -> (i32, String) {
+        let before = self.snapshot_file_names();
+        let output = self.run_script();
+        assert_eq!(self.snapshot_file_names(), before);
+        let said = String::from_utf8(output.stderr).unwrap();
+        let said = said
+            .lines()
+            .last()
+            .and_then(|line| line.strip_prefix("no snapshot was taken: "));
+        (output.status.code().unwrap(), said.unwrap().to_owned())
+    }
+
+    fn snapshot_file_names(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.path("snapshots")).unwrap();
+        let mut names: Vec<String> = entries
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect();
+        names.sort();
+        names
+    }
+}
+
+#[test]
+fn a_snapshot_has_its_name_its_mode_and_its_contents() {
+    let server = FakeServer::new(3);
+    server.add_snapshot_file(".main.scheduled.partial.part");
+    let said = server.run_expecting_snapshot();
+    assert_eq!(server.snapshot_file_names(), ["main-20260101T000000Z-r42.db"]);
+    let file = server.path("snapshots/main-20260101T000000Z-r42.db");
+    assert!(
+        said.contains(&format!("took {} of 1056 bytes", file.display())),
+        "{said}"
+    );
+    assert_eq!(fs::read(&file).unwrap(), fs::read(server.path("sent")).unwrap());
+    assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn a_new_snapshot_prunes_the_oldest_of_this_cluster() {
+    let server = FakeServer::new(2);
+    let others = [
+        "main-2-20250101T000000Z-r5.db",
+        "main-20250101T000000Z-r.db",
+        "main-20250101T000000Z-r5x.db",
+        "notes",
+    ];
+    others.iter().for_each(|name| server.add_snapshot_file(name));
+    for day in 1..=4 {
+        server.set_timestamp(&format!("2026010{day}T000000Z"));
+        server.run_expecting_snapshot();
+    }
+    // A clock that was ahead does not have the new ones deleted.
+    server.add_snapshot_file("main-20990101T000000Z-r1.db");
+    server.set_timestamp("20260105T000000Z");
+    let said = server.run_expecting_snapshot();
+    assert!(
+        said.contains("main-20260103T000000Z-r42.db") && said.matches("deleted").count() == 2,
+        "{said}"
+    );
+    let mut left = server.snapshot_file_names();
+    left.retain(|name| !others.contains(&name.as_str()));
+    assert_eq!(left, ["main-20260105T000000Z-r42.db", "main-20990101T000000Z-r1.db"]);
+    assert_eq!(server.snapshot_file_names().len(), 2 + others.len());
+    let one = FakeServer::new(1);
+    one.run_expecting_snapshot();
+    one.set_timestamp("20260102T000000Z");
+    one.run_expecting_snapshot();
+    assert_eq!(one.snapshot_file_names(), ["main-20260102T000000Z-r42.db"]);
+}
+
+#[test]
+fn the_members_certificate_is_used_when_roots_has_expired() {
+    let server = FakeServer::new(1);
+    server.create_marker_file("ended");
+    let said = server.run_expecting_snapshot();
+    assert!(said.contains("certificate has expired"), "{said}");
+    assert_eq!(server.snapshot_file_names(), ["main-20260101T000000Z-r42.db"]);
+}
+
+#[test]
+fn no_snapshot_is_taken_of_data_that_may_be_stale() {
+    let server = FakeServer::new(1);
+    server.add_snapshot_file("main-20250101T000000Z-r5.db");
+    let refused = |status: &str, words: &str| {
+        server.set_endpoint_status(status);
+        let (code, said) = server.run_expecting_refusal();
+        assert!(code == 75 && said.contains(words), "{code}: {said}");
+    };
+    refused(&HEALTHY_STATUS_JSON.replace("\"leader\":8,", ""), "knows no leader");
+    refused(
+        &HEALTHY_STATUS_JSON.replace("\"errors\"", "\"isLearner\":true,\"errors\""),
+        "is a learner",
+    );
+    refused(
+        &HEALTHY_STATUS_JSON.replace("memberID:9", "memberID:8"),
+        "CORRUPT is raised for this member",
+    );
+    refused(
+        &HEALTHY_STATUS_JSON.replace("memberID:9", "memberID:8 "),
+        "CORRUPT is raised for this member",
+    );
+    server.create_marker_file("no-quorum");
+    refused(
+        HEALTHY_STATUS_JSON,
+        "no quorum confirms that the member has all that the others have (context deadline exceeded)",
+    );
+    server.create_marker_file("stopped");
+    refused("", "the member does not run (etcd-main.service)");
+}
+
+#[test]
+fn an_incomplete_snapshot_leaves_nothing_and_deletes_nothing() {
+    let server = FakeServer::new(1);
+    server.add_snapshot_file("main-20250101T000000Z-r5.db");
+    let failed = |words: &str| {
+        let (code, said) = server.run_expecting_refusal();
+        assert!(code == 1 && said.contains(words), "{code}: {said}");
+    };
+    let complete = fs::read(server.path("sent")).unwrap();
+    fs::write(server.path("sent"), &complete[1..]).unwrap();
+    failed("its checksum differs");
+    fs::write(server.path("sent"), &complete).unwrap();
+    server.install_fake_tool("etcdutl", "echo 'Error: not a database' >&2; exit 1");
+    failed("is no snapshot (not a database)");
+    server.create_marker_file("cut-off");
+    failed("did not send all of it");
+    fs::remove_file(server.path("tools/etcdutl")).unwrap();
+    failed("has no etcdutl");
+}
+
+#[test]
+fn the_disk_is_not_filled() {
+    let server = FakeServer::new(1);
+    let text = fs::read_to_string(server.path("script")).unwrap();
+    fs::write(server.path("script"), text.replace("reserve=0", "reserve=999999999999")).unwrap();
+    let (code, said) = server.run_expecting_refusal();
+    assert!(
+        code == 75 && said.contains("999999999999 more have to stay free"),
+        "{code}: {said}"
+    );
+    assert!(!server.path("snapshots/.main.scheduled.partial").exists());
+}
+
+#[test]
+fn directories_that_are_removed_with_the_member_are_refused() {
+    let layout = Layout::new(&ClusterName::parse("main").unwrap(), Some("/data/etcd")).unwrap();
+    let directory = |path: &str| super::validate_directory(&layout, path).map_err(|error| error.to_string());
+    for good in [
+        "/var/lib/etcd-snapshots/main",
+        "/data/snapshots",
+        "/data/etcd-snapshots",
+        "/mnt/backup",
+    ] {
+        assert!(directory(good).is_ok(), "{good}");
+    }
+    for (bad, words) in [
+        ("/data/etcd", "is renamed as a whole"),
+        ("/data/etcd/snapshots", "is renamed as a whole"),
+        ("/data", "is renamed as a whole"),
+        ("/etc/etcd/main", "deleted with the member"),
+        ("/var/lib", "need a directory of their own"),
+        ("/home/admin", "sandbox hides"),
+        ("/a b", "only letters"),
+    ] {
+        assert!(
+            directory(bad).unwrap_err().contains(words),
+            "{bad}: {:?}",
+            directory(bad)
+        );
+    }
+}
+
+/// Runs only if systemd is installed.
+#[test]
+fn systemd_reads_the_units() {
+    let folder = tempfile::tempdir().unwrap();
+    let main = ClusterName::parse("main").unwrap();
+    let layout = Layout::new(&main, None).unwrap();
+    let what = SnapshotSchedule {
+        schedule: "*-*-* 03:30 UTC".into(),
+        keep: 3,
+        directory: ServerPath::parse("/var/lib/etcd-snapshots/main").unwrap(),
+        etcd_binary: ServerPath::parse("/usr/local/lib/etcd/3.6.16/etcd").unwrap(),
+        version: Version::parse("3.6.16").unwrap(),
+        endpoint: "https://127.0.0.1:2379".into(),
+        uses_tls: true,
+        bucket: None,
+        publishes_metrics: false,
+    };
+    let write = |name: String, text: String| {
+        let path = folder.path().join(name);
+        fs::write(&path, text).unwrap();
+        path
+    };
+    let files = [
+        write(service_name(&main), render_service(&layout, &what)),
+        write(timer_name(&main), render_timer(&main, &what.schedule)),
+    ];
+    let verify = Command::new("systemd-analyze")
+        .arg("verify")
+        .args(files.each_ref().map(AsRef::<Path>::as_ref))
+        .output();
+    if !etcd_lab::needs::has("systemd-analyze", verify.is_ok()) {
+        return;
+    }
+    let output = verify.unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    let ours: Vec<&str> = said.lines().filter(|line| line.contains("etcd-snapshot@")).collect();
+    // The message about the missing script has two forms.
+    assert!(
+        ours.iter()
+            .all(|line| line.contains("not executable") || line.contains("No such file")),
+        "{said}"
+    );
+}

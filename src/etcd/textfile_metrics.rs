@@ -1,0 +1,52 @@
+//! Metrics that etcd lacks, as files for the textfile collector of Prometheus' node exporter.
+
+use std::fmt::Write as _;
+
+use time::OffsetDateTime;
+
+use crate::core::topology::ClusterName;
+
+/// Only root writes there, and all users read. `textfile.sh` has the path too.
+pub const METRICS_DIR: &str = "/var/lib/etcd-metrics";
+/// The shell functions `publish_time PLACE SECONDS` and `count_attempt PLACE`.
+pub const PUBLISH_FUNCTIONS: &str = include_str!("textfile.sh");
+
+/// All files of a cluster, as a pattern of the shell.
+#[must_use]
+pub fn all_files_glob(cluster: &ClusterName) -> String {
+    format!("{METRICS_DIR}/{cluster}.*.prom")
+}
+
+/// The file that an apply writes.
+#[must_use]
+pub fn member_file(cluster: &ClusterName) -> String {
+    format!("{METRICS_DIR}/{cluster}.member.prom")
+}
+
+/// Its text: when each certificate expires, and the places that are to get snapshots.
+#[must_use]
+pub fn render_member_metrics(
+    cluster: &ClusterName,
+    certificates: &[(&str, OffsetDateTime)],
+    places: &[&str],
+) -> String {
+    let mut text = String::from(
+        "# HELP etcd_certificate_expiry_timestamp_seconds When a certificate of the member expires.\n\
+         # TYPE etcd_certificate_expiry_timestamp_seconds gauge\n",
+    );
+    for (kind, end) in certificates {
+        let end = end.unix_timestamp();
+        let _ = writeln!(
+            text,
+            "etcd_certificate_expiry_timestamp_seconds{{etcd_cluster=\"{cluster}\",certificate=\"{kind}\"}} {end}"
+        );
+    }
+    text += "# HELP etcd_snapshot_scheduled 1 for each place that is to get snapshots.\n# TYPE etcd_snapshot_scheduled gauge\n";
+    for place in places {
+        let _ = writeln!(
+            text,
+            "etcd_snapshot_scheduled{{etcd_cluster=\"{cluster}\",place=\"{place}\"}} 1"
+        );
+    }
+    text
+}

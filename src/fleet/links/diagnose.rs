@@ -1,0 +1,185 @@
+//! The links that are not up, and why.
+
+use super::*;
+use crate::host::manual_commands;
+
+impl LinkReconciler<'_> {
+    /// Each link that is not up, with the reason.
+    pub(super) async fn diagnose_failed_links(
+        &self,
+        all: &BTreeMap<ServerName, ServerLinks>,
+        keys: &ResultsByServer<ReportedLinkKeys>,
+        put: &ResultsByServer<()>,
+        down: &ResultsByServer<BTreeSet<SocketAddr>>,
+    ) -> Vec<FailedLink> {
+        let (mut missing, mut without_ssh) = (Vec::new(), Vec::new());
+        // A server that is down keeps no link, which is no fault of the link.
+        let is_reached = |name: &str| !matches!(keys.get(name), Some(Err(ServerStepError::SshConnection(_))));
+        for (from, links) in all {
+            let Some(Ok(places)) = down.get(from.as_str()) else {
+                continue;
+            };
+            // A relay that was not written to may still accept keys that it should not.
+            let unwritten = !links.accepted_from.is_empty() && matches!(put.get(from.as_str()), Some(Err(_)));
+            for (to, _) in links
+                .local_ends
+                .iter()
+                .filter(|(_, place)| unwritten || places.contains(place))
+            {
+                // On a relay it is the other one that keeps the link.
+                let reached = links.peers_via_relays.get(to).and_then(BTreeMap::first_key_value);
+                let (keeper, relay, route) =
+                    match (reached, all.get(to).and_then(|links| links.opened_to_relays.get(from))) {
+                        (Some((relay, route)), _) => (from, relay, route),
+                        (None, Some(route)) => (to, from, route),
+                        (None, None) => continue,
+                    };
+                if !is_reached(keeper.as_str()) || !is_reached(to.as_str()) {
+                    continue;
+                }
+                missing.push(FailedLink {
+                    unreachable_server: to.to_string(),
+                    source_server: from.to_string(),
+                    outbound_server: keeper.to_string(),
+                    relay: relay.to_string(),
+                    relay_endpoint: route.relay_endpoint.clone(),
+                    reason: String::new(),
+                    may_be_blocked: true,
+                });
+            }
+            for (to, place) in self.forwarded_ssh_addresses(links) {
+                let route = all.get(to).and_then(|links| links.opened_to_relays.get(from));
+                let is_only_ssh = places.contains(&place) && !places.contains(&links.local_ends[to]);
+                if let Some(route) = route.filter(|_| is_only_ssh && is_reached(to.as_str())) {
+                    without_ssh.push(FailedLink {
+                        unreachable_server: to.to_string(),
+                        source_server: from.to_string(),
+                        outbound_server: to.to_string(),
+                        relay: from.to_string(),
+                        relay_endpoint: route.relay_endpoint.clone(),
+                        reason: format!(
+                            "the SSH link is up, but no SSH server answers through it at {place}. Make the SSH server of {to} listen on its \
+                             private_address, or set ssh_link = false"
+                        ),
+                        may_be_blocked: false,
+                    });
+                }
+            }
+        }
+        if missing.is_empty() {
+            return without_ssh;
+        }
+        let said = &self.last_ssh_log_lines(&missing).await;
+        for one in &mut missing {
+            let failed = |name: &str| {
+                let keys = keys.get(name)?;
+                let lacks = keys.as_ref().ok().and_then(|keys| keys.missing_command.as_ref());
+                let lacks = lacks.map(|program| format!("{name} lacks the command {program}: install OpenSSH"));
+                let error = keys.as_ref().err().or_else(|| put.get(name)?.as_ref().err());
+                lacks.or_else(|| error.map(|error| format!("{name}: {error}")))
+            };
+            let heard = || {
+                said.get(&(one.outbound_server.clone(), self.unit_name_for_link(one)))
+                    .cloned()
+            };
+            let taken = || {
+                let process = keys.get(&one.relay)?.as_ref().ok()?.port_holder.as_ref()?;
+                Some(format!(
+                    "{process} already has that port on {}. A server can be the relay for the SSH links of only one cluster. Give this cluster different \
+                     servers with a public_address, or stop that process",
+                    one.relay
+                ))
+            };
+            let known = failed(&one.outbound_server)
+                .or_else(|| failed(&one.relay))
+                .or_else(taken);
+            let may_be_blocked = known.is_none();
+            let why = known.or_else(heard);
+            one.may_be_blocked = may_be_blocked;
+            one.reason = format!(
+                "no link: {}",
+                why.unwrap_or_else(|| "it did not come up within 10 s".to_owned())
+            );
+            if may_be_blocked {
+                let restart = manual_commands::restart(&format!("etcd-links@{}", self.link_set_name()));
+                let _ = write!(
+                    one.reason,
+                    ". If no firewall is in the way, run `{restart}` on {}",
+                    one.relay
+                );
+            }
+        }
+        [missing, without_ssh].concat()
+    }
+
+    fn unit_name_for_link(&self, down: &FailedLink) -> String {
+        let cluster = &self.link_set_name();
+        match down.outbound_server == down.source_server {
+            true => peer_route_unit_name(cluster, &down.unreachable_server),
+            false => relay_link_unit_name(cluster, &down.relay),
+        }
+    }
+
+    /// The last message of ssh for each link, by the server that keeps it and its unit.
+    async fn last_ssh_log_lines(&self, missing: &[FailedLink]) -> BTreeMap<(String, String), String> {
+        let mut units: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for one in missing {
+            units
+                .entry(&one.outbound_server)
+                .or_default()
+                .push(self.unit_name_for_link(one));
+        }
+        let servers = self.servers_matching(|name| units.contains_key(name));
+        let units = &units;
+        let asked = run_on_each_server(
+            self.connections,
+            &servers,
+            self.timeout,
+            false,
+            |name, host| async move {
+                let script = Script::new("asking why links are not up")
+                    .set(
+                        "units",
+                        units.get(name).map(|units| units.join(" ")).unwrap_or_default(),
+                    )
+                    .line(include_str!("why.sh"));
+                host.run_checked(&script).await
+            },
+        );
+        let mut said = BTreeMap::new();
+        for (name, output) in asked.await {
+            let Ok(output) = output else { continue };
+            for (unit, line) in output.values("said").filter_map(|line| line.split_once(' ')) {
+                said.insert((name.clone(), unit.to_owned()), line.to_owned());
+            }
+        }
+        said
+    }
+}
+
+/// Sets the outcome of the pairs that lack their link.
+pub(crate) fn mark_pairs_with_failed_links<'p>(
+    down: &[FailedLink],
+    pairs: impl IntoIterator<Item = &'p mut DialedPair>,
+) {
+    for pair in pairs {
+        let link = down
+            .iter()
+            .find(|one| one.source_server == pair.from && one.unreachable_server == pair.to);
+        if let Some(link) = link.filter(|link| !link.may_be_blocked) {
+            pair.outcome = DialOutcome::LinkUnusable {
+                outbound_server: link.outbound_server.clone(),
+                relay: link.relay.clone(),
+                reason: link.reason.clone(),
+            };
+        } else if let Some(link) = link {
+            pair.outcome = DialOutcome::LinkDown {
+                outbound_server: link.outbound_server.clone(),
+                relay: link.relay.clone(),
+                relay_endpoint: link.relay_endpoint.to_string(),
+                port: link.relay_endpoint.port,
+                reason: link.reason.clone(),
+            };
+        }
+    }
+}

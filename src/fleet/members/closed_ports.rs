@@ -1,0 +1,108 @@
+//! The connections between members that can't be opened. Dialling takes seconds, so it is for members that show a sign of it.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use futures::future::join_all;
+
+use super::etcd_client::EtcdClient;
+use crate::core::topology::DialResult;
+use crate::fleet::servers::dialing::{self, DialTarget};
+
+/// How many connections a message lists.
+const MAX_LISTED_IN_MESSAGE: usize = 12;
+
+/// A peer port that a server could not connect to.
+pub struct ClosedPeerPort {
+    pub source_server: String,
+    pub target: DialTarget,
+    pub outcome: DialResult,
+}
+
+impl fmt::Display for ClosedPeerPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            source_server,
+            target,
+            outcome,
+        } = self;
+        write!(
+            f,
+            "{source_server} does not reach {}, which it dials at {} port {}: {outcome}",
+            target.name, target.address, target.port
+        )
+    }
+}
+
+/// Dials from each server to each peer for which `is_asked(from, to)` holds. A server that can't be asked reports nothing.
+pub async fn find_closed_ports(
+    etcd_client: &EtcdClient<'_>,
+    is_asked: impl Fn(&str, &str) -> bool,
+) -> Vec<ClosedPeerPort> {
+    let (connections, cluster, topology) = (etcd_client.connections, etcd_client.cluster, etcd_client.topology());
+    let dialled = cluster.servers.iter().map(|(source_server, server)| {
+        let peers = cluster
+            .servers
+            .keys()
+            .filter(|target| *target != source_server && is_asked(source_server, target));
+        let targets = peers.filter_map(|target| {
+            let at = topology.peer_endpoint_from(source_server, target).ok()?;
+            Some(DialTarget {
+                name: target.clone(),
+                address: at.address,
+                port: at.port,
+            })
+        });
+        let targets: Vec<DialTarget> = targets.collect();
+        async move {
+            let mut outcomes = dialing::dial_peers(connections, server, &targets).await;
+            let closed = targets.into_iter().filter_map(|target| {
+                let outcome = outcomes
+                    .remove(&target.name)
+                    .filter(|outcome| !matches!(outcome, DialResult::Open(_)))?;
+                let source_server = source_server.clone();
+                Some(ClosedPeerPort {
+                    source_server,
+                    target,
+                    outcome,
+                })
+            });
+            closed.collect::<Vec<_>>()
+        }
+    });
+    join_all(dialled).await.into_iter().flatten().collect()
+}
+
+/// The closed ports between a member that has restarted and these others, in both directions. The metrics can't tell: etcd counts a peer that has
+/// dialled it as connected, until its own dialling of that peer times out.
+pub async fn find_closed_ports_of_member(
+    etcd_client: &EtcdClient<'_>,
+    own: &str,
+    others: &BTreeSet<String>,
+) -> Vec<ClosedPeerPort> {
+    find_closed_ports(etcd_client, |from, to| {
+        (from == own && others.contains(to)) || (to == own && others.contains(from))
+    })
+    .await
+}
+
+/// The connections and their repair, as paragraphs at the end of a message; nothing if none is closed.
+pub fn describe_with_advice(all: &[ClosedPeerPort]) -> String {
+    if all.is_empty() {
+        return String::new();
+    }
+    let lines: Vec<String> = all
+        .iter()
+        .take(MAX_LISTED_IN_MESSAGE)
+        .map(ClosedPeerPort::to_string)
+        .collect();
+    let more = match all.len() - lines.len() {
+        0 => String::new(),
+        more => format!("\n  and {more} more"),
+    };
+    format!(
+        "\n\nThese connections between members are closed:\n  {}{more}\n\nAllow TCP to these addresses and ports in the firewalls. The members then \
+         connect by themselves.",
+        lines.join("\n  ")
+    )
+}

@@ -1,0 +1,174 @@
+//! Reads the revisions and hashes by which [`crate::core::membership::consistency`] compares the voters' data.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::agreement::is_voter_with_leader;
+use super::etcd_client::EtcdClient;
+use super::survey::{QUERY_TIMEOUT, Survey};
+use crate::config::distribution::Distribution;
+use crate::core::membership::consistency::{
+    ComparedCluster, DataDivergence, KeyValueHash, MemberProgress, TRUSTED_MEMBER_VARIABLE, VoterDataSample,
+    find_divergence,
+};
+use crate::etcd::api::{MemberApi, Status};
+
+/// How long a member may take to hash its database.
+const HASH_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// A server, with its member's API and status.
+pub type RespondingMember = (String, MemberApi, Status);
+
+pub fn progress_from_status(status: &Status) -> MemberProgress {
+    MemberProgress {
+        applied_index: status.raft_applied_index,
+        revision: status.revision,
+    }
+}
+
+fn compared_cluster(cluster: &str, kind: Distribution, voter_count: usize) -> ComparedCluster {
+    let trusted = std::env::var(TRUSTED_MEMBER_VARIABLE).unwrap_or_default();
+    let trusted = trusted.trim().split_once('/').filter(|(name, _)| *name == cluster);
+    ComparedCluster {
+        name: cluster.to_owned(),
+        is_k3s: matches!(kind, Distribution::K3s),
+        voter_count,
+        trusted_server: trusted.map(|(_, server)| server.to_owned()),
+    }
+}
+
+/// A linearizable read shows every write that any member had applied before it. Also returns each voter's revision.
+async fn read_linearizable_revisions(voters: &[&RespondingMember]) -> (Vec<VoterDataSample>, BTreeSet<i64>) {
+    let reported = voters.iter().map(|(.., status)| status.revision).max().unwrap_or(0);
+    let read = join_all(voters.iter().map(|(_, api, _)| api.revision(QUERY_TIMEOUT))).await;
+    let pairs = || {
+        voters
+            .iter()
+            .zip(&read)
+            .map(|(voter, read)| (*voter, read.as_ref().ok().copied()))
+    };
+    let readings = pairs().map(|((server, _, status), read)| VoterDataSample {
+        member_id: status.member_id,
+        server: server.clone(),
+        stale_revision: read.filter(|revision| *revision < reported),
+        hash: None,
+    });
+    let current = pairs().map(|((.., status), read)| read.unwrap_or(status.revision));
+    (readings.collect(), current.collect())
+}
+
+async fn compare_hashes_once(subject: &ComparedCluster, voters: &[&RespondingMember]) -> Option<DataDivergence> {
+    let hash_all = |revision| {
+        join_all(
+            voters
+                .iter()
+                .map(move |(_, api, _)| api.hash_kv(revision, HASH_TIMEOUT)),
+        )
+    };
+    let lowest = |all: &BTreeSet<i64>| all.first().copied().unwrap_or(0);
+    let (mut readings, read) = read_linearizable_revisions(voters).await;
+    // A quiet cluster may be compacted at its current revision. etcd answers for that number from a cache, and not at all after a restart.
+    // For revision 0 it reads its database.
+    let is_quiet = read.len() == 1;
+    let mut hashes = hash_all(if is_quiet { 0 } else { lowest(&read) }).await;
+    let hashed: BTreeSet<i64> = hashes.iter().flatten().map(|hash| hash.current_revision).collect();
+    if is_quiet && hashed.len() > 1 {
+        // A write came between the answers.
+        hashes = hash_all(lowest(&read_linearizable_revisions(voters).await.1)).await;
+    }
+    for ((reading, hash), (.., status)) in readings.iter_mut().zip(hashes).zip(voters) {
+        reading.hash = hash.ok().map(|hash| KeyValueHash {
+            etcd_version: status.version.clone(),
+            compact_revision: hash.compact_revision,
+            value: hash.hash,
+        });
+    }
+    find_divergence(subject.clone(), &readings)
+}
+
+/// Compares revisions and hashes. A difference counts if a second reading shows one too, since a compaction may run during the first.
+async fn compare_hashes_and_confirm(subject: &ComparedCluster, voters: &[&RespondingMember]) -> Option<DataDivergence> {
+    if voters.len() < 2 {
+        return None;
+    }
+    let began = tokio::time::Instant::now();
+    let first = compare_hashes_once(subject, voters).await;
+    let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+    tracing::info!(millis, "compared the members' data");
+    first?;
+    compare_hashes_once(subject, voters).await
+}
+
+/// Compares the revisions and hashes of a survey's voters.
+pub async fn compare_surveyed_voters(survey: &Survey, kind: Distribution) -> Option<DataDivergence> {
+    let voters: Vec<&RespondingMember> = survey
+        .healthy_members
+        .iter()
+        .filter(|(.., status)| is_voter_with_leader(status))
+        .collect();
+    compare_hashes_and_confirm(
+        &compared_cluster(
+            &survey.voter_servers.cluster_name,
+            kind,
+            survey.voter_servers.voter_count,
+        ),
+        &voters,
+    )
+    .await
+}
+
+/// The same for the voters among these answers. `servers` is the size of the cluster.
+pub async fn compare_responding_voters(
+    answers: &[RespondingMember],
+    cluster: &str,
+    kind: Distribution,
+    servers: usize,
+) -> Option<DataDivergence> {
+    compare_hashes_and_confirm(
+        &compared_cluster(cluster, kind, servers),
+        &voters_with_same_leader(answers),
+    )
+    .await
+}
+
+/// The parts of a split cluster have different leaders, and a warning of their own.
+fn voters_with_same_leader(answers: &[RespondingMember]) -> Vec<&RespondingMember> {
+    let mut voters: Vec<&RespondingMember> = answers
+        .iter()
+        .filter(|(.., status)| is_voter_with_leader(status))
+        .collect();
+    let leader = voters.first().map(|(.., status)| status.leader_id);
+    voters.retain(|(.., status)| Some(status.leader_id) == leader);
+    voters
+}
+
+/// Compares revisions alone, and asks for nothing if these statuses have the same revision. `servers` is the size of the cluster.
+pub async fn compare_revisions_only(
+    answers: &[RespondingMember],
+    cluster: &str,
+    kind: Distribution,
+    servers: usize,
+) -> Option<DataDivergence> {
+    let voters = voters_with_same_leader(answers);
+    let reported: BTreeSet<i64> = voters.iter().map(|(.., status)| status.revision).collect();
+    if reported.len() < 2 {
+        return None;
+    }
+    find_divergence(
+        compared_cluster(cluster, kind, servers),
+        &read_linearizable_revisions(&voters).await.0,
+    )
+}
+
+/// The same with new statuses of these servers.
+pub async fn query_and_compare_revisions(
+    etcd_client: &EtcdClient<'_>,
+    servers: &[String],
+    cluster: &str,
+    kind: Distribution,
+) -> Option<DataDivergence> {
+    let answers = etcd_client.query_statuses(servers, QUERY_TIMEOUT).await;
+    compare_revisions_only(&answers, cluster, kind, servers.len()).await
+}

@@ -1,0 +1,410 @@
+//! Observes a member that another service runs: its options, and the place of its data. Changes nothing.
+
+mod data_dir;
+mod etc_dir;
+
+use std::net::IpAddr;
+
+pub use data_dir::ForeignDataDir;
+pub use etc_dir::EtcDirPermissions;
+
+use crate::config::model::server::ServerModel;
+use crate::config::schema::server::SERVER;
+use crate::etcd::binary;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::etcd::foreign_member::{AdoptionBlocker, ForeignMember, ProcessInvocation};
+use crate::etcd::version::Version;
+use crate::fleet::scripts::PROCESS_FILE_FUNCTION;
+use crate::host::{
+    ETCD_PACKAGE_CHECK_FUNCTION, Fragment, Host, Output, RunError, Script, ServiceState, manual_commands, remote_text,
+};
+
+const OBSERVE_SERVICE_SCRIPT: Fragment = Fragment::commands(
+    include_str!("foreign.sh"),
+    &[
+        binary::BINARY_VERSION_FUNCTIONS,
+        PROCESS_FILE_FUNCTION,
+        ETCD_PACKAGE_CHECK_FUNCTION,
+        READ_CONFIG_FUNCTIONS,
+    ],
+);
+
+/// The observed state of such a member.
+#[derive(Clone, Debug, Default)]
+pub struct ObservedForeignService {
+    /// The token that this provider has left there.
+    pub cluster_token: Option<String>,
+    /// Whether there is a service of that name.
+    pub service_exists: bool,
+    pub process_id: Option<String>,
+    pub executable: Option<String>,
+    /// The version that this says it is; empty where it is no etcd.
+    pub version: String,
+    /// Its arguments, environment and configuration file.
+    pub invocation: ProcessInvocation,
+    pub data_dir: ForeignDataDir,
+    /// The service's own name, which differs for an alias.
+    pub canonical_unit_name: Option<String>,
+    /// Whether the hand-over has begun, and has not ended.
+    pub adoption_in_progress: bool,
+    /// The data directory of a hand-over that has begun or ended.
+    pub chosen_data_dir: Option<String>,
+    /// Whether a package of the system has etcd.
+    pub has_etcd_package: bool,
+    pub etc_dir_permissions: Option<EtcDirPermissions>,
+    /// The settings of the service that do more than run etcd, such as `ExecStopPost`.
+    pub extra_unit_settings: Vec<String>,
+    /// The provider's folder for the cluster, if the service uses files in it.
+    conflicting_config_dir: Option<String>,
+    /// Units that are active, and would be stopped with the service or start it again.
+    pub coupled_units: Vec<String>,
+    /// Whether the service of this provider's runs it.
+    pub runs_under_provider_unit: bool,
+}
+
+/// Looks at what runs under `service`, or under the service that this provider would run it by. `wanted` is a directory that the data may be asked to
+/// move to.
+///
+/// # Errors
+/// If the script can't run.
+pub async fn observe_foreign_service(
+    host: &Host,
+    cluster: &str,
+    service: &str,
+    wanted: Option<&str>,
+) -> Result<ObservedForeignService, RunError> {
+    let script = Script::new("looking at the member's previous service")
+        .set("cluster", cluster)
+        .set("former", service)
+        .include(OBSERVE_SERVICE_SCRIPT);
+    let mut sight = parse_observation(&host.run_checked(&script).await?);
+    let folder = format!("/etc/etcd/{cluster}/");
+    sight.conflicting_config_dir =
+        (sight.chosen_data_dir.is_none() && sight.invocation.mentions(&folder)).then_some(folder);
+    let (Ok(options), Some(_)) = (sight.invocation.effective_options(), &sight.executable) else {
+        return Ok(sight);
+    };
+    let name = options.get("name").map_or("default", String::as_str);
+    let data = options
+        .get("data-dir")
+        .cloned()
+        .unwrap_or_else(|| format!("{name}.etcd"));
+    let script = Script::new("looking at the member's data directory")
+        .set("cluster", cluster)
+        .set("former", service)
+        .set("data", data)
+        .set("wanted", wanted.unwrap_or_default().trim_end_matches('/'))
+        .include(data_dir::OBSERVE_DATA_DIR_SCRIPT);
+    sight.data_dir = ForeignDataDir::from_output(&host.run_checked(&script).await?);
+    Ok(sight)
+}
+
+fn parse_observation(output: &Output) -> ObservedForeignService {
+    let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
+    let decoded = |key: &str| output.multiline_value(key).map(str::to_owned);
+    let lines = |key: &str| decoded(key).map(|text| text.lines().map(str::to_owned).collect());
+    ObservedForeignService {
+        cluster_token: text("token"),
+        service_exists: ServiceState::pre_adoption_service(output).is_loaded(),
+        process_id: text("process"),
+        executable: text("executable"),
+        version: text("version").unwrap_or_default(),
+        invocation: ProcessInvocation {
+            arguments: lines("arguments").unwrap_or_default(),
+            environment: lines("environment").unwrap_or_default(),
+            config_file_text: decoded("file"),
+        },
+        data_dir: ForeignDataDir::default(),
+        canonical_unit_name: text("former.Id"),
+        adoption_in_progress: output.value("adopting").is_some(),
+        chosen_data_dir: text("chosen"),
+        has_etcd_package: output.value("package").is_some(),
+        etc_dir_permissions: output.value("etc").and_then(EtcDirPermissions::parse),
+        extra_unit_settings: output.values("extra").map(remote_text::to_single_line).collect(),
+        conflicting_config_dir: None,
+        coupled_units: output.values("tied").map(str::to_owned).collect(),
+        runs_under_provider_unit: output.value("ours").is_some(),
+    }
+}
+
+/// Why a member can't be adopted.
+#[derive(Debug)]
+pub struct NotAdoptable {
+    /// All reasons, as part of a sentence.
+    pub reasons: String,
+    /// The code of the first [`AdoptionBlocker`], if its options are the reason.
+    pub code: Option<&'static str>,
+}
+
+impl NotAdoptable {
+    fn with_reason(reasons: String) -> Self {
+        Self { reasons, code: None }
+    }
+
+    fn from_blockers(obstacles: Vec<AdoptionBlocker>) -> Self {
+        let all: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
+        Self {
+            reasons: all.join("; "),
+            code: obstacles.first().map(Into::into),
+        }
+    }
+}
+
+impl ObservedForeignService {
+    /// Whether the server may have data of the member that is in none of the provider's directories yet.
+    #[must_use]
+    pub fn awaits_adoption(&self, was_adopted: bool) -> bool {
+        (self.data_dir.path.is_some() && !was_adopted) || self.is_adoption_unfinished(was_adopted)
+    }
+
+    /// Whether the hand-over is still to begin or to end. If the server `was_adopted` once, the old service on it came with an image.
+    #[must_use]
+    pub fn is_adoption_unfinished(&self, was_adopted: bool) -> bool {
+        self.adoption_in_progress || (self.service_exists && self.cluster_token.is_none() && !was_adopted)
+    }
+
+    /// The member, if it can be adopted.
+    ///
+    /// # Errors
+    /// [`NotAdoptable`].
+    pub fn adoptable_member(
+        &self,
+        service: &str,
+        server: &ServerModel,
+    ) -> Result<(ForeignMember, Version), NotAdoptable> {
+        if !self.service_exists && !self.runs_under_provider_unit {
+            return Err(NotAdoptable::with_reason(format!(
+                "there is no service {service}. In adopted_from, name the systemd service that runs etcd"
+            )));
+        }
+        // An alias ends when its service is disabled, and so would the drop-in that blocks it.
+        if let Some(id) = self
+            .canonical_unit_name
+            .as_ref()
+            .filter(|id| *id != service && !self.runs_under_provider_unit)
+        {
+            return Err(NotAdoptable::with_reason(format!(
+                "{service} is an alias. Set adopted_from to {id:?}"
+            )));
+        }
+        let Some(executable) = &self.executable else {
+            return Err(NotAdoptable::with_reason(format!(
+                "the service {service} does not run. Only a running member can be adopted, so start that service first"
+            )));
+        };
+        if self.version.is_empty() {
+            let problem = format!(
+                "the service {service} runs {executable}, which does not identify itself as etcd. Only a service whose main process is \
+                etcd can be adopted"
+            );
+            return Err(NotAdoptable::with_reason(problem));
+        }
+        let version = Version::parse(&self.version).map_err(|error| NotAdoptable::with_reason(error.to_string()))?;
+        let (options, ignored) = self.invocation.options_for_version(&version).map_err(|error| {
+            NotAdoptable::with_reason(format!("the member's configuration file is not valid YAML ({error})"))
+        })?;
+        let mut foreign_member =
+            ForeignMember::from_options(&options, &version).map_err(NotAdoptable::from_blockers)?;
+        foreign_member.dropped_options.extend(ignored);
+        let mut obstacles = listen_url_mismatches(&foreign_member, server);
+        if !self.runs_under_provider_unit && !self.coupled_units.is_empty() {
+            obstacles.push(format!(
+                "{service} can't be stopped alone: systemd would stop {} with it, or start the service again. See RequiredBy, BoundBy, ConsistsOf and \
+                 TriggeredBy in `{}`. Remove these dependencies first, for example with Wants in place of Requires",
+                self.coupled_units.join(", "),
+                manual_commands::show_properties(service)
+            ));
+        }
+        obstacles.extend(self.conflicting_config_dir.iter().map(|folder| {
+            format!(
+                "{service} uses files in {folder}, which the provider would overwrite and later delete. Give the cluster a different name in \
+                 Terraform, both in the import and in the etcd_cluster. The running etcd needs no change"
+            )
+        }));
+        if obstacles.is_empty() {
+            Ok((foreign_member, version))
+        } else {
+            Err(NotAdoptable::with_reason(obstacles.join("; ")))
+        }
+    }
+}
+
+/// Where it listens that the provider would not look for it, or have it listen.
+fn listen_url_mismatches(foreign_member: &ForeignMember, server: &ServerModel) -> Vec<String> {
+    let addresses: Vec<IpAddr> = server.private_address.parse().into_iter().collect();
+    let mut obstacles = Vec::new();
+    for (what, urls, port, attribute) in [
+        (
+            "peers",
+            &foreign_member.listen_peer_urls,
+            server.peer_port,
+            SERVER.peer_port(),
+        ),
+        (
+            "clients",
+            &foreign_member.listen_client_urls,
+            server.client_port,
+            SERVER.client_port(),
+        ),
+    ] {
+        let ports: Vec<String> = urls.iter().map(|url| url.port.to_string()).collect();
+        if !urls.iter().any(|url| url.port == port) {
+            obstacles.push(format!(
+                "the member listens for {what} on port {}, but the server's {attribute} is {port}. Set {attribute} to the port that the member uses",
+                ports.join(", ")
+            ));
+        } else if !urls
+            .iter()
+            .any(|url| url.port == port && url.is_reachable_at(&addresses))
+        {
+            obstacles.push(format!(
+                "the member listens for {what} neither on the server's private_address {} nor on the loopback address. So the provider can't reach the \
+                 member through the server's SSH connection. Have the member listen on one of these addresses too",
+                server.private_address
+            ));
+        }
+    }
+    obstacles
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn adoptable_observation() -> ObservedForeignService {
+        let words = "etcd --name n1 --data-dir /srv/etcd --listen-peer-urls http://10.0.0.11:2380 \
+                     --listen-client-urls http://10.0.0.11:2379";
+        ObservedForeignService {
+            service_exists: true,
+            executable: Some("/usr/bin/etcd".into()),
+            version: "3.5.30".into(),
+            invocation: ProcessInvocation {
+                arguments: words.split_whitespace().map(str::to_owned).collect(),
+                ..ProcessInvocation::default()
+            },
+            ..ObservedForeignService::default()
+        }
+    }
+
+    fn server() -> ServerModel {
+        ServerModel {
+            name: "a1".into(),
+            network: "a".into(),
+            private_address: "10.0.0.11".into(),
+            public_address: None,
+            egress_addresses: None,
+            outbound_only: None,
+            ssh_link: None,
+            peer_port: 2380,
+            client_port: 2379,
+            ssh: None,
+            host_key: None,
+            bastion_host_key: None,
+        }
+    }
+
+    fn refusal_reasons(sight: &ObservedForeignService, server: &ServerModel) -> String {
+        sight.adoptable_member("etcd.service", server).unwrap_err().reasons
+    }
+
+    #[test]
+    fn an_observation_gives_a_member_or_a_reason_against_adoption() {
+        let (foreign_member, version) = adoptable_observation()
+            .adoptable_member("etcd.service", &server())
+            .unwrap();
+        assert!(!foreign_member.uses_tls && version.to_string() == "3.5.30");
+        let none = ObservedForeignService::default();
+        assert!(refusal_reasons(&none, &server()).starts_with("there is no service etcd.service. "));
+        let stopped = ObservedForeignService {
+            service_exists: true,
+            ..none
+        };
+        assert!(refusal_reasons(&stopped, &server()).starts_with("the service etcd.service does not run. "));
+        let other = ObservedForeignService {
+            version: String::new(),
+            ..adoptable_observation()
+        };
+        assert!(
+            refusal_reasons(&other, &server()).contains("runs /usr/bin/etcd, which does not identify itself as etcd")
+        );
+        let old = ObservedForeignService {
+            version: "3.3.27".into(),
+            ..adoptable_observation()
+        };
+        assert!(refusal_reasons(&old, &server()).contains("too old"));
+        let tied = ObservedForeignService {
+            coupled_units: vec!["kube-apiserver.service".into()],
+            ..adoptable_observation()
+        };
+        assert!(refusal_reasons(&tied, &server()).contains("systemd would stop kube-apiserver.service with it"));
+        let conflicting_config_dir = Some("/etc/etcd/main/".to_owned());
+        assert!(
+            refusal_reasons(
+                &ObservedForeignService {
+                    conflicting_config_dir,
+                    ..adoptable_observation()
+                },
+                &server()
+            )
+            .contains("Give the cluster a different name")
+        );
+        let elsewhere = ServerModel {
+            client_port: 4001,
+            private_address: "10.0.0.12".into(),
+            ..server()
+        };
+        let said = refusal_reasons(&adoptable_observation(), &elsewhere);
+        assert!(
+            said.contains("for clients on port 2379, but the server's client_port is 4001"),
+            "{said}"
+        );
+        assert!(
+            said.contains("for peers neither on the server's private_address 10.0.0.12"),
+            "{said}"
+        );
+    }
+
+    #[test]
+    fn an_option_that_blocks_adoption_gives_its_code() {
+        let mut sight = adoptable_observation();
+        sight.invocation.arguments.push("--election-timeout=soon".to_owned());
+        let refusal = sight.adoptable_member("etcd.service", &server()).unwrap_err();
+        assert_eq!(refusal.code, Some("adoption-invalid-timing"), "{}", refusal.reasons);
+    }
+
+    #[test]
+    fn an_alias_is_refused_with_the_name_of_its_service() {
+        let canonical_unit_name = Some("etcd.service".to_owned());
+        let refusal = ObservedForeignService {
+            canonical_unit_name,
+            ..adoptable_observation()
+        }
+        .adoptable_member("etcd2.service", &server())
+        .unwrap_err();
+        assert!(refusal.reasons.ends_with("to \"etcd.service\""), "{}", refusal.reasons);
+    }
+
+    #[test]
+    fn a_server_without_the_token_awaits_its_adoption_even_if_no_data_is_found() {
+        assert!(
+            adoptable_observation().awaits_adoption(false) && !ObservedForeignService::default().awaits_adoption(false)
+        );
+        assert!(
+            !adoptable_observation().awaits_adoption(true),
+            "a machine from the old image"
+        );
+        let cluster_token = Some("adopted-1".to_owned());
+        let adopted = ObservedForeignService {
+            cluster_token,
+            ..adoptable_observation()
+        };
+        assert!(!adopted.awaits_adoption(false));
+        assert!(
+            ObservedForeignService {
+                adoption_in_progress: true,
+                ..adopted
+            }
+            .awaits_adoption(false)
+        );
+    }
+}

@@ -1,0 +1,170 @@
+//! The data directory of a member that another service runs, and the place of that data after the adoption.
+
+use crate::core::topology::ClusterName;
+use crate::etcd::layout::{Layout, data_dir_outside_package};
+use crate::etcd::wal::HAS_WAL_FUNCTION;
+use crate::host::{Fragment, Output, PATH_CHECK_FUNCTIONS, PRIVILEGE_FUNCTIONS};
+
+pub(super) const OBSERVE_DATA_DIR_SCRIPT: Fragment = Fragment::commands(
+    include_str!("data.sh"),
+    &[HAS_WAL_FUNCTION, PRIVILEGE_FUNCTIONS, PATH_CHECK_FUNCTIONS],
+);
+
+#[derive(Clone, Debug, Default)]
+pub struct ForeignDataDir {
+    /// The directory, links followed, if it has a member's data.
+    pub path: Option<String>,
+    /// Whether the data belongs to another user than the process that names it.
+    is_owned_by_other_user: bool,
+    /// Folders above it that another user can't pass through, and that are not the member's to open.
+    inaccessible_parents: Vec<String>,
+    /// The directories to which it can be renamed. Those outside of the old installation come first.
+    possible_destinations: Vec<String>,
+}
+
+impl ForeignDataDir {
+    pub(super) fn from_output(output: &Output) -> Self {
+        Self {
+            path: output.value("data").map(str::to_owned),
+            is_owned_by_other_user: output.value("others").is_some(),
+            inaccessible_parents: output.values("closed").map(str::to_owned).collect(),
+            possible_destinations: output.values("movable").map(str::to_owned).collect(),
+        }
+    }
+
+    /// The data directory after the adoption: the one that the user wants, or else one outside of the old installation, or else any.
+    ///
+    /// # Errors
+    /// Why the data can't get there, and what to do.
+    pub fn choose_destination(&self, cluster: &ClusterName, wanted: Option<&str>) -> Result<String, String> {
+        let stays = self.present_dir_if_usable(cluster)?;
+        let movable = || {
+            self.possible_destinations
+                .iter()
+                .filter(|place| Layout::new(cluster, Some(place)).is_ok())
+        };
+        if let Some(wanted) = wanted.map(|wanted| wanted.trim_end_matches('/')) {
+            return match stays.as_deref() == Ok(wanted) || movable().any(|place| place == wanted) {
+                true => Ok(wanted.to_owned()),
+                false => Err(format!(
+                    "the member's data is in {}, and can't be kept in `data_dir` {wanted}. That has to be the same directory, or an empty one on the \
+                     same mount whose parents only root can change and every user may enter. Leave `data_dir` out, to let the plan choose",
+                    self.path.as_deref().unwrap_or_default()
+                )),
+            };
+        }
+        let is_apart = |place: &&String| place.ends_with(&format!("/etcd-members/{cluster}"));
+        let apart = stays.iter().chain(movable()).find(is_apart);
+        let place = apart.or(stays.as_ref().ok()).or(movable().next());
+        place.cloned().ok_or_else(|| {
+            format!(
+                "the member's data can't stay where it is ({}). The data directory can't be renamed to {} either: that path is on a different file \
+                 system, or is not empty. Stop that member and move its data by hand first",
+                stays.as_ref().err().map_or("", String::as_str),
+                data_dir_outside_package(cluster.as_str())
+            )
+        })
+    }
+
+    /// The data directory for an import, which shows the present one if a member of the provider's could have that.
+    ///
+    /// # Errors
+    /// As [`Self::choose_destination`].
+    pub fn data_dir_for_import(&self, cluster: &ClusterName) -> Result<String, String> {
+        self.present_dir_if_usable(cluster)?
+            .or_else(|_| self.choose_destination(cluster, None))
+    }
+
+    /// The present directory, or why the member's service could not use it. The outer error says that there is no data to adopt.
+    fn present_dir_if_usable(&self, cluster: &ClusterName) -> Result<Result<String, String>, String> {
+        if self.is_owned_by_other_user {
+            return Err("the member's data directory is not owned by the user that runs etcd. Correct the directory's owner first".to_owned());
+        }
+        let data = self
+            .path
+            .as_deref()
+            .ok_or("the member's data directory holds no write-ahead log")?;
+        Ok(
+            match (Layout::new(cluster, Some(data)), self.inaccessible_parents.first()) {
+                (Ok(layout), None) => Ok(layout.data_dir().to_string()),
+                (Err(error), _) => Err(error.to_string()),
+                (Ok(_), Some(closed)) => Err(format!("{data:?} is below {closed}, which no other user may enter")),
+            },
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SEPARATE_DATA_DIR: &str = "/var/lib/etcd-members/main";
+
+    fn foreign_data_dir(path: &str, movable: &[&str]) -> ForeignDataDir {
+        ForeignDataDir {
+            path: Some(path.to_owned()),
+            possible_destinations: movable.iter().map(ToString::to_string).collect(),
+            ..ForeignDataDir::default()
+        }
+    }
+
+    fn choose_destination(data: &ForeignDataDir, wanted: Option<&str>) -> Result<String, String> {
+        data.choose_destination(&ClusterName::parse("main").unwrap(), wanted)
+    }
+
+    #[test]
+    fn data_leaves_the_old_installation_if_a_rename_can_do_that() {
+        for (path, movable, chosen) in [
+            ("/var/lib/etcd/default", &[SEPARATE_DATA_DIR][..], SEPARATE_DATA_DIR),
+            ("/data/etcd", &["/data/etcd-members/main"], "/data/etcd-members/main"),
+            (
+                "/data/etcd-members/main",
+                &[SEPARATE_DATA_DIR],
+                "/data/etcd-members/main",
+            ),
+            // Mount points.
+            ("/srv/etcd", &[], "/srv/etcd"),
+            ("/var/lib/etcd", &["/var/lib/etcd/main"], "/var/lib/etcd/main"),
+            (
+                "/var/lib/etcd/default",
+                &["/var/lib/etcd/main"],
+                "/var/lib/etcd/default",
+            ),
+        ] {
+            assert_eq!(
+                choose_destination(&foreign_data_dir(path, movable), None).as_deref(),
+                Ok(chosen)
+            );
+        }
+    }
+
+    #[test]
+    fn the_users_directory_is_used_or_refused() {
+        let data = foreign_data_dir("/srv/etcd", &[SEPARATE_DATA_DIR, "/srv/new"]);
+        assert_eq!(
+            choose_destination(&data, Some("/srv/etcd/")).as_deref(),
+            Ok("/srv/etcd")
+        );
+        assert_eq!(choose_destination(&data, Some("/srv/new")).as_deref(), Ok("/srv/new"));
+        assert!(
+            choose_destination(&data, Some("/mnt/disk"))
+                .unwrap_err()
+                .contains("Leave `data_dir` out")
+        );
+    }
+
+    #[test]
+    fn data_without_a_destination_is_refused_with_a_reason() {
+        let said = |data: ForeignDataDir| choose_destination(&data, None).unwrap_err();
+        assert!(said(foreign_data_dir("/var/lib/etcd", &[])).contains("the system uses this directory"));
+        let inaccessible_parents = vec!["/srv".to_owned()];
+        assert!(
+            said(ForeignDataDir {
+                inaccessible_parents,
+                ..foreign_data_dir("/srv/etcd", &[])
+            })
+            .contains("below /srv, which no other user")
+        );
+        assert!(said(ForeignDataDir::default()).contains("no write-ahead log"));
+    }
+}

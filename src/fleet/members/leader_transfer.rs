@@ -1,0 +1,39 @@
+//! The leader hands its leadership over before it is restarted or leaves.
+
+use std::time::Duration;
+
+use super::etcd_client::{EtcdClient, EtcdClientError};
+use super::survey::Survey;
+use crate::core::membership::leadership::LeaderCandidate;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Moves the leadership from this member, if it leads, to the best of the healthy voters.
+///
+/// # Errors
+/// If the leader does not answer, or refuses.
+pub async fn transfer_leadership(etcd_client: &EtcdClient<'_>, survey: &Survey) -> Result<(), EtcdClientError> {
+    if !survey.member_list.own_member_is_leader() {
+        return Ok(());
+    }
+    let others = survey
+        .members
+        .iter()
+        .filter(|one| !one.is_learner && Some(one.id) != survey.member_list.own_id);
+    let fit = others.filter_map(|one| {
+        Some(LeaderCandidate {
+            id: one.id,
+            server: survey.servers_by_member_id.get(&one.id).map_or("", String::as_str),
+            applied_index: survey.healthy_statuses.get(&one.id)?.raft_applied_index,
+        })
+    });
+    let Some(successor) = etcd_client.leader_preference().choose_successor(fit.collect()) else {
+        return Ok(());
+    };
+    // Only the leader accepts the request.
+    let Some(name) = survey.servers_by_member_id.get(&survey.leader_id) else {
+        return Ok(());
+    };
+    let api = etcd_client.member_api(name, REQUEST_TIMEOUT).await?;
+    Ok(api.move_leader(successor, REQUEST_TIMEOUT).await?)
+}

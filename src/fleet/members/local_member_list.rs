@@ -1,0 +1,97 @@
+//! What each member says of the membership while no leader can confirm it.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::etcd_client::EtcdClient;
+use super::survey::QUERY_TIMEOUT;
+use crate::core::membership::voters::MembershipReport;
+use crate::etcd::api::{Member, MemberApi, Status};
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::host::{Fragment, Script, remote_text};
+
+const LIST_VIA_PEER_PORT_SCRIPT: Fragment = Fragment::commands(include_str!("own_list.sh"), &[READ_CONFIG_FUNCTIONS]);
+
+pub(crate) struct LocalMemberList {
+    pub report: MembershipReport,
+    /// Of the voters in its list.
+    pub voter_peer_ports: BTreeMap<String, u16>,
+}
+
+/// `answers` are those of the members that serve clients.
+pub(crate) async fn query_local_member_list(
+    etcd_client: &EtcdClient<'_>,
+    server: &str,
+    answers: &[(String, MemberApi, Status)],
+) -> Option<LocalMemberList> {
+    let without_list = |report| {
+        Some(LocalMemberList {
+            report,
+            voter_peer_ports: BTreeMap::new(),
+        })
+    };
+    let members = match answers.iter().find(|(name, ..)| name == server) {
+        Some((.., status)) if status.is_learner => return without_list(MembershipReport::IsLearner),
+        Some((_, api, _)) => api.members(QUERY_TIMEOUT).await.ok()?,
+        None => query_members_at_peer_port(etcd_client, server).await?,
+    };
+    // Client URLs come through the log. Until then, the list is the member's `initial-cluster`, which shows no learner.
+    if members.iter().all(|one| one.client_urls.is_empty()) {
+        return without_list(MembershipReport::NoEntryApplied);
+    }
+    let (names, mut voter_peer_ports) = (etcd_client.servers_by_member_id(&members), BTreeMap::new());
+    for one in &members {
+        let name = names.get(&one.id).or(one.has_started().then_some(&one.name));
+        let name = name.cloned().unwrap_or_else(|| format!("{:x}", one.id));
+        if !one.is_learner {
+            let port = one
+                .peer_urls
+                .iter()
+                .find_map(|url| url.rsplit_once(':')?.1.parse().ok());
+            voter_peer_ports.insert(name, port.unwrap_or_default());
+        } else if name == server {
+            return without_list(MembershipReport::IsLearner);
+        }
+    }
+    let report = MembershipReport::Voters(voter_peer_ports.keys().cloned().collect());
+    (!voter_peer_ports.is_empty()).then_some(LocalMemberList {
+        report,
+        voter_peer_ports,
+    })
+}
+
+/// A member that has had no leader since its start serves no client, but it answers its peers.
+async fn query_members_at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) -> Option<Vec<Member>> {
+    #[derive(Default, Deserialize)]
+    #[serde(default, rename_all = "camelCase")]
+    struct MemberJson {
+        id: u64,
+        name: String,
+        #[serde(rename = "peerURLs")]
+        peer_urls: Vec<String>,
+        #[serde(rename = "clientURLs")]
+        client_urls: Vec<String>,
+        is_learner: bool,
+    }
+    let script = Script::new("asking the member for its own member list").timeout(QUERY_TIMEOUT * 2);
+    let script = script
+        .set("cluster", &etcd_client.cluster.name)
+        .include(LIST_VIA_PEER_PORT_SCRIPT);
+    let output = etcd_client
+        .connect_to_server(server, QUERY_TIMEOUT)
+        .await
+        .ok()?
+        .run_checked(&script)
+        .await
+        .ok()?;
+    let listed: Vec<MemberJson> = serde_json::from_str(output.multiline_value("members")?).ok()?;
+    let members = listed.into_iter().map(|one| Member {
+        id: one.id,
+        name: remote_text::sanitize_name(&one.name),
+        peer_urls: one.peer_urls,
+        client_urls: one.client_urls,
+        is_learner: one.is_learner,
+    });
+    Some(members.collect())
+}

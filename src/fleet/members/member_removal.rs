@@ -1,0 +1,378 @@
+//! Performs the steps of leaving that are the same for etcd and k3s. [`crate::core::reconcile::leave`] says which and when.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::etcd_client::EtcdClient;
+use super::list_changes::change_list_until_confirmed;
+use super::member_states::{observe_member_states, unhealthy_members_paragraph};
+use super::removal_outcome::{
+    RemovalOutcome, RemovalStepError, delete_error, error_code, error_message, still_running_warning,
+    try_to_transfer_leadership, warnings_for_superseded_delete,
+};
+use super::survey::{QUERY_TIMEOUT, Survey, survey_for_member};
+use super::turn::take_cluster_lock;
+use crate::config::distribution::Distribution;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::refusals::SharedRefusal;
+use crate::core::membership::consistency::DataDivergence;
+use crate::core::membership::leaving::{ClusterPlan, DeleteReason, LeaveDecision, LeavingRefusal};
+use crate::core::membership::member_list::MemberList;
+use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::membership::quorum;
+use crate::core::reconcile::leave::{self, Backend, RemovalRequest, RemoveMemberError};
+use crate::core::reconcile::limits::CallLimits;
+use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember, UnusedServers};
+use crate::core::topology::Topology;
+use crate::etcd::api::Member;
+use crate::etcd::lock::Lock;
+use crate::fleet::members::data_comparison;
+use crate::fleet::members::ownership_claim::ClaimInEtcd;
+use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::fleet::servers::unreachable;
+use crate::host::{Host, RunError};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The member that leaves, as its state has it.
+pub(crate) struct LeavingMember<'a> {
+    pub distribution: Distribution,
+    pub connections: &'a Connections,
+    pub cluster: &'a ClusterModel,
+    /// The cluster's name in the configuration. For k3s, `cluster` has another one.
+    pub configured_cluster_name: &'a str,
+    pub topology: &'a Topology,
+    pub server: &'a str,
+    /// etcd's ID of it, if the member list may not have its name.
+    pub member_id: Option<u64>,
+    /// Its key in this process.
+    pub resource_key: String,
+    pub unit_name: String,
+    /// False for a k3s with a datastore: it is in no member list.
+    pub has_etcd: bool,
+}
+
+/// The observed state of another server of the cluster.
+pub(crate) struct OtherServerUsage {
+    /// Whether the server holds a member that an object has.
+    pub has_owned_member: bool,
+    pub has_stopped_member: bool,
+}
+
+/// The steps that differ between etcd and k3s. A default does nothing.
+#[async_trait]
+pub(crate) trait RemovalSteps: Sync {
+    fn leaving_member(&self) -> LeavingMember<'_>;
+    /// Borrows a certificate for the members. `host` is the member's own server, if it was reached.
+    async fn etcd_client<'s>(&'s self, host: Option<&Host>) -> Option<EtcdClient<'s>>;
+    async fn observe_other_server(&self, host: &Host) -> Result<OtherServerUsage, RunError>;
+    /// Runs before any change.
+    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError>;
+    async fn disconnect_member(&self, survey: &Survey);
+    async fn before_removal(&self, _host: &Host) {}
+    /// Runs while the member list does not show the removal.
+    async fn close_stale_connections(&self, survey: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>);
+    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError>;
+    /// Runs also if the server was not reached, or if its script failed.
+    async fn after_leaving(&self, _how: &LeaveDecision) {}
+}
+
+/// A delete that Terraform asks for.
+pub(crate) struct DeleteRequest {
+    pub reason: DeleteReason,
+    pub cluster_plan: ClusterPlan,
+    pub plan_allows_unreachable: bool,
+    pub object_id: Option<TerraformObjectId>,
+    pub timeout: Duration,
+}
+
+impl DeleteRequest {
+    /// Takes the member out of its cluster and off its server. A server that can't be reached is left as it is.
+    /// `of_departed` renders the outcomes whose texts differ between etcd and k3s.
+    pub(crate) async fn run(
+        self,
+        steps: &dyn RemovalSteps,
+        of_departed: impl FnOnce(RemovalOutcome) -> Option<Diagnostic>,
+    ) -> Diagnostics {
+        let member = steps.leaving_member();
+        let (kind, cluster, name, server) = (
+            member.distribution,
+            member.cluster,
+            member.configured_cluster_name,
+            member.server,
+        );
+        let limits = match member.connections.call_limits(Instant::now() + self.timeout) {
+            Ok(limits) => limits,
+            Err(error) => return Diagnostic::error(error.to_string(), "This step changed nothing.").into(),
+        };
+        if member.topology.find_server(server).is_err() {
+            return Diagnostics::new();
+        }
+        let session = member.connections.session(cluster.token());
+        let desired = RemovalRequest {
+            server: server.to_owned(),
+            cluster_servers: cluster.servers.keys().cloned().collect(),
+            delete_reason: self.reason,
+            cluster_plan: self.cluster_plan,
+        };
+        let backend = RemovalBackend {
+            steps,
+            member,
+            object_id: self.object_id,
+            limits,
+            host_connection: OnceLock::new(),
+            etcd_client: Mutex::default(),
+        };
+        let allowed = self.plan_allows_unreachable || backend.member.connections.allows_unreachable();
+        if (self.reason, self.cluster_plan) == (DeleteReason::PermanentRemoval, ClusterPlan::MayBeDestroyed)
+            && !allowed
+            && let Some(refusal) = backend.refuse_if_quorum_is_unreachable().await
+        {
+            return refusal.into();
+        }
+        let outcome = match backend.member.has_etcd {
+            true => leave::remove_member(&backend, &session, &desired, &backend.limits).await,
+            false => leave::remove_node_without_etcd(&backend, &session, &desired, &backend.limits).await,
+        };
+        match outcome {
+            Ok(RemovalOutcome::LeftRunning) => still_running_warning(&session, kind.binary_name(), server, name)
+                .into_iter()
+                .collect(),
+            Ok(departed) => of_departed(departed).into_iter().collect(),
+            Err(RemoveMemberError::Superseded) => {
+                warnings_for_superseded_delete(kind.member_noun(), server, backend.host().is_some())
+            }
+            Err(obstacle) => {
+                let detail = error_message(&obstacle) + &backend.describe_unhealthy_members(&obstacle).await;
+                Diagnostics::from(delete_error(kind, server, detail)).with_default_code(error_code(&obstacle))
+            }
+        }
+    }
+}
+
+struct RemovalBackend<'a> {
+    steps: &'a dyn RemovalSteps,
+    member: LeavingMember<'a>,
+    object_id: Option<TerraformObjectId>,
+    limits: CallLimits,
+    host_connection: OnceLock<Result<Host, ConnectionError>>,
+    etcd_client: Mutex<Option<Arc<EtcdClient<'a>>>>,
+}
+
+#[async_trait]
+impl EtcdAdmin for RemovalBackend<'_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = RemovalStepError;
+
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, RemovalStepError> {
+        let (leaver, Some(etcd_client)) = (&self.member, self.etcd_client().await) else {
+            return Ok(None);
+        };
+        Ok(survey_for_member(&etcd_client, own.unwrap_or_default(), leaver.member_id, leaver.topology).await)
+    }
+
+    fn member_list(&self, survey: &Survey) -> MemberList {
+        survey.member_list.clone()
+    }
+
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, RemovalStepError> {
+        take_cluster_lock(survey, limits.deadline, self.member.distribution)
+            .await
+            .map_err(RemovalStepError::ClusterLock)
+    }
+
+    async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
+        data_comparison::compare_surveyed_voters(survey, self.member.distribution).await
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        try_to_transfer_leadership(self.etcd_client().await.as_deref(), survey).await;
+    }
+}
+
+#[async_trait]
+impl RemoveMember for RemovalBackend<'_> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), RemovalStepError> {
+        if let Some(host) = self.host() {
+            self.steps.before_removal(host).await;
+        }
+        let gone = |members: &[Member]| members.iter().all(|member| member.id != id);
+        let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
+        let close_stale = || self.close_stale_connections(Some(survey));
+        let (connections, in_cluster) = (self.member.connections, self.claim_in_etcd());
+        let deadline = self.limits.deadline;
+        let removed = change_list_until_confirmed(
+            connections,
+            deadline,
+            survey.other_voter_apis(),
+            gone,
+            remove,
+            close_stale,
+        );
+        let (outcome, ()) = tokio::join!(removed, in_cluster.delete(&survey.api, id));
+        outcome.map_err(RemovalStepError::RemovalNotConfirmed)
+    }
+}
+
+#[async_trait]
+impl Fleet for RemovalBackend<'_> {
+    async fn close_stale_connections(&self, survey: Option<&Survey>) {
+        let etcd_client = self.etcd_client().await;
+        self.steps.close_stale_connections(survey, etcd_client.as_deref()).await;
+    }
+
+    async fn disconnect_member(&self, survey: &Survey) {
+        self.steps.disconnect_member(survey).await;
+    }
+
+    async fn unused_servers(&self, servers: &BTreeSet<String>) -> UnusedServers {
+        let leaver = &self.member;
+        let asked = leaver
+            .cluster
+            .servers
+            .iter()
+            .filter(|(name, _)| servers.contains(*name));
+        let asked = asked.map(|(name, server)| async move {
+            let host = leaver.connections.connect(server, QUERY_TIMEOUT, false).await.ok()?;
+            let occupant = self.steps.observe_other_server(&host).await.ok()?;
+            (!occupant.has_owned_member).then(|| (name.clone(), occupant.has_stopped_member))
+        });
+        let (servers, rest): (_, Vec<bool>) = join_all(asked).await.into_iter().flatten().unzip();
+        UnusedServers {
+            servers,
+            has_stopped_member: rest.contains(&true),
+        }
+    }
+}
+
+#[async_trait]
+impl Backend for RemovalBackend<'_> {
+    type Outcome = RemovalOutcome;
+
+    async fn connect(&self) -> Result<(), RemovalStepError> {
+        let Some(server) = self.member.cluster.servers.get(self.member.server) else {
+            return Ok(());
+        };
+        let (connections, within) = (
+            self.member.connections,
+            self.limits.time_remaining().min(CONNECT_TIMEOUT),
+        );
+        match connections.connect(server, within, false).await {
+            Err(error) if connections.is_stop_requested() || !matches!(error, ConnectionError::Connect(_)) => {
+                Err(RemovalStepError::SshConnection(error))
+            }
+            reached => {
+                self.host_connection
+                    .get_or_init(|| reached.map(|host| host.with_deadline(self.limits.deadline)));
+                Ok(())
+            }
+        }
+    }
+
+    fn report_wait(&self, refusal: &LeavingRefusal) {
+        tracing::info!(server = self.member.server, %refusal, "waiting to leave");
+    }
+
+    async fn has_successor(&self, survey: Option<&Survey>) -> Result<bool, RemovalStepError> {
+        let (leaver, in_cluster) = (&self.member, self.claim_in_etcd());
+        let survey = survey.filter(|_| self.host().is_none());
+        let known = in_cluster.is_superseded(
+            leaver.connections,
+            &leaver.resource_key,
+            self.object_id.as_ref(),
+            survey,
+        );
+        known.await.map_err(RemovalStepError::OwnerLookupFailed)
+    }
+
+    async fn check_removable(&self, must_rename: bool) -> Result<(), RemovalStepError> {
+        let Some(host) = self.host() else { return Ok(()) };
+        self.steps.check_removable(host, must_rename).await
+    }
+
+    async fn remove_from_server(&self, how: &LeaveDecision) -> Result<RemovalOutcome, RemovalStepError> {
+        let outcome = match self.host_connection.get() {
+            Some(Ok(host)) => self
+                .steps
+                .remove_from_server(host, how)
+                .await
+                .map_err(RemovalStepError::ScriptFailed),
+            Some(Err(error)) => Ok(RemovalOutcome::server_unreachable(how, error)),
+            None => Ok(RemovalOutcome::Removed),
+        };
+        self.steps.after_leaving(how).await;
+        outcome
+    }
+}
+
+impl<'a> RemovalBackend<'a> {
+    fn host(&self) -> Option<&Host> {
+        self.host_connection.get()?.as_ref().ok()
+    }
+
+    /// If no server lends a certificate, the next call asks again.
+    async fn etcd_client(&self) -> Option<Arc<EtcdClient<'a>>> {
+        let known = || self.etcd_client.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(etcd_client) = known().clone() {
+            return Some(etcd_client);
+        }
+        let etcd_client = self.steps.etcd_client(self.host()).await.map(Arc::new);
+        known().clone_from(&etcd_client);
+        etcd_client
+    }
+
+    /// Dead servers don't block a destroy. But if the cluster has a quorum that needs them, they are not dead.
+    async fn refuse_if_quorum_is_unreachable(&self) -> Option<Diagnostic> {
+        let leaver = &self.member;
+        let unreached =
+            unreachable::connection_errors_by_server(leaver.connections, &leaver.cluster.servers, QUERY_TIMEOUT).await;
+        let mut servers: Vec<&str> = unreached.into_keys().collect();
+        if servers.len() < 2 {
+            return None;
+        }
+        let etcd_client = self.etcd_client().await?;
+        let all: Vec<String> = leaver.cluster.servers.keys().cloned().collect();
+        let answers = etcd_client.query_statuses(&all, QUERY_TIMEOUT).await;
+        let (_, api, _) = answers.iter().find(|(.., status)| status.has_leader())?;
+        api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
+        let mut voters = api.members(QUERY_TIMEOUT).await.ok()?;
+        voters.retain(|one| !one.is_learner);
+        let (cluster, names) = (
+            leaver.configured_cluster_name,
+            etcd_client.servers_by_member_id(&voters),
+        );
+        servers.retain(|server| names.values().any(|name| name == server));
+        (servers.len() >= quorum(voters.len()))
+            .then(|| SharedRefusal::UnreachableServersKeepQuorum { cluster, servers }.into())
+    }
+
+    fn claim_in_etcd(&self) -> ClaimInEtcd<'_> {
+        ClaimInEtcd {
+            cluster: self.member.configured_cluster_name,
+            server: self.member.server,
+        }
+    }
+
+    /// The end of a refusal that waits for other members: those that are not healthy, and why.
+    async fn describe_unhealthy_members(&self, obstacle: &RemoveMemberError<RemovalStepError>) -> String {
+        if !matches!(obstacle, RemoveMemberError::Refused(refusal) if refusal.needs_healthy_peers()) {
+            return String::new();
+        }
+        let (leaver, etcd_client) = (&self.member, self.etcd_client().await);
+        let standing = observe_member_states(
+            etcd_client.as_deref(),
+            leaver.connections,
+            leaver.cluster,
+            &leaver.unit_name,
+        )
+        .await;
+        unhealthy_members_paragraph(&standing.down_members)
+    }
+}

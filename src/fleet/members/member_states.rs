@@ -1,0 +1,513 @@
+//! Which members of a cluster take no part in it, and why, as far as that can be seen now.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::etcd_client::{EtcdClient, EtcdClientError};
+use super::{local_member_list, observe_service};
+use crate::config::distribution::Distribution;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::server::ServerModel;
+use crate::core::membership::damage::{DataDamage, detect_copied_data};
+use crate::core::membership::member_state::{MemberState, StartFailure};
+use crate::core::membership::remedy::Remedy;
+use crate::core::membership::voters::{self, MembershipReport};
+use crate::core::membership::{ObservedVoters, quorum};
+use crate::etcd::api::{Alarm, MemberApi, Status};
+use crate::fleet::servers::clock::SevereClockSkew;
+use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::host::manual_commands;
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_ELECTION_WAIT: Duration = Duration::from_secs(15);
+
+/// A member that takes no part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DownMember {
+    pub server: String,
+    pub state: MemberState,
+    /// Whether its etcd answers, without a leader.
+    pub responds_without_leader: bool,
+    /// What was seen, for messages.
+    description: String,
+    /// Its data directory, if its server has said it.
+    data_dir: Option<String>,
+}
+
+impl DownMember {
+    fn new(server: &str, state: MemberState, seen: impl ToString) -> Self {
+        Self {
+            server: server.to_owned(),
+            state,
+            responds_without_leader: false,
+            description: seen.to_string(),
+            data_dir: None,
+        }
+    }
+
+    fn unreachable(server: &str, error: impl fmt::Display) -> Self {
+        let seen = format!("the server could not be reached ({error})");
+        Self::new(server, MemberState::Unreachable, seen)
+    }
+
+    fn leaderless(server: &str) -> Self {
+        Self {
+            responds_without_leader: true,
+            ..Self::new(
+                server,
+                MemberState::RunningWithoutLeader,
+                "its etcd is running, but has no leader",
+            )
+        }
+    }
+
+    /// Whether a longer wait is of no use. A running member may still recover, and this run brings up the members of `coming`.
+    pub fn will_stay_down(&self, coming: &BTreeSet<String>) -> bool {
+        match &self.state {
+            MemberState::Unreachable | MemberState::OtherCluster(_) => true,
+            MemberState::CannotStart(
+                StartFailure::DataDamaged(DataDamage::CorruptFiles | DataDamage::CopiedFromOtherServer { .. })
+                | StartFailure::ClockSkew,
+            ) => true,
+            MemberState::CannotStart(_) | MemberState::Stopped | MemberState::NoData => !coming.contains(&self.server),
+            MemberState::Serving | MemberState::RunningWithoutLeader => false,
+        }
+    }
+}
+
+impl fmt::Display for DownMember {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.server, self.description)
+    }
+}
+
+/// All as lines of a message; nothing if none is down.
+pub(crate) fn format_as_lines(all: &[DownMember]) -> String {
+    all.iter().map(|one| format!("\n  {one}")).collect()
+}
+
+/// The end of a refusal that is about these members; nothing if none is down.
+pub(crate) fn unhealthy_members_paragraph(all: &[DownMember]) -> String {
+    match all {
+        [] => String::new(),
+        _ => format!("\nThese members are not healthy:{}", format_as_lines(all)),
+    }
+}
+
+/// How the members of a cluster are.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberStates {
+    /// Those that take no part.
+    pub down_members: Vec<DownMember>,
+    /// The servers of those that vote. A voter that is not in the configuration has no name.
+    voter_servers: Vec<Option<String>>,
+    /// Whether a member that answers knows a leader.
+    has_leader: bool,
+    /// The server whose member the alarm CORRUPT names.
+    corrupt_server: Option<String>,
+}
+
+impl MemberStates {
+    /// `listed` is what the member list says: the server of each member, and whether it votes. Without a list every server counts as a voter's.
+    fn new(
+        servers: Vec<String>,
+        listed: Option<Vec<(Option<String>, bool)>>,
+        mut down_members: Vec<DownMember>,
+    ) -> Self {
+        let Some(listed) = listed else {
+            let voter_servers = servers.into_iter().map(Some).collect();
+            return Self {
+                down_members,
+                voter_servers,
+                ..Self::default()
+            };
+        };
+        // A server may be in the map and have no member. A member without a name may be any of them.
+        let any = listed.iter().any(|(name, _)| name.is_none());
+        down_members.retain(|one| any || listed.iter().any(|(name, _)| name.as_ref() == Some(&one.server)));
+        let voter_servers = listed.into_iter().filter(|(_, votes)| *votes).map(|(name, _)| name);
+        let voter_servers = voter_servers.collect();
+        Self {
+            down_members,
+            voter_servers,
+            ..Self::default()
+        }
+    }
+
+    /// Whether they have a quorum, if what was reached tells.
+    pub fn has_quorum(&self) -> Option<bool> {
+        let (total, healthy) = self.voter_counts();
+        let leaderless = self.down_members.iter().any(|one| one.responds_without_leader);
+        let voters = ObservedVoters {
+            total,
+            healthy,
+            unreachable: self.unreachable_voter_count(),
+            has_leader: (self.has_leader || leaderless).then_some(self.has_leader),
+        };
+        voters.have_quorum()
+    }
+
+    pub fn unreachable_voter_count(&self) -> usize {
+        let unreached = self
+            .down_members
+            .iter()
+            .filter(|one| one.state == MemberState::Unreachable);
+        unreached
+            .filter(|one| self.voter_servers.iter().any(|name| name.as_ref() == Some(&one.server)))
+            .count()
+    }
+
+    /// Whether there is no leader, and enough voters answer to elect one.
+    fn may_soon_elect_leader(&self) -> bool {
+        let answering = self
+            .down_members
+            .iter()
+            .filter(|one| one.responds_without_leader && self.voter_servers.contains(&Some(one.server.clone())));
+        !self.has_leader && answering.count() >= quorum(self.voter_servers.len())
+    }
+
+    /// The standings if no member knows a leader.
+    fn leaderless(
+        servers: BTreeSet<String>,
+        said: &BTreeMap<String, MembershipReport>,
+        mut down_members: Vec<DownMember>,
+    ) -> Self {
+        let has_data = |name: &&String| {
+            down_members
+                .iter()
+                .all(|one| one.server != **name || one.state.has_data_to_vote_with())
+        };
+        let voters = voters::voters_for_quorum_check(
+            servers.clone(),
+            &servers.iter().filter(has_data).cloned().collect(),
+            said,
+        );
+        down_members.retain(|one| voters.contains(&one.server) || one.state != MemberState::NoData);
+        let strangers = voters.difference(&servers);
+        down_members.extend(strangers.map(|name| {
+            DownMember::new(
+                name,
+                MemberState::Unreachable,
+                "it votes, and the state does not have its server",
+            )
+        }));
+        Self {
+            down_members,
+            voter_servers: voters.into_iter().map(Some).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// How many vote, and how many of them take part.
+    pub fn voter_counts(&self) -> (usize, usize) {
+        self.voter_counts_without("")
+    }
+
+    /// The same without the member on this server.
+    pub fn voter_counts_without(&self, server: &str) -> (usize, usize) {
+        let others = self.voter_servers.iter().filter(|name| name.as_deref() != Some(server));
+        let well = |name: &&Option<String>| {
+            name.as_ref()
+                .is_some_and(|name| self.down_members.iter().all(|one| one.server != *name))
+        };
+        (others.clone().count(), others.filter(well).count())
+    }
+
+    /// The way back to a quorum. `damaged` is a member whose damage the caller has seen.
+    fn remedy_to_regain_quorum(&self, cluster: &str, damaged: Option<(&str, &DataDamage)>) -> Remedy {
+        let standing = |name: &String| {
+            let down = self.down_members.iter().find(|one| one.server == *name);
+            match damaged.filter(|(server, _)| server == name) {
+                Some((_, damage)) => MemberState::CannotStart(StartFailure::DataDamaged(damage.clone())),
+                None => down.map_or(MemberState::Serving, |one| one.state.clone()),
+            }
+        };
+        let voters = self.voter_servers.iter().flatten();
+        let voters: BTreeMap<String, MemberState> = voters.map(|name| (name.clone(), standing(name))).collect();
+        let mut damaged_first = self
+            .down_members
+            .iter()
+            .filter(|one| one.state.has_damaged_files())
+            .chain(&self.down_members);
+        let folder = damaged_first.find_map(|one| one.data_dir.clone());
+        let folder = folder.unwrap_or_else(|| format!("/var/lib/etcd/{cluster}"));
+        Remedy::to_regain_quorum(cluster, &folder, &voters)
+    }
+
+    /// The same for a message.
+    pub fn advice_to_regain_quorum(
+        &self,
+        kind: Distribution,
+        cluster: &str,
+        damaged: Option<(&str, &DataDamage)>,
+    ) -> String {
+        let has_unreached = self
+            .down_members
+            .iter()
+            .any(|one| one.state == MemberState::Unreachable);
+        match self.remedy_to_regain_quorum(cluster, damaged) {
+            remedy if remedy.creates_new_cluster() && kind == Distribution::K3s => {
+                kind.permanent_loss_advice().to_owned()
+            }
+            remedy if !remedy.creates_new_cluster() && has_unreached => {
+                format!("{remedy} {}", kind.permanent_loss_advice())
+            }
+            remedy => remedy.to_string(),
+        }
+    }
+
+    /// How to repair the data of the member on `server`, and whether that is safe now. `remedy` gives that member the data of the others.
+    pub fn data_repair_advice(
+        &self,
+        (kind, cluster): (Distribution, &str),
+        (server, damage): (&str, &DataDamage),
+        remedy: Remedy,
+    ) -> String {
+        let remedy = match &self.corrupt_server {
+            Some(suspect)
+                if *damage == DataDamage::InconsistentWithPeers && suspect != server && kind == Distribution::Etcd =>
+            {
+                Remedy::StopCorruptMember {
+                    cluster: cluster.to_owned(),
+                    corrupt_server: suspect.clone(),
+                    stop_command: manual_commands::stop_member(&format!("etcd-{cluster}")),
+                    intact_server: server.to_owned(),
+                }
+            }
+            _ => remedy,
+        };
+        let first = self.advice_to_regain_quorum(kind, cluster, Some((server, damage)));
+        damage.repair_advice(&remedy, self.voter_counts_without(server), &first)
+    }
+}
+
+/// Whether a member takes part.
+enum MemberProbeResult {
+    Responds(String, Box<(MemberApi, Status)>),
+    /// It runs, and could not be asked.
+    RunningNotQueried,
+    Down(DownMember),
+}
+
+/// Asks a member, and looks at its server if it does not answer.
+async fn probe_member(
+    etcd_client: Option<&EtcdClient<'_>>,
+    connections: &Connections,
+    (cluster, unit): (&ClusterModel, &str),
+    (name, server): (&str, &ServerModel),
+) -> MemberProbeResult {
+    let of_clock = |far_off: SevereClockSkew| {
+        MemberProbeResult::Down(DownMember::new(
+            name,
+            MemberState::CannotStart(StartFailure::ClockSkew),
+            far_off,
+        ))
+    };
+    let answered = match etcd_client {
+        Some(etcd_client) => Some(etcd_client.query_status(name, QUERY_TIMEOUT).await),
+        None => None,
+    };
+    let status_error = match answered {
+        Some(Ok(answer)) => return MemberProbeResult::Responds(name.to_owned(), Box::new(answer)),
+        Some(Err(EtcdClientError::SshConnection(error @ ConnectionError::Connect(_)))) => {
+            return MemberProbeResult::Down(DownMember::unreachable(name, error));
+        }
+        Some(Err(EtcdClientError::ClockSkew(far_off))) => return of_clock(far_off),
+        Some(Err(error)) => Some(error),
+        None => None,
+    };
+    let host = match connections.connect(server, QUERY_TIMEOUT, false).await {
+        Ok(host) => host,
+        Err(error) => return MemberProbeResult::Down(DownMember::unreachable(name, error)),
+    };
+    // A member that rejects its peers' certificates may never begin to serve.
+    if status_error.is_some()
+        && cluster.tls_enabled()
+        && let Some(far_off) = SevereClockSkew::detect(&host, name).await
+    {
+        return of_clock(far_off);
+    }
+    let seen = match observe_service::observe_member_service(&host, cluster, unit).await {
+        Ok(seen) => seen,
+        Err(error) => return MemberProbeResult::Down(DownMember::unreachable(name, error)),
+    };
+    let (standing, service) = (seen.member.member_state(&[cluster.token()]), &seen.service_state);
+    let words = match (&standing, status_error) {
+        (MemberState::Serving | MemberState::RunningWithoutLeader, None) => {
+            return MemberProbeResult::RunningNotQueried;
+        }
+        (MemberState::Serving | MemberState::RunningWithoutLeader, Some(error)) => {
+            format!("its etcd does not answer ({error})")
+        }
+        (MemberState::CannotStart(cause), _) if service == "activating" => {
+            format!("its process keeps exiting. {cause}")
+        }
+        (MemberState::CannotStart(cause), _) => format!("its service is {service}. {cause}"),
+        (MemberState::NoData, _) => format!("its service is {service}, and the server has no member data"),
+        (MemberState::OtherCluster(token), _) => {
+            format!("the server belongs to a different cluster, with the token {token:?}")
+        }
+        (MemberState::Stopped | MemberState::Unreachable, _) => format!("its service is {service}"),
+    };
+    MemberProbeResult::Down(DownMember {
+        data_dir: seen.data_dir,
+        ..DownMember::new(name, standing, words)
+    })
+}
+
+/// Asks every server of the cluster at once. Without a way to talk to etcd, the services alone are looked at. A leader that has just stopped leaves
+/// an election behind, which this waits for.
+pub(crate) async fn observe_member_states(
+    etcd_client: Option<&EtcdClient<'_>>,
+    connections: &Connections,
+    cluster: &ClusterModel,
+    unit: &str,
+) -> MemberStates {
+    let election = Duration::from_millis(cluster.election_timeout.unwrap_or(5000).into());
+    let until = Instant::now() + (election * 5).min(MAX_ELECTION_WAIT);
+    loop {
+        let standings = Box::pin(observe_member_states_once(etcd_client, connections, cluster, unit)).await;
+        if !standings.may_soon_elect_leader()
+            || Instant::now() >= until
+            || connections
+                .sleep_unless_stopped(Duration::from_millis(300))
+                .await
+                .is_err()
+        {
+            return standings;
+        }
+    }
+}
+
+async fn observe_member_states_once(
+    etcd_client: Option<&EtcdClient<'_>>,
+    connections: &Connections,
+    cluster: &ClusterModel,
+    unit: &str,
+) -> MemberStates {
+    let servers = cluster.servers.iter();
+    let asked = servers.map(|(name, server)| probe_member(etcd_client, connections, (cluster, unit), (name, server)));
+    let (mut answers, mut down) = (Vec::new(), Vec::new());
+    for part in join_all(asked).await {
+        match part {
+            MemberProbeResult::Responds(name, answer) => answers.push((name, answer.0, answer.1)),
+            MemberProbeResult::Down(one) => down.push(one),
+            MemberProbeResult::RunningNotQueried => {}
+        }
+    }
+    let (answers, leaderless): (Vec<_>, Vec<_>) = answers.into_iter().partition(|(.., status)| status.has_leader());
+    down.extend(leaderless.iter().map(|(name, ..)| DownMember::leaderless(name)));
+    down.sort_by(|one, other| one.server.cmp(&other.server));
+    let Some((etcd_client, (_, api, _))) = etcd_client.zip(answers.first()) else {
+        let (running, answers) = (down.iter().filter(|one| one.state.is_running()), &leaderless);
+        let asked = running.map(|one| async move {
+            Some((
+                one.server.clone(),
+                local_member_list::query_local_member_list(etcd_client?, &one.server, answers)
+                    .await?
+                    .report,
+            ))
+        });
+        let said = join_all(asked).await.into_iter().flatten().collect();
+        return MemberStates::leaderless(cluster.servers.keys().cloned().collect(), &said, down);
+    };
+    // A learner gives no list.
+    let voter = answers.iter().find(|(.., status)| !status.is_learner);
+    let members = voter.map_or(api, |(_, api, _)| api).members(QUERY_TIMEOUT).await.ok();
+    let names = etcd_client.servers_by_member_id(members.as_deref().unwrap_or_default());
+    let alarms = match answers.iter().find(|(_, _, status)| !status.errors.is_empty()) {
+        Some((_, api, _)) => api.alarms(QUERY_TIMEOUT).await.unwrap_or_default(),
+        None => BTreeSet::new(),
+    };
+    let corrupt = alarms.iter().find(|(_, alarm)| *alarm == Alarm::Corrupt);
+    let corrupt_server = corrupt.and_then(|(id, _)| names.get(id).cloned());
+    down.extend(answers.iter().filter_map(|(server, _, status)| {
+        let DataDamage::CopiedFromOtherServer { source_server } = detect_copied_data(server, status.member_id, &names)?
+        else {
+            return None;
+        };
+        let seen = format!("its etcd has a copy of the data of {source_server}, and runs as that member");
+        let cause = StartFailure::DataDamaged(DataDamage::CopiedFromOtherServer { source_server });
+        Some(DownMember::new(server, MemberState::CannotStart(cause), seen))
+    }));
+    down.sort_by(|one, other| one.server.cmp(&other.server));
+    let listed = members.map(|members| {
+        let listed = members.iter().map(|one| (names.get(&one.id).cloned(), !one.is_learner));
+        listed.collect()
+    });
+    MemberStates {
+        has_leader: true,
+        corrupt_server,
+        ..MemberStates::new(cluster.servers.keys().cloned().collect(), listed, down)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stopped_member(server: &str) -> DownMember {
+        DownMember::new(server, MemberState::Stopped, "its service is inactive")
+    }
+
+    #[test]
+    fn a_server_without_a_member_is_not_counted() {
+        let servers = || ["a", "b", "c", "d", "e"].map(str::to_owned).to_vec();
+        let voter = |name: &str| (Some(name.to_owned()), true);
+        let listed = vec![voter("a"), voter("b"), voter("c"), (Some("d".to_owned()), false)];
+        let all = vec![stopped_member("c"), stopped_member("d"), stopped_member("e")];
+        let standing = MemberStates::new(servers(), Some(listed.clone()), all.clone());
+        assert_eq!(
+            standing.down_members,
+            [stopped_member("c"), stopped_member("d")],
+            "e has no member"
+        );
+        assert_eq!(standing.voter_counts(), (3, 2));
+        assert_eq!(
+            [standing.voter_counts_without("c"), standing.voter_counts_without("a")],
+            [(2, 2), (2, 1)]
+        );
+
+        // A member that can't be told from others may be the one on any server.
+        let unnamed = [listed, vec![(None, true)]].concat();
+        let standing = MemberStates::new(servers(), Some(unnamed), all.clone());
+        assert_eq!((standing.down_members.len(), standing.voter_counts()), (3, (4, 2)));
+        assert_eq!(
+            MemberStates::new(servers(), None, all).voter_counts(),
+            (5, 2),
+            "without a list"
+        );
+    }
+
+    #[test]
+    fn an_unreachable_server_does_not_prove_quorum_loss() {
+        let unreached = |server| DownMember::unreachable(server, "no answer");
+        let standing = |has_leader, down: &[DownMember]| {
+            let servers = ["a", "b", "c"].map(str::to_owned).to_vec();
+            let all = MemberStates::new(servers, None, down.to_vec());
+            MemberStates { has_leader, ..all }.has_quorum()
+        };
+        assert_eq!(
+            standing(true, &[stopped_member("a"), unreached("b")]),
+            Some(true),
+            "c has a leader"
+        );
+        assert_eq!(
+            standing(false, &[stopped_member("a"), unreached("b"), unreached("c")]),
+            None
+        );
+        let leaderless = DownMember::leaderless("c");
+        assert_eq!(
+            standing(false, &[unreached("a"), unreached("b"), leaderless]),
+            Some(false)
+        );
+        assert_eq!(
+            standing(false, &[stopped_member("a"), stopped_member("b"), unreached("c")]),
+            Some(false)
+        );
+    }
+}

@@ -1,0 +1,223 @@
+//! The errors and messages of a member's leaving, for both etcd and k3s.
+
+use std::time::Duration;
+
+use super::etcd_client::EtcdClient;
+use super::leader_transfer::transfer_leadership;
+use super::list_changes::UnconfirmedListChange;
+use super::survey::Survey;
+use super::turn::TurnError;
+use crate::config::distribution::Distribution;
+use crate::config::refusals::RefusalCode;
+use crate::config::schema::member::MEMBER;
+use crate::config::warnings::SharedWarning;
+use crate::core::membership::leaving::LeaveDecision;
+use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::membership::unmounted_disk;
+use crate::core::reconcile::leave::RemoveMemberError;
+use crate::core::reconcile::session::Session;
+use crate::etcd::api::ApiError;
+use crate::fleet::members::ownership_claim::Owner;
+use crate::fleet::servers::connections::ConnectionError;
+use crate::fleet::servers::mounts;
+use crate::host::{Output, RunError};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+/// How long a step that ran into the deadline gets to give its own, more exact error.
+const DEADLINE_GRACE_PERIOD: Duration = Duration::from_secs(15);
+
+#[derive(Debug)]
+pub enum RemovalStepError {
+    /// The server can't be asked for.
+    SshConnection(ConnectionError),
+    /// The cluster's lock could not be taken.
+    ClusterLock(TurnError),
+    /// Something is mounted in a folder that would be deleted; the text says which.
+    MountBlocksDeletion(String),
+    /// Nothing is mounted at this mount point, which is for the member's data.
+    DataDiskUnmounted(String),
+    /// A disk is mounted at this place inside the data.
+    MountPointInsideData(String),
+    /// The member list does not show the change.
+    RemovalNotConfirmed(UnconfirmedListChange),
+    /// The cluster does not say to which object the member belongs.
+    OwnerLookupFailed(ApiError),
+    ScriptFailed(RunError),
+}
+
+/// The state of a server after its member left.
+#[derive(Debug)]
+pub enum RemovalOutcome {
+    /// Nothing is left to say.
+    Removed,
+    /// The server was not reached. `was_last`: the member is still in its member list.
+    ServerUnreachable { is_still_listed: bool, error: String },
+    /// These mounts kept the files from being deleted.
+    BlockedByMounts(Vec<String>),
+    /// The member still runs, because its cluster may stay.
+    LeftRunning,
+    /// The last member is stopped, and its data stays.
+    StoppedWithData,
+}
+
+impl RemovalOutcome {
+    pub fn server_unreachable(how: &LeaveDecision, error: &ConnectionError) -> Self {
+        Self::ServerUnreachable {
+            is_still_listed: matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning),
+            error: error.to_string(),
+        }
+    }
+
+    /// The outcome of a script that deletes files.
+    pub fn from_output(output: &Output) -> Self {
+        let mounted = mounts::parse_blocking_mounts(output);
+        if mounted.is_empty() {
+            Self::Removed
+        } else {
+            Self::BlockedByMounts(mounted)
+        }
+    }
+}
+
+impl From<RunError> for RemovalStepError {
+    fn from(error: RunError) -> Self {
+        Self::ScriptFailed(error)
+    }
+}
+
+/// Moves the leadership away from a member that leaves. A failure costs an election and nothing more.
+pub async fn try_to_transfer_leadership(etcd_client: Option<&EtcdClient<'_>>, survey: &Survey) {
+    let Some(etcd_client) = etcd_client else { return };
+    if let Err(error) = transfer_leadership(etcd_client, survey).await {
+        tracing::debug!(%error, "the leader could not be moved");
+    }
+}
+
+/// The diagnostics of a delete that left `what` running for another Terraform object. `reached`: whether its server was reachable.
+pub fn warnings_for_superseded_delete(what: &str, server: &str, reached: bool) -> Diagnostics {
+    tracing::info!(server, "it belongs to a newer Terraform resource, and stays as it is");
+    // Only this process or a server that is down can have said so late. An object that this process made is in the state.
+    let owner = if reached {
+        Owner::SuccessorInThisRun
+    } else {
+        Owner::OtherObject
+    };
+    owner.delete_warning(what, server).into_iter().collect()
+}
+
+/// Whether the file `object` of a server says that no object has the member there: its delete left it running. `leave_running` in
+/// `remove_member.sh` and `k3s/remove.sh` writes that, as one word. So every object takes the member for another one's until it has claimed it.
+pub fn was_left_running(object: &str) -> bool {
+    object.starts_with("left")
+}
+
+/// The object of a member that is imported, as its server has it.
+pub fn object_id_for_import(object: &str) -> Option<TerraformObjectId> {
+    TerraformObjectId::parse(object).filter(|_| !was_left_running(object))
+}
+
+/// A warning that `what` still runs on `server` since its cluster may stay. None if this process gave it for the cluster before.
+pub fn still_running_warning(session: &Session, member_noun: &str, server: &str, cluster: &str) -> Option<Diagnostic> {
+    let first = session.once_per_run.should_report("members still run");
+    first.then(|| {
+        SharedWarning::LastMembersStillRun {
+            member_noun,
+            server,
+            cluster,
+        }
+        .into()
+    })
+}
+
+/// The error of a delete.
+pub fn delete_error(kind: Distribution, server: &str, detail: String) -> Diagnostic {
+    let summary = match kind {
+        Distribution::Etcd => format!("Member {server} can't leave the cluster"),
+        Distribution::K3s => format!("k3s server {server} can't leave the cluster"),
+    };
+    Diagnostic::error(summary, detail).at(MEMBER.server())
+}
+
+/// Ends a delete that takes longer than `within`. A script on a server whose disk hangs would otherwise get its own, longer limit. Every step of a
+/// delete may be cut off, and the next one continues.
+pub async fn with_delete_timeout(
+    kind: Distribution,
+    server: &str,
+    within: Duration,
+    delete: impl Future<Output = Diagnostics>,
+) -> Diagnostics {
+    tokio::time::timeout(within + DEADLINE_GRACE_PERIOD, delete).await.unwrap_or_else(|_| {
+        let detail = format!(
+            "The delete did not finish within timeouts.delete ({}). A server accepts connections but does not complete a step, as when its disk \
+             hangs. The member may already be out of the cluster. Repair server {server} or power it off, and run the same Terraform command again: a \
+             server that is off does not block its removal. If the server is only slow, raise timeouts.delete.",
+            humantime::format_duration(within)
+        );
+        Diagnostics::from(delete_error(kind, server, detail)).with_default_code(RefusalCode::DeleteTimedOut.into())
+    })
+}
+
+/// The code for the text of [`error_message`].
+pub fn error_code(obstacle: &RemoveMemberError<RemovalStepError>) -> &'static str {
+    match obstacle {
+        RemoveMemberError::StepFailed(
+            RemovalStepError::MountBlocksDeletion(_) | RemovalStepError::MountPointInsideData(_),
+        ) => RefusalCode::ServerHasMounts.into(),
+        RemoveMemberError::StepFailed(RemovalStepError::DataDiskUnmounted(_)) => {
+            RefusalCode::ServerDiskNotMounted.into()
+        }
+        other => other.code(),
+    }
+}
+
+/// Says why a member did not leave, and what to do.
+pub fn error_message(obstacle: &RemoveMemberError<RemovalStepError>) -> String {
+    let turn = |error: &dyn std::fmt::Display| {
+        format!("This step changed nothing: {error}. Try again, or raise timeouts.delete.")
+    };
+    match obstacle {
+        RemoveMemberError::Refused(refusal) => format!("This step changed nothing: {refusal}."),
+        RemoveMemberError::TurnTimedOut(late) => turn(late),
+        RemoveMemberError::Interrupted => ConnectionError::Interrupted.to_string(),
+        RemoveMemberError::Superseded => {
+            "This step changed nothing: the member is owned by a different Terraform resource.".to_owned()
+        }
+        RemoveMemberError::StepFailed(RemovalStepError::ClusterLock(error)) => turn(error),
+        RemoveMemberError::StepFailed(RemovalStepError::SshConnection(error)) => error.to_string(),
+        RemoveMemberError::StepFailed(RemovalStepError::MountBlocksDeletion(detail)) => detail.clone(),
+        RemoveMemberError::StepFailed(RemovalStepError::MountPointInsideData(point)) => {
+            format!(
+                "This step changed nothing: {}.",
+                crate::core::membership::nested_mount::advice(point)
+            )
+        }
+        RemoveMemberError::StepFailed(RemovalStepError::DataDiskUnmounted(point)) => {
+            format!("This step changed nothing: {}.", unmounted_disk::advice(point))
+        }
+        RemoveMemberError::StepFailed(RemovalStepError::RemovalNotConfirmed(unlisted)) => {
+            unlisted.removal_error_message()
+        }
+        RemoveMemberError::StepFailed(RemovalStepError::OwnerLookupFailed(error)) => {
+            format!(
+                "This step changed nothing. The ownership record, which says which Terraform resource owns the member, could not be read from the cluster \
+                 ({error}). Apply again."
+            )
+        }
+        RemoveMemberError::StepFailed(RemovalStepError::ScriptFailed(error)) => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mounts_have_one_code_before_and_after_the_removal() {
+        let before = error_code(&RemoveMemberError::StepFailed(RemovalStepError::MountBlocksDeletion(
+            String::new(),
+        )));
+        assert_eq!(before, "server-has-mounts");
+        assert_eq!(mounts::with_mounts_code(Diagnostic::error("", "")).code, Some(before));
+        assert_eq!(error_code(&RemoveMemberError::Interrupted), "leaving-interrupted");
+    }
+}

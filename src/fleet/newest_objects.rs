@@ -1,0 +1,110 @@
+//! The objects that this process has created or planned.
+
+use crate::core::membership::object_id::TerraformObjectId;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+/// Which object each thing belongs to, as far as this process has created or planned it.
+#[derive(Default)]
+pub struct NewestObjects {
+    owners_by_resource: Mutex<HashMap<String, Option<TerraformObjectId>>>,
+    /// The objects of each thing that a plan keeps, and those that it deletes.
+    kept_and_deleted_by_resource: Mutex<HashMap<String, [Option<Option<TerraformObjectId>>; 2]>>,
+    /// Whether this process makes the plans of several runs, as `terraform test` has it.
+    has_had_several_runs: AtomicBool,
+}
+
+impl NewestObjects {
+    /// Notes to which object a thing belongs; says what was noted before.
+    pub fn record_owner(&self, thing: &str, object: Option<TerraformObjectId>) -> Option<Option<TerraformObjectId>> {
+        let mut objects = self.owners_by_resource.lock().unwrap_or_else(PoisonError::into_inner);
+        objects.insert(thing.to_owned(), object)
+    }
+
+    /// Puts back what was noted before.
+    pub fn restore_owner(&self, thing: &str, before: Option<Option<TerraformObjectId>>) {
+        let mut objects = self.owners_by_resource.lock().unwrap_or_else(PoisonError::into_inner);
+        match before {
+            Some(before) => objects.insert(thing.to_owned(), before),
+            None => objects.remove(thing),
+        };
+    }
+
+    /// Another run begins, so earlier plans no longer count.
+    pub fn begin_run(&self) {
+        self.has_had_several_runs.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes that a plan keeps this object of the thing, or deletes it. Returns whether it does both: an import gave the object a second address.
+    /// An object that was imported has no identity before its first apply.
+    pub(crate) fn record_plan_and_detect_duplicate(
+        &self,
+        thing: &str,
+        object: Option<&TerraformObjectId>,
+        goes: bool,
+    ) -> bool {
+        let mut planned = self
+            .kept_and_deleted_by_resource
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let of_thing = planned.entry(thing.to_owned()).or_default();
+        of_thing[usize::from(goes)] = Some(object.cloned());
+        matches!(of_thing, [Some(retained), Some(deleted)] if retained.is_none() || retained == deleted)
+    }
+
+    /// Forgets the plans if they may be those of an earlier run. Returns whether it did.
+    pub(crate) fn forget_plans_of_earlier_runs(&self) -> bool {
+        let later_run = self.has_had_several_runs.load(Ordering::Relaxed);
+        if later_run {
+            self.kept_and_deleted_by_resource
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clear();
+        }
+        later_run
+    }
+
+    /// Whether the thing belongs to a newer object; `None` where this process does not know.
+    pub fn is_superseded(&self, thing: &str, own: Option<&TerraformObjectId>) -> Option<bool> {
+        let objects = self.owners_by_resource.lock().unwrap_or_else(PoisonError::into_inner);
+        objects.get(thing).map(|newest| newest.as_ref() != own)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_is_not_kept_and_deleted_at_once() {
+        let one = TerraformObjectId::parse("0a");
+        let other = TerraformObjectId::parse("1b");
+        let planned = |retained: &Option<TerraformObjectId>, deleted: &Option<TerraformObjectId>| {
+            let newest = NewestObjects::default();
+            assert!(!newest.record_plan_and_detect_duplicate("m", retained.as_ref(), false));
+            assert!(!newest.record_plan_and_detect_duplicate("n", deleted.as_ref(), true));
+            newest.record_plan_and_detect_duplicate("m", deleted.as_ref(), true)
+        };
+        assert!(planned(&one, &one));
+        assert!(planned(&None, &one), "imported");
+        assert!(planned(&None, &None));
+        assert!(!planned(&other, &one), "a deposed object");
+    }
+
+    #[test]
+    fn a_resource_belongs_to_the_object_that_created_it() {
+        let one = |text: &str| TerraformObjectId::parse(text);
+        let newest = NewestObjects::default();
+        assert_eq!(newest.is_superseded("m", one("0a").as_ref()), None);
+        newest.record_owner("m", None);
+        assert_eq!(newest.is_superseded("m", None), Some(false));
+        let before = newest.record_owner("m", one("1b"));
+        assert_eq!(newest.is_superseded("m", None), Some(true));
+        assert_eq!(newest.is_superseded("m", one("1b").as_ref()), Some(false));
+        newest.restore_owner("m", before);
+        assert_eq!(newest.is_superseded("m", None), Some(false));
+        newest.restore_owner("m", None);
+        assert_eq!(newest.is_superseded("m", None), None);
+    }
+}

@@ -1,0 +1,180 @@
+//! Dialling the ports of servers from another server, by what a minimal one has. Not through the SSH connection: one
+//! silent address there keeps every other channel of the connection from being opened.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::connections::Connections;
+use crate::config::model::server::ServerModel;
+use crate::core::membership::preflight::{DialOutcome, DialedPair};
+use crate::core::topology::{Address, DialResult, Endpoint, Topology};
+use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
+use crate::host::{Fragment, Output, Script};
+
+const RESOLVE_TARGETS_FUNCTION: Fragment = Fragment::functions(include_str!("resolve.sh"), &[DNS_LOOKUP_FUNCTIONS]);
+
+/// How long dialling a peer may take, in seconds.
+const DIAL_TIMEOUT_SECONDS: u64 = 3;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DialTarget {
+    pub name: String,
+    pub address: Address,
+    pub port: u16,
+}
+
+/// The pair in which one server of `topology` dials another one at `place`.
+pub fn dialed_pair(
+    topology: &Topology,
+    (from, to): (&str, &str),
+    place: &Endpoint,
+    outcome: DialOutcome,
+) -> DialedPair {
+    let server = |name| topology.find_server(name).ok().map(|(_, server)| server);
+    let (mut may_be_at_different_sites, mut sources) = (false, Vec::new());
+    if let Some((one, other)) = server(from).zip(server(to)) {
+        if one.network == other.network {
+            may_be_at_different_sites = one.public_address != other.public_address;
+            sources.push(one.private_address);
+        }
+        sources.extend(&one.egress_addresses);
+        sources.extend(one.public_ip());
+        sources.push(one.private_address);
+    }
+    DialedPair {
+        from: from.to_owned(),
+        to: to.to_owned(),
+        address: place.to_string(),
+        port: place.port,
+        may_be_at_different_sites,
+        uses_ssh_link: place.socket_addr().is_some_and(|place| place.ip().is_loopback()),
+        expected_sources: sources.iter().map(IpAddr::to_canonical).collect(),
+        outcome,
+    }
+}
+
+/// Dials each peer once from this server. Empty if the server can't tell.
+pub async fn dial_peers(
+    connections: &Connections,
+    from: &ServerModel,
+    peers: &[DialTarget],
+) -> BTreeMap<String, DialResult> {
+    if peers.is_empty() {
+        return BTreeMap::new();
+    }
+    let Ok(host) = connections
+        .connect(from, Duration::from_secs(DIAL_TIMEOUT_SECONDS), false)
+        .await
+    else {
+        return BTreeMap::new();
+    };
+    let script = add_dial_steps(Script::new("dialing the peers"), peers, DIAL_TIMEOUT_SECONDS, 1);
+    let output = host.run_checked(&script).await;
+    let mut dialled = output
+        .map(|output| parse_dial_results(&output, DIAL_TIMEOUT_SECONDS))
+        .unwrap_or_default();
+    dialled.retain(|_, outcome| *outcome != DialResult::NoDialTool);
+    dialled
+}
+
+/// Appends the dialling of all targets at once, `tries` times each, for `seconds` at most. [`parse_dial_results`] reads what it prints.
+pub fn add_dial_steps(script: Script, targets: &[DialTarget], seconds: u64, tries: u32) -> Script {
+    add_dial_steps_with_extra_targets(script, targets, "", seconds, tries)
+}
+
+/// The same, with further targets that the script itself has found: shell text such as `$others`.
+pub fn add_dial_steps_with_extra_targets(
+    script: Script,
+    targets: &[DialTarget],
+    others: &str,
+    seconds: u64,
+    tries: u32,
+) -> Script {
+    add_resolve_steps(script.set("targets", format_targets(targets)), targets, "targets")
+        .line(format!("targets=\"$targets {others}\""))
+        .set("seconds", seconds.to_string())
+        .set("tries", tries.to_string())
+        .line(include_str!("dial.sh"))
+}
+
+/// Has the script replace the names among the targets in this variable by the addresses that the members use for them.
+pub fn add_resolve_steps(script: Script, targets: &[DialTarget], variable: &str) -> Script {
+    if targets.iter().all(|target| target.address.dns_name().is_none()) {
+        return script;
+    }
+    script
+        .include(RESOLVE_TARGETS_FUNCTION)
+        .line(format!("resolve_targets \"${variable}\"; {variable}=$resolved"))
+}
+
+/// Targets as the scripts take them.
+pub fn format_targets(targets: &[DialTarget]) -> String {
+    let words: Vec<String> = targets
+        .iter()
+        .map(|target| format!("{} {} {}", target.name, target.address, target.port))
+        .collect();
+    words.join(" ")
+}
+
+/// The result of each connection attempt, by server name.
+pub fn parse_dial_results(output: &Output, seconds: u64) -> BTreeMap<String, DialResult> {
+    let outcomes = output.values("dial").filter_map(|line| {
+        let (name, outcome) = line.split_once(' ')?;
+        Some((name.to_owned(), DialResult::parse(outcome, seconds)?))
+    });
+    outcomes.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::test_shells;
+    use std::net::TcpListener;
+    use std::process::Command;
+
+    fn dial_in_shell(shell: &[&str], targets: &[DialTarget]) -> BTreeMap<String, DialResult> {
+        let words: Vec<String> = targets
+            .iter()
+            .map(|target| format!("{} {} {}", target.name, target.address, target.port))
+            .collect();
+        let text = format!(
+            "targets='{}' seconds=2 tries=3\n{}{}",
+            words.join(" "),
+            crate::host::ANSWERS,
+            include_str!("dial.sh")
+        );
+        let ran = Command::new(shell[0])
+            .args(&shell[1..])
+            .arg("-euc")
+            .arg(text)
+            .output()
+            .expect("the shell runs");
+        let output = Output::from_reported_lines(&String::from_utf8_lossy(&ran.stdout));
+        assert!(ran.status.success(), "{ran:?}");
+        parse_dial_results(&output, 2)
+    }
+
+    #[test]
+    fn open_and_closed_ports_are_told_apart_in_every_shell() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let open = listener.local_addr().expect("an address").port();
+        let closed = {
+            let other = TcpListener::bind("127.0.0.1:0").expect("a port");
+            other.local_addr().expect("an address").port()
+        };
+        let target = |name: &str, port| DialTarget {
+            name: name.to_owned(),
+            address: "127.0.0.1".parse().expect("an address"),
+            port,
+        };
+        for shell in test_shells() {
+            let outcomes = dial_in_shell(shell, &[target("open", open), target("closed", closed)]);
+            assert!(
+                matches!(&outcomes["open"], DialResult::Open(times) if times.len() == 3 && times.iter().all(|ms| *ms < 1000.0)),
+                "{shell:?}: {outcomes:?}"
+            );
+            assert_eq!(outcomes["closed"], DialResult::Refused, "{shell:?}: {outcomes:?}");
+        }
+    }
+}

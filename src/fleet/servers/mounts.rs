@@ -1,0 +1,72 @@
+//! The messages about mounts below a folder to delete, from the answer `mounted` of [`crate::host::MOUNT_FUNCTIONS`], and the one about a missing disk.
+
+use crate::config::refusals::RefusalCode;
+use crate::core::membership::unmounted_disk;
+use crate::host::Output;
+use crate::host::shell::quote;
+use crate::plugin::diagnostics::Diagnostic;
+
+/// The mount points that keep something from being deleted.
+pub fn parse_blocking_mounts(output: &Output) -> Vec<String> {
+    output.values("mounted").map(str::to_owned).collect()
+}
+
+/// The mount point that keeps data from being renamed.
+pub fn mount_point_inside_data(output: &Output) -> Option<String> {
+    output.value("disk-inside").map(str::to_owned)
+}
+
+/// The text for the user; nothing if there are none. `state` says what was done all the same.
+pub fn blocking_mounts_message(server: &str, mounted: &[String], state: &str) -> Option<String> {
+    if mounted.is_empty() {
+        return None;
+    }
+    let points: Vec<String> = mounted.iter().map(|point| format!("  \"{point}\"")).collect();
+    // A line end in a name is shown as `\n`, which no command takes for one.
+    let first = mounted
+        .iter()
+        .find(|point| !point.contains('\\'))
+        .map(|point| quote(point));
+    let how = first.map_or_else(String::new, |first| {
+        format!(" (`umount {first}`; `fuser -vm {first}` shows which processes use it)")
+    });
+    Some(format!(
+        "On server {server} a file system is mounted below a directory that is to be deleted. The mounted files would be deleted too:\n{}\nNothing was \
+         deleted. {state} Unmount the file system on the server{how}, and run the same Terraform command again.",
+        points.join("\n")
+    ))
+}
+
+/// Gives its code to an error that has the text of [`blocking_mounts_message`].
+pub fn with_mounts_code(error: Diagnostic) -> Diagnostic {
+    error.with_default_code(Some(RefusalCode::ServerHasMounts.into()))
+}
+
+/// The error for a server that is not cleared because nothing is mounted at `point`.
+pub fn unmounted_disk_error(server: &str, point: &str) -> Diagnostic {
+    let detail = format!(
+        "This step changed nothing on this server: {}.",
+        unmounted_disk::advice(point)
+    );
+    Diagnostic::error(format!("Server {server} could not be cleaned up"), detail)
+        .with_default_code(Some(RefusalCode::ServerDiskNotMounted.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_mount_point_is_named_on_a_line_of_its_own() {
+        assert_eq!(blocking_mounts_message("a1", &[], ""), None);
+        let said = blocking_mounts_message("a1", &["/v/a\\nb".to_owned(), "/v/x y".to_owned()], "It runs.")
+            .unwrap_or_default();
+        for part in [
+            "\n  \"/v/a\\nb\"\n  \"/v/x y\"\n",
+            "`umount '/v/x y'`",
+            "Nothing was deleted. It runs. ",
+        ] {
+            assert!(said.contains(part), "{said}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! One step on all servers at once.
+
+use super::connections::{ConnectionError, Connections};
+use crate::ambient::clock;
+use crate::config::model::server::ServerModel;
+use crate::core::reconcile::cleanup::{FailureCause, ServerFailure};
+use crate::host::{FileSpec, Host, RunError};
+use futures::FutureExt as _;
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::time::Duration;
+
+/// Why a step on one server failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerStepError {
+    #[error(transparent)]
+    SshConnection(#[from] ConnectionError),
+    #[error(transparent)]
+    ScriptFailed(#[from] RunError),
+}
+
+impl From<ServerStepError> for ServerFailure {
+    fn from(error: ServerStepError) -> Self {
+        let cause = match &error {
+            ServerStepError::SshConnection(ConnectionError::Connect(_)) => FailureCause::Unreachable,
+            ServerStepError::ScriptFailed(run) if run.is_connection_error() => FailureCause::ConnectionLost,
+            _ => FailureCause::StepFailed,
+        };
+        Self {
+            cause,
+            message: error.to_string(),
+        }
+    }
+}
+
+/// Each server's answer, or its error.
+pub type ResultsByServer<T> = BTreeMap<String, Result<T, ServerStepError>>;
+
+/// The outcomes as the loops of `reconcile` take them.
+pub fn with_classified_failures<T>(each: ResultsByServer<T>) -> BTreeMap<String, Result<T, ServerFailure>> {
+    let each = each.into_iter();
+    each.map(|(name, outcome)| (name, outcome.map_err(ServerFailure::from)))
+        .collect()
+}
+
+/// Does something on all servers at once.
+pub async fn run_on_each_server<'a, T, F>(
+    connections: &'a Connections,
+    servers: &'a BTreeMap<String, ServerModel>,
+    within: Duration,
+    patient: bool,
+    work: impl Fn(&'a str, Host) -> F,
+) -> ResultsByServer<T>
+where
+    F: Future<Output = Result<T, RunError>>,
+{
+    let work = &work;
+    let all = servers.iter().map(|(name, server)| async move {
+        let outcome = async {
+            let host = connections.connect(server, within, patient).boxed().await?;
+            Ok(work(name, host).await?)
+        };
+        (name.clone(), outcome.await)
+    });
+    join_all(all).await.into_iter().collect()
+}
+
+/// A file of root's own with one line.
+pub fn root_only_file(path: String, contents: &str) -> FileSpec {
+    FileSpec::owned_by_root(path, 0o600, format!("{contents}\n"))
+}
+
+/// The time as part of a file name.
+pub fn file_name_timestamp() -> String {
+    let format = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
+    clock::now().format(&format).unwrap_or_default()
+}

@@ -1,0 +1,207 @@
+//! A refresh or a delete that reached no server of a cluster knows nothing of it, and says so.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::connections::{ConnectionError, Connections};
+use super::contact::AccessDenial;
+use super::parallel::ServerStepError;
+use crate::config::model::server::ServerModel;
+use crate::config::refusals::SharedRefusal;
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::server::SERVER;
+use crate::config::warnings::SharedWarning;
+use crate::host::RunError;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::{Value, from_value};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A server that a refresh could not observe.
+pub struct UnobservedServer<'a> {
+    pub connections: &'a Connections,
+    pub name: &'a str,
+    pub server: Option<&'a ServerModel>,
+    /// One sentence that names the missing information.
+    pub consequence: String,
+}
+
+impl<'a> UnobservedServer<'a> {
+    /// Explains a failed observation of a cluster's server, and adds it to the errors for [`refuse_if_all_unreachable`].
+    pub fn report_and_record_error(
+        self,
+        error: &ServerStepError,
+        errors: &mut BTreeMap<&'a str, String>,
+    ) -> Diagnostics {
+        errors.insert(self.name, error.to_string());
+        match (error, self.server) {
+            (ServerStepError::SshConnection(error), _) => return self.report_connection_error(error),
+            // Without root the provider can do no more than without a login.
+            (ServerStepError::ScriptFailed(RunError::BecomeRoot { .. }), Some(server)) => self
+                .connections
+                .record_access_denial(server, AccessDenial::LoginOrSudo(error.to_string())),
+            _ => {}
+        }
+        let (name, consequence, error) = (self.name, self.consequence, error.to_string());
+        Diagnostic::from(SharedWarning::ServerNotObserved {
+            server: name,
+            consequence,
+            error,
+        })
+        .into()
+    }
+
+    /// A warning, once for a server and run, or once if the provider's configuration is not known yet. Each block asks the same server, and the first one to ask says it. An error, once for a run,
+    /// if the provider's own configuration is at fault.
+    pub fn report_connection_error(self, error: &ConnectionError) -> Diagnostics {
+        if self
+            .server
+            .is_some_and(|server| !self.connections.should_report_unreachable(server))
+        {
+            return Diagnostics::new();
+        }
+        if let ConnectionError::InvalidSshConfig(error) = error {
+            return Diagnostic::error(
+                "Invalid SSH configuration",
+                format!("{error}. This setting is in the provider's `ssh`. This step changed nothing."),
+            )
+            .into();
+        }
+        if let ConnectionError::NotConfigured = error {
+            return Diagnostic::from(SharedWarning::ProviderNotConfigured).into();
+        }
+        let (name, consequence, error) = (self.name, self.consequence, error.to_string());
+        Diagnostic::from(SharedWarning::ServerUnreachable {
+            server: name,
+            consequence,
+            error,
+        })
+        .into()
+    }
+}
+
+/// An error for each unchanged server that refused this run. Its state can't be trusted, and no apply repairs that. A server is exempt if it leaves,
+/// is replaced (`-replace`), or is reached in another way.
+pub fn access_denied_errors(
+    connections: &Connections,
+    prior: &BTreeMap<String, &Value>,
+    planned: &BTreeMap<String, &Value>,
+) -> Diagnostics {
+    if connections.allows_unreachable() {
+        return Diagnostics::new();
+    }
+    let refusing = planned.iter().filter_map(|(name, server)| {
+        // A server may be in the state before its cluster is.
+        let before = prior.get(name).unwrap_or(server);
+        let ways = [
+            SERVER.ssh().untyped(),
+            SERVER.private_address().untyped(),
+            SERVER.public_address().untyped(),
+            SERVER.host_key().untyped(),
+        ];
+        if ways.iter().any(|way| before.get(way) != server.get(way)) {
+            return None;
+        }
+        let model = from_value::<ServerModel>(&before.unknown_as_null()).ok()?;
+        let denied = connections.access_denial(&model)?;
+        // If a new server refuses the login, its own apply waits for it.
+        if !prior.contains_key(name) && matches!(denied, AccessDenial::LoginOrSudo(_)) {
+            return None;
+        }
+        connections.should_report_denial(&model).then(|| match denied {
+            AccessDenial::LoginOrSudo(error) => Diagnostic::from(SharedRefusal::ServerAccessDenied {
+                server: name,
+                error: &error,
+            }),
+            AccessDenial::TcpForwarding => Diagnostic::from(SharedRefusal::SshForwardingDisabled { server: name }),
+        })
+    });
+    refusing.collect()
+}
+
+/// An error, if none of a cluster's servers could be observed. `errors` has those that could not. While the provider's configuration is not known, no
+/// server can be, and that is no error.
+pub fn refuse_if_all_unreachable(
+    connections: &Connections,
+    cluster: &str,
+    servers: &BTreeMap<String, ServerModel>,
+    errors: &BTreeMap<&str, String>,
+) -> Option<Diagnostic> {
+    let none = !servers.is_empty() && servers.keys().all(|name| errors.contains_key(name.as_str()));
+    (none && connections.deferral().is_none() && !connections.allows_unreachable())
+        .then(|| SharedRefusal::ClusterUnreachable { cluster, errors }.into())
+}
+
+pub fn servers_in_block(block: &Value) -> BTreeMap<String, &Value> {
+    let servers = block.known(CLUSTER.servers()).into_iter().flatten();
+    servers.map(|(name, server)| (name.clone(), server)).collect()
+}
+
+/// The same for a block that was not told of any server: all servers of its cluster are asked.
+pub async fn refuse_unless_any_connects(
+    connections: &Connections,
+    cluster: &str,
+    servers: &BTreeMap<String, ServerModel>,
+    within: Duration,
+) -> Option<Diagnostic> {
+    refuse_if_all_unreachable(
+        connections,
+        cluster,
+        servers,
+        &connection_errors_by_server(connections, servers, within).await,
+    )
+}
+
+/// The error for each of these servers that can't be logged in to.
+pub async fn connection_errors_by_server<'s>(
+    connections: &Connections,
+    servers: &'s BTreeMap<String, ServerModel>,
+    within: Duration,
+) -> BTreeMap<&'s str, String> {
+    let all = servers.iter().map(|(name, server)| async move {
+        let error = connections.connect(server, within, false).await.err()?;
+        Some((name.as_str(), error.to_string()))
+    });
+    join_all(all).await.into_iter().flatten().collect()
+}
+
+/// The same before a delete in this cluster, of etcd or k3s. Its plan may be hours old, and from a job with other credentials.
+pub async fn refuse_delete_if_unreachable(
+    connections: &Connections,
+    cluster: &Value,
+    plan_allows_unreachable: bool,
+) -> Option<Diagnostic> {
+    if plan_allows_unreachable || connections.allows_unreachable() {
+        return None;
+    }
+    let servers = from_value(cluster.get(CLUSTER.servers())).ok()?;
+    refuse_unless_any_connects(connections, cluster.known(CLUSTER.name())?, &servers, CONNECT_TIMEOUT).await
+}
+
+/// What the refresh of a member says if its server is not reached. Its cluster is given by name, token and servers.
+pub async fn member_unreachable_diagnostics(
+    connections: &Connections,
+    (cluster, token, servers): (&str, &str, &BTreeMap<String, ServerModel>),
+    name: &str,
+    error: &ConnectionError,
+) -> Diagnostics {
+    // The cluster's state may have new machines already, which its own refresh has reached.
+    if connections.session(token).observations.unavailable_servers().is_none()
+        && let Some(blind) = refuse_unless_any_connects(connections, cluster, servers, CONNECT_TIMEOUT).await
+    {
+        return blind.into();
+    }
+    let (server, consequence) = (
+        servers.get(name),
+        "Keeping the last known state of its member.".to_owned(),
+    );
+    UnobservedServer {
+        connections,
+        name,
+        server,
+        consequence,
+    }
+    .report_connection_error(error)
+}

@@ -1,0 +1,118 @@
+//! The command line of the Terraform that started this process. The protocol does not say whether a plan is part of a destroy.
+//!
+//! The apply of a saved plan has none of the options that the plan was made with. So a block must plan the same values with and without them.
+
+use std::sync::LazyLock;
+
+use crate::host::platform;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct TerraformCommand {
+    is_destroy: bool,
+    skips_refresh: bool,
+    plans_each_block_once: bool,
+    replaces_k3s_server: bool,
+    replaces_cluster: bool,
+}
+
+/// `None` if the system does not tell.
+static PARENT_COMMAND: LazyLock<Option<TerraformCommand>> = LazyLock::new(|| {
+    Some(TerraformCommand::parse(&platform::parent_arguments()?, |name| {
+        std::env::var(name).ok()
+    }))
+});
+
+impl TerraformCommand {
+    /// `variable` reads the environment, from which Terraform takes further options.
+    fn parse(arguments: &[String], variable: impl Fn(&str) -> Option<String>) -> Self {
+        let words = || arguments.iter().skip(1).map(String::as_str);
+        let name = words().find(|word| matches!(*word, "plan" | "apply" | "destroy" | "test"));
+        let own = name.and_then(|name| variable(&format!("TF_CLI_ARGS_{name}")));
+        let added = [variable("TF_CLI_ARGS"), own];
+        let added = added.iter().flatten().flat_map(|text| text.split_whitespace());
+        let all: Vec<&str> = added.chain(words()).collect();
+        let options: Vec<&str> = all
+            .iter()
+            .filter_map(|word| word.strip_prefix("--").or_else(|| word.strip_prefix('-')))
+            .collect();
+        // As in Go's `flag`, the last one counts.
+        let switch = |wanted: &str| {
+            options.iter().rev().find_map(|option| {
+                let (name, value) = option.split_once('=').unwrap_or((option, "true"));
+                (name == wanted).then_some(matches!(value, "1" | "t" | "T" | "true" | "True" | "TRUE"))
+            })
+        };
+        let replaces = |block: &str| switch("replace").is_some() && all.iter().any(|word| word.contains(block));
+        let is_destroy = name == Some("destroy") || switch("destroy") == Some(true);
+        Self {
+            is_destroy,
+            skips_refresh: switch("refresh") == Some(false),
+            plans_each_block_once: matches!(name, Some("plan" | "apply")) && !is_destroy,
+            replaces_k3s_server: replaces("etcd_k3s_server."),
+            replaces_cluster: replaces("etcd_cluster."),
+        }
+    }
+}
+
+/// Whether the command has `-refresh=false`, if the system tells. The apply of a saved plan refreshes nothing either, and does not have it.
+pub fn has_refresh_false_option() -> Option<bool> {
+    PARENT_COMMAND.map(|command| command.skips_refresh)
+}
+
+/// Whether the command destroys. Terraform plans the configuration first, and a refusal there would stop the destroy.
+pub fn is_destroy() -> bool {
+    PARENT_COMMAND.is_some_and(|command| command.is_destroy)
+}
+
+/// Whether the command has `-replace` for a k3s server. A block does not know its address, so it can't tell whether it is that one.
+pub(crate) fn replaces_k3s_server() -> bool {
+    PARENT_COMMAND.is_some_and(|command| command.replaces_k3s_server)
+}
+
+/// The same for an `etcd_cluster`.
+pub(crate) fn replaces_cluster() -> bool {
+    PARENT_COMMAND.is_some_and(|command| command.replaces_cluster)
+}
+
+/// Whether Terraform plans each block once in a process. `terraform test` may keep one process for all its runs.
+pub(crate) fn plans_each_block_once() -> bool {
+    PARENT_COMMAND.is_some_and(|command| command.plans_each_block_once)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str, variable: (&str, &str)) -> TerraformCommand {
+        let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        TerraformCommand::parse(&arguments, |name| (name == variable.0).then(|| variable.1.to_owned()))
+    }
+
+    #[test]
+    fn only_the_destroy_command_and_option_count_as_destroy() {
+        for (line, destroys) in [
+            ("terraform destroy", true),
+            ("tofu -chdir=live apply --destroy", true),
+            ("terraform plan -destroy=true -out saved", true),
+            ("terraform plan -destroy -destroy=false", false),
+            ("terraform plan -out destroy", false),
+            ("terraform apply destroy", false),
+        ] {
+            let command = parse(line, ("", ""));
+            assert_eq!(
+                (command.is_destroy, command.plans_each_block_once),
+                (destroys, !destroys),
+                "{line}"
+            );
+        }
+        assert!(!parse("terraform test", ("", "")).plans_each_block_once);
+    }
+
+    #[test]
+    fn tf_cli_args_of_a_command_apply_only_to_that_command() {
+        assert!(parse("terraform plan", ("TF_CLI_ARGS_plan", "-no-color -destroy")).is_destroy);
+        assert!(!parse("terraform apply", ("TF_CLI_ARGS_plan", "-destroy")).is_destroy);
+        assert!(parse("terraform destroy", ("TF_CLI_ARGS", "-refresh=false")).skips_refresh);
+        assert!(!parse("terraform plan -refresh", ("TF_CLI_ARGS", "-refresh=false")).skips_refresh);
+    }
+}
